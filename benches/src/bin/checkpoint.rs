@@ -1,5 +1,5 @@
-//! What a checkpoint costs: walking and loading, the longest slice, what changes pay meanwhile, the
-//! memory it adds. One thread, no disk.
+//! The cost of a checkpoint: walking and loading, the longest slice, what changes pay meanwhile,
+//! the memory it adds. One thread, no disk.
 //!
 //! ```text
 //! checkpoint keys|changing|zset|hash [count] [value bytes]

@@ -1,5 +1,5 @@
-//! What the runtime costs before any database work: answers `+OK\r\n` to every SET without parsing,
-//! storing or logging it.
+//! The cost of the runtime before any database work: answers `+OK\r\n` to every SET without
+//! parsing, storing or logging it.
 //!
 //! ```text
 //! taskset -c 0 floor 7001 1 & taskset -c 1 redis-benchmark -p 7001 -t set -d 64 -c 50 -n 500000

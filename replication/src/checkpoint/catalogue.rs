@@ -1,5 +1,5 @@
-//! Which checkpoint of a shard to begin with, what may be removed, and from where on the log is
-//! needed. A pure decision over what was found in the directory.
+//! The catalogue of a shard's checkpoints: the one to begin with, what may be removed, and from
+//! where on the log is needed. A pure decision over what was found in the directory.
 
 use crate::ids::{Index, ShardId};
 

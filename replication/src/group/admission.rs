@@ -1,5 +1,5 @@
-//! What other nodes may say to a group. The `raft` crate ends the process over a message that
-//! contradicts what it has; no peer, whatever state it is of, may do that to this node.
+//! Validation of other nodes' messages to a group. The `raft` crate ends the process over a message
+//! that contradicts what it has; no peer, whatever state it is of, may do that to this node.
 //!
 //! A leader says with each heartbeat up to where a node has confirmed its log, in a field of the
 //! message that the crate leaves empty there. Who has less has lost its directory's newest state:

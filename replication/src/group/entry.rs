@@ -1,4 +1,4 @@
-//! What a group keeps: entries, votes, members.
+//! The durable state of a group: entries, votes, members.
 
 use bytes::Bytes;
 use raft::eraftpb::{self, ConfState, EntryType, Snapshot};

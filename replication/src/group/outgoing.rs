@@ -1,4 +1,4 @@
-//! What a group has to say, before it goes out.
+//! A group's outgoing messages, before they are sent.
 
 use raft::eraftpb::{Message, MessageType};
 

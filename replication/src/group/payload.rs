@@ -1,5 +1,5 @@
-//! What the bytes of a group's entry are: a head that says what the core's log has in its record
-//! header, then the record's payload. `log/FORMAT.md` has the rest.
+//! The encoding of a group's entry: a head that says what the core's log has in its record header,
+//! then the record's payload. `log/FORMAT.md` has the rest.
 //!
 //! | offset | size | long head |
 //! | --- | --- | --- |

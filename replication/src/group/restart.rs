@@ -1,5 +1,5 @@
-//! What a node's logs have of its groups, with those of all cores at hand: what is decided takes
-//! effect, what is not is the group's to settle with its other replicas.
+//! Recovery of a node's groups from its logs, with those of all cores at hand: what is decided
+//! takes effect, what is not is the group's to settle with its other replicas.
 //!
 //! Entries are handed in as they are read, in the order in which they were written, and handed out
 //! as soon as their fate is known, so that little of a log is in memory at a time. An entry whose

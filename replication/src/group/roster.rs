@@ -1,4 +1,4 @@
-//! Who the nodes of a cluster are: their addresses and data directories, and what each is to do.
+//! The roster of a cluster's nodes: their addresses and data directories, and what each is to do.
 //! Goes with the members of every group, in the entries that change them and in what is kept of
 //! them, so that whoever has the members knows where they are (`docs/adr/0014`). The cluster's
 //! version is among it (`docs/adr/0018`).

@@ -1,5 +1,5 @@
-//! How the others hear what is committed: with the next entries that go to them, or with the next
-//! heartbeat. Where none come soon the host has it told by messages of its own.
+//! Notices of the commit index. Followers get it with the next entries that go to them, or with the
+//! next heartbeat. Where none come soon the host has it told by messages of its own.
 //!
 //! The crate would send such messages with each commit (`skip_bcast_commit`). Under writes the next
 //! entries are a moment away, and each message costs both sides a turn, and an answer two.

@@ -1,4 +1,4 @@
-//! What must hold of a group, on several nodes and on one.
+//! Tests of a group's invariants, on several nodes and on one.
 
 mod disk;
 mod loss;

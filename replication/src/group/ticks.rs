@@ -1,5 +1,5 @@
-//! What a group does as time passes: elections, heartbeats, and the renewal of a lease, which is
-//! asked for by messages that are heartbeats too.
+//! Timers of a group: elections, heartbeats, and the renewal of a lease, which is asked for by
+//! messages that are heartbeats too.
 //!
 //! Most ticks only count. With many groups it costs more to look at each than all else that they
 //! do, so a host may keep count of such ticks itself ([`Group::counting_ticks`]) and say later, but

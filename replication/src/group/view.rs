@@ -1,4 +1,4 @@
-//! How a group stands.
+//! A read-only view of a group's state.
 
 use raft::StateRole;
 

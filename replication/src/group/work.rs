@@ -1,4 +1,4 @@
-//! What a group is started with, what it asks its host for, and how it refuses.
+//! A group's configuration, its requests to the host, and its refusals.
 
 use super::terms::TermRuns;
 use super::{Base, Entry, Members, NodeId, Vote};

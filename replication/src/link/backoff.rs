@@ -1,6 +1,6 @@
-//! When a link that broke, or could not be made, is tried again: at once, then after twice as long
-//! each time, up to a bound, so that a node that is away costs nothing and one that is back is
-//! found soon.
+//! Backoff of a link that broke, or could not be made. It is tried again at once, then after twice
+//! as long each time, up to a bound, so that a node that is away costs nothing and one that is back
+//! is found soon.
 
 const FIRST_NS: u64 = 10_000_000;
 const LONGEST_NS: u64 = 1_000_000_000;

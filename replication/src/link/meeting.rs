@@ -1,4 +1,4 @@
-//! What a machine without a number says at the port for nodes, and hears. Sans-IO. It asks again
+//! The join protocol of a machine without a number, at the port for nodes. Sans-IO. It asks again
 //! and again until it is welcome; every answer ends its connection. Little-endian.
 //!
 //! | offset | size | question |

@@ -1,5 +1,5 @@
-//! What a link has to send: the frames of a turn go out as one send, and while one is under way the
-//! next ones collect.
+//! The send queue of a link: the frames of a turn go out as one send, and while one is under way
+//! the next ones collect.
 
 use super::LINK_BYTES_MAX;
 use super::frame::{FRAME_HEAD_BYTES, Frame, FrameWriter};

@@ -1,4 +1,4 @@
-//! Which start of a node's directory it is that speaks. A directory counts its starts, durably and
+//! The identity of one start of a node's directory. A directory counts its starts, durably and
 //! before anything is said in one, and each draws chance. So no two starts of a directory and its
 //! copies are the same, and others know which came first.
 

@@ -1,4 +1,4 @@
-//! What is appended to a log, as who appends it says it.
+//! Entries to append to a log, in the form that the caller gives them.
 
 use super::record::RecordKind;
 use crate::ids::{Index, ShardId, Term};

@@ -1,4 +1,4 @@
-//! What a start finds of each shard's entries in one core's log: their terms, as far back as the
+//! Each shard's entries in one core's log, as a start finds them: their terms, as far back as the
 //! log has all of them.
 //!
 //! A shard may have been at home on another core meanwhile, whose log then has what replaced some

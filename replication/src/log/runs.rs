@@ -1,4 +1,4 @@
-//! Where a log's entries lie: stretches of it, each with the least index of every shard that has an
+//! A sparse index of a log: stretches of it, each with the least index of every shard that has an
 //! entry in it. So an entry is found without reading from the beginning, and little is in memory.
 
 use std::collections::VecDeque;

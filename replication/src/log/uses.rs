@@ -1,4 +1,4 @@
-//! Which entries a segment holds, to know when it is needed no more: once a checkpoint of every
+//! The entries that a segment holds, to know when it is needed no more: once a checkpoint of every
 //! shard with entries in it has them.
 
 use crate::ids::{Index, ShardId};

@@ -1,4 +1,5 @@
-//! What to write to a core's log, and what of it is durable. Lives on the core; no I/O of its own.
+//! The writer of a core's log: the next writes, and the durable position. Lives on the core; no I/O
+//! of its own.
 //!
 //! Each turn appends its entries and then polls for operations. A buffer waits while the allowed
 //! number of writes is under way, and takes more entries meanwhile: group commit.

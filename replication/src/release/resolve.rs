@@ -1,4 +1,4 @@
-//! What a crash leaves of the transactions over several shards, with all logs of the node at hand:
+//! Recovery of transactions over several shards after a crash, with all logs of the node at hand:
 //! each shard's entries are cut at the first transaction that some other participant lacks or has
 //! cut, again and again until nothing changes. What is cut was never acknowledged.
 //!

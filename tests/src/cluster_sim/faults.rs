@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! Injected faults and their schedule.
 
 use engine::rng::Rng;
 use replication::buggify;

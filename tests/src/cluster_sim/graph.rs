@@ -1,10 +1,10 @@
-//! Whether a history of operations on several keys is linearizable, for what only grows: lists that
-//! get elements, and sets that what was done to them can be read off. The order in which an object
-//! grew is that of its longest read, so every read says what came before it and what after
-//! (Kingsbury and Alvaro, "Elle", 2020). There is an order of all operations if and only if a graph
-//! of what must come before what has no cycle: each write before the next one to the same object,
-//! before who saw it, and behind who had not; each operation behind what was answered before it was
-//! asked for.
+//! Linearizability of a history of operations on several keys, for what only grows: lists that get
+//! elements, and sets that what was done to them can be read off. The order in which an object grew
+//! is that of its longest read, so every read says what came before it and what after (Kingsbury
+//! and Alvaro, "Elle", 2020). There is an order of all operations if and only if a graph of what
+//! must come before what has no cycle: each write before the next one to the same object, before
+//! who saw it, and behind who had not; each operation behind what was answered before it was asked
+//! for.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;

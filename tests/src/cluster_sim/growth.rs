@@ -1,5 +1,5 @@
-//! Whether a history of something that only grows is linearizable: a counter, or a list that
-//! elements are pushed to. Every operation tells how long it is then.
+//! Linearizability of the history of something that only grows: a counter, or a list that elements
+//! are pushed to. Every operation tells how long it is then.
 
 use std::collections::{BTreeMap, BTreeSet};
 

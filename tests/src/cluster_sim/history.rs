@@ -1,4 +1,4 @@
-//! What clients asked and what they were told, and whether that can be.
+//! The history of clients' requests and replies, and its check.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

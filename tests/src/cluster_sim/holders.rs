@@ -1,5 +1,5 @@
-//! What WAIT answers, against the disks: so many nodes beside the primary have, on stable storage,
-//! everything that was released when it was asked.
+//! A check of WAIT's replies against the disks: so many nodes beside the primary have, on stable
+//! storage, everything that was released when it was asked.
 //!
 //! Their disks are read as a start after a power cut would read them. What whoever serves had
 //! released when the client asked is no more than what it had released when it got that, so it must

@@ -1,4 +1,4 @@
-//! What happens on the wires: connects, bytes in pieces, ends that hear of each other or do not.
+//! Events on the wires: connects, bytes in pieces, ends that hear of each other or do not.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! What happens at the machines: turns, disk operations, starts and ends; and what must hold of
-//! the replicas after each turn.
+//! Events at the machines: turns, disk operations, starts and ends; and what must hold of the
+//! replicas after each turn.
 
 use engine::rng::Rng;
 use replication::group::Role;

@@ -1,4 +1,4 @@
-//! What clients ask: every value once, few keys.
+//! Operations of clients: every value once, few keys.
 
 use engine::rng::Rng;
 

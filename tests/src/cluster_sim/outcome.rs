@@ -1,4 +1,4 @@
-//! What happened in a run, or in many together.
+//! Counts of events in a run, or in many together.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What a seed is run with.
+//! The parameters of a seed's run.
 
 use engine::rng::Rng;
 use server::limits::ELECTION_TIMEOUT_MS;

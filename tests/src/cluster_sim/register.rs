@@ -1,5 +1,5 @@
-//! Whether a history of one register is linearizable: there is an order of its operations, each at
-//! a moment between its question and its answer, in which every read gives the last write's value.
+//! Linearizability of one register's history: there is an order of its operations, each at a moment
+//! between its question and its answer, in which every read gives the last write's value.
 //!
 //! As every value is written once, this can be decided exactly (Gibbons and Korach, "Testing Shared
 //! Memories", 1997): a write and its reads stand together in any such order. Where they cannot all

@@ -1,4 +1,4 @@
-//! What clients do: ask, wait, lose patience, go where they are told to.
+//! The behaviour of clients: they ask, wait, lose patience, go where they are told to.
 
 use engine::rng::Rng;
 

@@ -1,7 +1,7 @@
-//! What clients ask of several keys at once, so that two such operations share some keys and not
-//! others: lists that get tags, copies of them, moves between accounts, sets that members go
-//! between. What is read tells everything that was done before: of each balance, as each move is a
-//! digit of its own.
+//! Operations on several keys at once, so that two such operations share some keys and not others:
+//! lists that get tags, copies of them, moves between accounts, sets that members go between. What
+//! is read tells everything that was done before: of each balance, as each move is a digit of its
+//! own.
 
 use std::fmt;
 

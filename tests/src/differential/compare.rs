@@ -1,5 +1,5 @@
-//! When two replies to a command are the same. Bytes must be, but for what Redis leaves open: the
-//! order of unordered collections, chance, and the moment at which a command ran.
+//! Comparison of two replies to a command. Bytes must be equal, except for what Redis leaves open:
+//! the order of unordered collections, chance, and the moment at which a command ran.
 
 use super::known;
 use super::resp::Node;

@@ -1,4 +1,4 @@
-//! What a seed is made of: commands that stay together when a failing list is cut down.
+//! The steps of a seed: commands that stay together when a failing list is cut down.
 
 /// A command's words, its name first.
 pub type Words = Vec<Vec<u8>>;

@@ -1,5 +1,5 @@
-//! What many tests of the real binary do: the same with one core, with two and in a cluster, and
-//! one command with one right reply.
+//! Helpers for tests of the real binary: the same with one core, with two and in a cluster, and one
+//! command with one right reply.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What each byte of the directory is for, read from the files by the rules of their formats.
+//! The purpose of each byte of the directory, read from the files by the rules of their formats.
 
 use std::ops::Range;
 

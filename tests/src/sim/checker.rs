@@ -1,4 +1,4 @@
-//! What the clients' histories must obey: no acknowledged write lost, every read as of some moment
+//! The checker of clients' histories: no acknowledged write lost, every read as of some moment
 //! between its question and its answer, transactions whole.
 
 use std::collections::{BTreeMap, BTreeSet};

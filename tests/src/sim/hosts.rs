@@ -1,4 +1,4 @@
-//! Where the names of nodes lead, the same for all nodes of a world.
+//! Name resolution, the same for all nodes of a world.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What a run has done and met.
+//! Counts of a run's operations and faults.
 
 /// What happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

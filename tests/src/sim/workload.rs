@@ -1,4 +1,5 @@
-//! What virtual clients do: operations whose outcomes can be checked, over shards of every core.
+//! The workload of virtual clients: operations whose outcomes can be checked, over shards of every
+//! core.
 
 use engine::rng::Rng;
 

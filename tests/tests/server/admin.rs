@@ -1,4 +1,4 @@
-//! What operators rely on, on the real binary, with one core and with two.
+//! Commands of operators, on the real binary, with one core and with two.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

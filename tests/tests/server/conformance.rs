@@ -1,4 +1,4 @@
-//! What Valkey's own tests ask of a server and ours ask nowhere else, with one core and two.
+//! Behaviour that Valkey's own tests check and ours check nowhere else, with one core and two.
 
 use tests::harness::cases::{check, error, with_cores};
 use tests::harness::{Client, Server, Value};

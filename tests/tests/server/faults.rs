@@ -1,6 +1,5 @@
-//! What befalls a server from outside while it works: a disk that fills up and has space again, a
-//! process that is stopped for seconds. Nothing acknowledged is lost, and service returns by
-//! itself.
+//! Outside faults of a running server: a disk that fills up and has space again, a process that is
+//! stopped for seconds. Nothing acknowledged is lost, and service returns by itself.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

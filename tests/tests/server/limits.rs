@@ -1,4 +1,4 @@
-//! What a server lives with: no thread to be had, and no more clients than it was told to take.
+//! Resource limits of a server: no thread to be had, and no more clients than it was told to take.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::chown;

@@ -1,4 +1,4 @@
-//! What a process meets between its start and its end: logs that nobody takes, signals, limits.
+//! The surroundings of a process: logs that nobody takes, signals, limits.
 
 use std::fs::File;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What clients rely on, on the real binary, with one core and with two.
+//! The protocol as clients rely on it, on the real binary, with one core and with two.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! What newer servers than Redis 7.0 reply, replayed: `transcripts/` is recorded by `record`.
+//! Replies of newer servers than Redis 7.0, replayed: `transcripts/` is recorded by `record`.
 
 use tests::harness::Server;
 use tests::transcript::{Line, parse, replay};

@@ -1,5 +1,5 @@
-//! What many clients send at once, and what is due at one instant, is done in bounded turns, soon,
-//! and in order.
+//! Bounded turns: commands that many clients send at once, and work that is due at one instant, are
+//! done soon and in order.
 
 use std::time::{Duration, Instant};
 

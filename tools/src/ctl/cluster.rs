@@ -1,4 +1,5 @@
-//! What `quoring-ctl status` says of a node of a cluster: whom it follows, and how the others are.
+//! The report of `quoring-ctl status` on a node of a cluster: whom it follows, and how the others
+//! are.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! Whoever has confirmed a leader's lease gives its vote to nobody until the lease is over,
-//! whatever it hears meanwhile.
+//! Tests of lease promises. A node that has confirmed a leader's lease gives its vote to nobody
+//! until the lease is over, whatever it hears meanwhile.
 
 use super::super::*;
 use super::world::{CONFIG, TICK_NS};

@@ -1,4 +1,4 @@
-//! What a reader gives is what was written last, whatever is in the way.
+//! Tests of the log reader: it gives what was written last, whatever is in the way.
 
 use std::collections::BTreeMap;
 

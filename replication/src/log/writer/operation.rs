@@ -1,4 +1,4 @@
-//! What a log asks of its caller, and what may become of that.
+//! Disk operations that a log asks of its caller, and their outcomes.
 
 use super::super::buffer::BlockBuffer;
 #[cfg(doc)]

@@ -1,4 +1,4 @@
-//! What of a log that is being written may be read: that which is on stable storage, of segments
+//! The readable part of a log that is being written: that which is on stable storage, of segments
 //! that are not let go.
 
 use super::LogWriter;

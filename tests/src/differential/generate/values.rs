@@ -1,4 +1,4 @@
-//! What fills the places of a template: keys from small pools, so that wrong types happen, and
+//! Values for the places of a template: keys from small pools, so that wrong types happen, and
 //! values on both sides of every bound.
 
 use crate::differential::random::Random;

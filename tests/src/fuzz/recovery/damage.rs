@@ -1,4 +1,4 @@
-//! What befalls the files of a log otherwise than by a crash.
+//! Damage to the files of a log from other causes than a crash.
 
 use engine::rng::Rng;
 use replication::log::limits::BLOCK_BYTES;

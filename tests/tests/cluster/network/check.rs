@@ -1,4 +1,4 @@
-//! What must hold once the faults are over.
+//! Checks that run once the faults are over.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

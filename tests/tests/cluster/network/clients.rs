@@ -1,4 +1,4 @@
-//! What clients do, at whichever node they are, and what they note of it in the history.
+//! Clients at any node, and the history that they record.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! What is done to the nodes, their networks and their disks.
+//! Faults of the nodes, their networks and their disks.
 
 use std::io::Write;
 use std::time::Duration;

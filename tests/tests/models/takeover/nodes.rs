@@ -1,5 +1,4 @@
-//! What the nodes of the model hold, and what each does by itself, in the words of
-//! `server::replica`.
+//! The state and the local steps of the model's nodes, in the words of `server::replica`.
 
 use std::sync::Arc;
 
