@@ -175,35 +175,10 @@ pub fn object_freq(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn object_help(call: &mut Call<'_, '_>) -> CommandResult {
-    write_help(
-        call,
-        "OBJECT",
-        &[
-            "ENCODING <key>",
-            "    Return the kind of internal representation used in order to store the value",
-            "    associated with a <key>.",
-            "FREQ <key>",
-            "    Return the access frequency index of the <key>. The returned integer is",
-            "    proportional to the logarithm of the recent access frequency of the key.",
-            "IDLETIME <key>",
-            "    Return the idle time of the <key>, that is the approximated number of",
-            "    seconds elapsed since the last access to the key.",
-            "REFCOUNT <key>",
-            "    Return the number of references of the value associated with the specified",
-            "    <key>.",
-        ],
-    );
+/// HELP of any container that the engine runs.
+pub fn help(call: &mut Call<'_, '_>) -> CommandResult {
+    super::table::write_help(&mut call.reply, call.args.at(0));
     Ok(())
-}
-
-/// A container's HELP, in the frame that Redis gives it.
-pub fn write_help(call: &mut Call<'_, '_>, name: &str, lines: &[&str]) {
-    call.reply.array(lines.len() + 3);
-    call.reply.simple(&format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
-    lines.iter().for_each(|line| call.reply.simple(line));
-    call.reply.simple("HELP");
-    call.reply.simple("    Print this help.");
 }
 
 pub fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {

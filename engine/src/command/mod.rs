@@ -1,6 +1,6 @@
 //! The commands.
 //!
-//! - [`table`]: the one table, made of [`spec`]s; [`keys`] derives key positions from it.
+//! - [`table`]: the one table, made of [`spec`]s; [`keys`] and [`place`] derive routing from it.
 //! - [`call`]: what a command's code is given.
 //! - The families: [`generic`], [`expiry`], [`sort`], [`string`] with [`lcs`], [`hash`],
 //!   [`set`] with [`set_store`].
@@ -20,6 +20,7 @@ pub mod list;
 pub mod list_move;
 pub mod memory;
 pub mod parse;
+pub mod place;
 pub mod random;
 pub mod scan;
 pub mod set;

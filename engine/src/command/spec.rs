@@ -1,6 +1,8 @@
-//! What the one command table says of a command.
+//! The columns of the command table.
 
-use super::call::Run;
+use super::call::{Run, ServerCommand};
+use super::place::Placement;
+use crate::args::Args;
 
 /// Flags, as COMMAND INFO names them.
 pub mod flag {
@@ -24,9 +26,25 @@ pub mod flag {
     pub const NO_ASYNC_LOADING: u32 = 1 << 17;
     pub const NO_MULTI: u32 = 1 << 18;
     pub const ALLOW_BUSY: u32 = 1 << 19;
-    /// Not one of Redis's: touches every shard, whatever its arguments (FLUSHALL, KEYS, DBSIZE).
+
+    // The following flags are not Redis's, and clients do not see them.
+    /// The reply is a status or a number, whatever the keys hold.
+    pub const BRIEF: u32 = 1 << 23;
+    /// As `BRIEF`, unless GET is among the options behind key and value.
+    pub const BRIEF_WITHOUT_GET: u32 = 1 << 24;
+    /// Runs at once after MULTI.
+    pub const UNQUEUED: u32 = 1 << 25;
+    /// Allowed to a subscriber that speaks RESP2.
+    pub const WHILE_SUBSCRIBED: u32 = 1 << 26;
+    /// Switches replies off or on.
+    pub const SETS_REPLY_MODE: u32 = 1 << 27;
+    /// Counts as an access even after CLIENT NO-TOUCH.
+    pub const TOUCHES: u32 = 1 << 28;
+    /// The first argument is a cursor that names a shard.
+    pub const SHARD_CURSOR: u32 = 1 << 29;
+    /// Touches every shard, whatever its arguments (FLUSHALL, KEYS, DBSIZE).
     pub const ALL_SHARDS: u32 = 1 << 30;
-    /// Not one of Redis's: patterns among the arguments may name any key (SORT).
+    /// Patterns among the arguments may name any key (SORT).
     pub const PATTERN_KEYS: u32 = 1 << 31;
 
     /// In the order in which Redis lists them.
@@ -121,18 +139,97 @@ pub enum Find {
     Unknown,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Flags of a key, as COMMAND INFO prints them: `RO`, `ACCESS` …
+pub type KeyFlags = &'static [&'static str];
+
+#[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
-    /// As COMMAND INFO prints them: `RO`, `ACCESS` …
-    pub flags: &'static [&'static str],
+    pub flags: KeyFlags,
     pub begin: Begin,
     pub find: Find,
+    /// Redis's note in COMMAND INFO.
+    pub note: Option<&'static str>,
+    /// The flags of one call, where they depend on its options.
+    pub flags_by: Option<fn(Args<'_>) -> KeyFlags>,
+}
+
+impl KeySpec {
+    pub const fn new(begin: Begin, find: Find) -> KeySpec {
+        KeySpec { flags: &[], begin, find, note: None, flags_by: None }
+    }
+
+    pub const fn one(at: usize) -> KeySpec {
+        KeySpec::range(at, 0, 1)
+    }
+
+    /// All words from `at` on.
+    pub const fn rest(at: usize) -> KeySpec {
+        KeySpec::range(at, -1, 1)
+    }
+
+    pub const fn range(at: usize, last: i32, step: usize) -> KeySpec {
+        KeySpec::new(Begin::Index(at), Find::Range { last, step, limit: 0 })
+    }
+
+    /// The number of keys stands at `at`, and the keys follow it.
+    pub const fn counted(at: usize, step: usize) -> KeySpec {
+        KeySpec::new(Begin::Index(at), Find::KeyCount { count_index: 0, first: 1, step })
+    }
+
+    pub const fn sort_target() -> KeySpec {
+        KeySpec::new(Begin::Unknown, Find::SortTarget)
+    }
+
+    pub const fn unknown() -> KeySpec {
+        KeySpec::new(Begin::Unknown, Find::Unknown)
+    }
+
+    pub const fn note(self, note: &'static str) -> KeySpec {
+        KeySpec { note: Some(note), ..self }
+    }
+
+    pub const fn flags_by(self, flags_by: fn(Args<'_>) -> KeyFlags) -> KeySpec {
+        KeySpec { flags_by: Some(flags_by), ..self }
+    }
+
+    /// The flags that hold for this call.
+    pub fn flags_for(&self, args: Args<'_>) -> KeyFlags {
+        self.flags_by.map_or(self.flags, |flags_by| flags_by(args))
+    }
+}
+
+/// The disk space that a write frees. The more it frees, the longer a filling disk accepts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Frees {
+    /// It changes only a deadline, or the log may have to hold a whole value.
+    Nothing,
+    Something,
+    Everything,
+}
+
+/// The unit of a blocking command's timeout, and a function that finds its position, if any.
+#[derive(Clone, Copy, Debug)]
+pub enum Timeout {
+    Seconds(fn(Args<'_>) -> Option<usize>),
+    Millis(fn(Args<'_>) -> Option<usize>),
+}
+
+pub fn first_word(_: Args<'_>) -> Option<usize> {
+    Some(1)
+}
+
+pub fn last_word(args: Args<'_>) -> Option<usize> {
+    Some(args.len() - 1)
 }
 
 /// One command or subcommand.
 pub struct CommandSpec {
     /// Lower case; a subcommand's own word without its parent's.
     pub name: &'static str,
+    /// `name`, or `container|name` for a subcommand.
+    pub full_name: &'static str,
+    /// The arguments, in the grammar of `table::syntax`.
+    pub syntax: &'static str,
     /// Words, the name included; negative: at least so many.
     pub arity: i32,
     pub flags: u32,
@@ -142,7 +239,15 @@ pub struct CommandSpec {
     pub since: &'static str,
     pub group: &'static str,
     pub summary: &'static str,
+    /// The time complexity; empty where COMMAND DOCS gives none.
+    pub cost: &'static str,
+    /// Its lines in the container's HELP.
+    pub help: &'static [&'static str],
     pub run: Run,
+    pub placement: Placement,
+    /// `None` for reads, and for writes that may need memory.
+    pub frees: Option<Frees>,
+    pub timeout: Option<Timeout>,
     pub subcommands: &'static [CommandSpec],
 }
 
@@ -153,12 +258,42 @@ impl std::fmt::Debug for CommandSpec {
 }
 
 impl CommandSpec {
-    pub fn has(&self, flags: u32) -> bool {
+    pub const fn has(&self, flags: u32) -> bool {
         self.flags & flags != 0
     }
 
     pub fn arity_fits(&self, words: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         if self.arity >= 0 { words == arity } else { words >= arity }
+    }
+
+    /// Whether it only reads keys.
+    pub fn is_read(&self) -> bool {
+        matches!(self.run, Run::Engine(_)) && self.has(flag::READONLY) && !self.has(flag::WRITE)
+    }
+
+    pub fn runs_inside_multi(&self) -> bool {
+        self.has(flag::UNQUEUED)
+    }
+
+    pub fn runs_while_subscribed(&self) -> bool {
+        self.has(flag::WHILE_SUBSCRIBED)
+    }
+
+    /// Whether it changes its client's subscriptions.
+    pub fn is_subscribe(&self) -> bool {
+        matches!(self.run, Run::Server(ServerCommand::Subscribe))
+    }
+
+    /// Whether it asks how many nodes have the earlier writes.
+    pub fn waits_for_nodes(&self) -> bool {
+        matches!(self.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))
+    }
+
+    /// Whether the reply is a status or a number, whatever the keys hold.
+    #[inline]
+    pub fn answers_briefly(&self, args: Args<'_>) -> bool {
+        self.has(flag::BRIEF)
+            || self.has(flag::BRIEF_WITHOUT_GET) && !(3..args.len()).any(|at| args.is(at, "get"))
     }
 }

@@ -8,6 +8,7 @@ use crate::number::extended::Extended;
 
 use super::call::Call;
 use super::parse::{TimeForm, extended, integer, positive_time};
+use super::spec::KeyFlags;
 
 pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let value = call.space.string(call.args.at(1))?;
@@ -96,6 +97,12 @@ fn time_option(args: Args<'_>, at: usize, before: Option<(TimeForm, usize)>) -> 
     let form = TimeForm::from_option(args.at(at))?;
     let fits = at + 1 < args.len() && before.is_none_or(|(old, _)| old == form);
     fits.then_some(form)
+}
+
+/// SET reads the old value only if it is asked to.
+pub fn set_key_flags(args: Args<'_>) -> KeyFlags {
+    let reads = (3..args.len()).any(|at| args.is(at, "get"));
+    if reads { &["RW", "ACCESS", "UPDATE"] } else { &["OW", "UPDATE"] }
 }
 
 pub fn setnx(call: &mut Call<'_, '_>) -> CommandResult {

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use engine::command::spec::CommandSpec;
-use engine::command::table;
 
 /// Calls of a command of which one is timed. Reading the clock twice costs about a tenth of a small
 /// command, so this is a five-hundredth of its time.
@@ -120,7 +119,7 @@ impl Calls {
     /// By full name.
     pub fn all(&self) -> BTreeMap<String, CallCounts> {
         let known = self.0.iter().filter(|(_, c)| c.calls + c.rejected + c.failed > 0);
-        known.filter_map(|(spec, counts)| Some((table::full_name((*spec)?), *counts))).collect()
+        known.filter_map(|(spec, counts)| Some(((*spec)?.full_name.into(), *counts))).collect()
     }
 }
 
@@ -142,6 +141,7 @@ pub fn info_commandstats(calls: &BTreeMap<String, CallCounts>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engine::command::table;
 
     fn spec(name: &str) -> &'static CommandSpec {
         table::find(name.as_bytes()).unwrap()

@@ -1,7 +1,6 @@
 //! CLIENT: who is connected, and steering connections.
 
 use engine::args::Args;
-use engine::command::table;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
 
@@ -202,7 +201,7 @@ impl Core {
             c.transaction.as_ref().map_or(0, Transaction::memory_bytes),
             c.replies.unsent_bytes(),
             c.memory_bytes(),
-            c.last_command.map_or("NULL".into(), table::full_name),
+            c.last_command.map_or("NULL", |spec| spec.full_name),
             if c.protocol == Protocol::Resp3 { 3 } else { 2 },
             String::from_utf8_lossy(&c.library_name),
             String::from_utf8_lossy(&c.library_version),

@@ -7,14 +7,12 @@ use engine::command::spec::flag::{
     self, ADMIN, BLOCKING, FAST, PROTECTED, PUBSUB, READONLY, WRITE,
 };
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec, category};
-use engine::command::table;
-use engine::command::table::notes::note_of;
+use engine::command::table::{self, find_command};
 use engine::reply::Reply;
 
 use super::docs::write_docs;
 use crate::connection::Connection;
 use crate::core::Core;
-use crate::dispatch::local::find_command;
 
 impl Core {
     pub(crate) fn command_command(
@@ -29,7 +27,7 @@ impl Core {
                 reply.array(args.len() - 2);
                 for name in args.iter_from(2) {
                     match find_by_full_name(name) {
-                        Some((spec, parent)) => write_info(reply, spec, parent),
+                        Some(spec) => write_info(reply, spec),
                         None => reply.null(),
                     }
                 }
@@ -40,18 +38,18 @@ impl Core {
             "docs" => write_docs(reply, args),
             _ => {
                 reply.array(table::all().count());
-                table::all().for_each(|spec| write_info(reply, spec, None));
+                table::all().for_each(|spec| write_info(reply, spec));
             }
         });
     }
 }
 
-pub fn find_by_full_name(name: &[u8]) -> Option<(&'static CommandSpec, Option<&'static str>)> {
+pub fn find_by_full_name(name: &[u8]) -> Option<&'static CommandSpec> {
     match name.iter().position(|b| *b == b'|') {
-        None => table::find(name).map(|spec| (spec, None)),
+        None => table::find(name),
         Some(bar) => {
             let parent = table::find(&name[..bar])?;
-            Some((table::find_subcommand(parent, &name[bar + 1..])?, Some(parent.name)))
+            table::find_subcommand(parent, &name[bar + 1..])
         }
     }
 }
@@ -83,12 +81,9 @@ fn has_movable_keys(spec: &CommandSpec) -> bool {
         .all(|key| matches!((key.begin, key.find), (Begin::Index(_), Find::Range { .. })))
 }
 
-fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec, parent: Option<&str>) {
+fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
     reply.array(10);
-    match parent {
-        Some(parent) => reply.bulk(format!("{parent}|{}", spec.name).as_bytes()),
-        None => reply.bulk(spec.name.as_bytes()),
-    }
+    reply.bulk(spec.full_name.as_bytes());
     reply.integer(i64::from(spec.arity));
     let flags: Vec<&str> = flag::NAMES
         .iter()
@@ -106,14 +101,10 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec, parent: Option<&str>) {
     reply.set(spec.tips.len());
     spec.tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
     reply.set(spec.keys.len());
-    for (place, key) in spec.keys.iter().enumerate() {
-        // No subcommand has notes.
-        let note = parent.is_none().then(|| note_of(spec.name, place)).flatten();
-        write_key_spec(reply, key, note);
-    }
+    spec.keys.iter().for_each(|key| write_key_spec(reply, key));
     let subcommands = shown_subcommands(spec);
     reply.set(subcommands.len());
-    subcommands.iter().for_each(|sub| write_info(reply, sub, Some(spec.name)));
+    subcommands.iter().for_each(|sub| write_info(reply, sub));
 }
 
 /// The subcommands that clients are told of: DEBUG's are for developers.
@@ -169,9 +160,9 @@ fn shown_flag(flag: &str) -> String {
     if flag.len() == 2 { flag.to_owned() } else { flag.to_lowercase() }
 }
 
-fn write_key_spec(reply: &mut Reply<'_>, key: &KeySpec, note: Option<&str>) {
-    reply.map(3 + usize::from(note.is_some()));
-    if let Some(note) = note {
+fn write_key_spec(reply: &mut Reply<'_>, key: &KeySpec) {
+    reply.map(3 + usize::from(key.note.is_some()));
+    if let Some(note) = key.note {
         reply.bulk(b"notes");
         reply.bulk(note.as_bytes());
     }
@@ -300,20 +291,9 @@ fn write_keys(reply: &mut Reply<'_>, args: Args<'_>, with_flags: bool) {
         for at in key_positions(&one, args).unwrap_or_default() {
             reply.array(2);
             reply.bulk(args.at(at as usize));
-            let flags = flags_of_keys(spec, key_spec, args);
+            let flags = key_spec.flags_for(args);
             reply.set(flags.len());
             flags.iter().for_each(|flag| reply.simple(&shown_flag(flag)));
         }
-    }
-}
-
-/// What is done to keys. SET reads the old value only if it is asked to.
-fn flags_of_keys(spec: &CommandSpec, key: &KeySpec, args: Args<'_>) -> &'static [&'static str] {
-    match spec.name {
-        "set" if args.tail(3).iter_from(0).any(|word| word.eq_ignore_ascii_case(b"get")) => {
-            &["RW", "ACCESS", "UPDATE"]
-        }
-        "set" => &["OW", "UPDATE"],
-        _ => key.flags,
     }
 }

@@ -3,7 +3,6 @@
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::table;
-use engine::command::table::complexity::complexity_of;
 use engine::command::table::syntax::{Argument, arguments_of};
 use engine::reply::Reply;
 
@@ -12,22 +11,18 @@ use super::command_command::find_by_full_name;
 pub fn write_docs(reply: &mut Reply<'_>, args: Args<'_>) {
     if args.len() == 2 {
         reply.map(table::all().count());
-        table::all().for_each(|spec| write_named(reply, spec, None));
+        table::all().for_each(|spec| write_named(reply, spec));
         return;
     }
     let found: Vec<_> = args.iter_from(2).filter_map(find_by_full_name).collect();
     reply.map(found.len());
-    found.into_iter().for_each(|(spec, parent)| write_named(reply, spec, parent));
+    found.into_iter().for_each(|spec| write_named(reply, spec));
 }
 
-fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec, parent: Option<&str>) {
-    let name = match parent {
-        Some(parent) => format!("{parent}|{}", spec.name),
-        None => spec.name.to_owned(),
-    };
-    reply.bulk(name.as_bytes());
-    let complexity = complexity_of(&name);
-    let arguments = arguments_of(&name);
+fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec) {
+    reply.bulk(spec.full_name.as_bytes());
+    let complexity = Some(spec.cost).filter(|cost| !cost.is_empty());
+    let arguments = &arguments_of(spec);
     let subcommands = super::command_command::shown_subcommands(spec);
     let optional = [complexity.is_some(), !arguments.is_empty(), !subcommands.is_empty()];
     reply.map(3 + optional.into_iter().filter(|there| *there).count());
@@ -43,7 +38,7 @@ fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec, parent: Option<&str>) 
     if !subcommands.is_empty() {
         reply.bulk(b"subcommands");
         reply.map(subcommands.len());
-        subcommands.iter().for_each(|sub| write_named(reply, sub, Some(spec.name)));
+        subcommands.iter().for_each(|sub| write_named(reply, sub));
     }
 }
 

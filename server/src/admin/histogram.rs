@@ -3,12 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 
 use super::everywhere::Answer;
-use crate::dispatch::local::full_name;
 
 /// The first bucket ends at 1 µs, each further one at twice the one before; the last holds what is
 /// beyond.
@@ -44,10 +42,10 @@ fn bucket_end_ns(bucket: usize) -> u64 {
 pub struct Histograms(HashMap<usize, (String, Histogram)>);
 
 impl Histograms {
-    pub fn add(&mut self, spec: &'static CommandSpec, args: Args<'_>, ns: u64) {
+    pub fn add(&mut self, spec: &'static CommandSpec, ns: u64) {
         let key = std::ptr::from_ref(spec) as usize;
         let place =
-            self.0.entry(key).or_insert_with(|| (full_name(spec, args), Default::default()));
+            self.0.entry(key).or_insert_with(|| (spec.full_name.into(), Default::default()));
         place.1.add(ns);
     }
 

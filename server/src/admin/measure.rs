@@ -184,7 +184,7 @@ impl Core {
         self.forwards.spend(meanwhile);
         let unix_s = self.now.unix_us / 1_000_000;
         if self.measures.tracking {
-            self.measures.histograms.add(spec, args, ns);
+            self.measures.histograms.add(spec, ns);
         }
         let event = if spec.has(FAST) { "fast-command" } else { "command" };
         self.measures.note_event(event, ns, unix_s);

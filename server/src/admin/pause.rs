@@ -5,13 +5,13 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{MAY_REPLICATE, WRITE};
+use engine::command::table::{find_command, unknown_or_arity};
 use engine::number::parse_i64;
 
 use super::everywhere::{Purpose, Question};
 use crate::connection::{Connection, Waiting};
 use crate::core::Core;
 use crate::core::io::ConnId;
-use crate::dispatch::local::{find_command, unknown_or_arity};
 use crate::replica::serving::Serving;
 
 #[derive(Default)]

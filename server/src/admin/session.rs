@@ -5,6 +5,7 @@ use engine::args::Args;
 use engine::command::call::ServerCommand;
 use engine::command::parse;
 use engine::command::spec::CommandSpec;
+use engine::command::table::write_help;
 use engine::reply::Protocol;
 
 use super::everywhere::{Purpose, Question};
@@ -64,7 +65,9 @@ impl Core {
             ServerCommand::Config => self.config_command(connection, spec.name, args),
             ServerCommand::Info => self.info(connection, args),
             ServerCommand::Command => self.command_command(connection, spec, args),
-            ServerCommand::Help => self.help(connection, args),
+            ServerCommand::Help => {
+                self.reply_with(connection, |reply| write_help(reply, args.at(0)))
+            }
             ServerCommand::Slowlog => self.slowlog_command(connection, spec.name, args),
             ServerCommand::Latency => self.latency_command(connection, spec.name, args),
             ServerCommand::Memory => self.memory_command(connection, spec.name),

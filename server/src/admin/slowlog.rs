@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
+use engine::command::table::unknown_or_arity;
 use engine::number::parse_i64;
 use engine::reply::Reply;
 
@@ -12,7 +13,6 @@ use super::everywhere::{Answer, Purpose, Question};
 use super::redact::is_secret;
 use crate::connection::Connection;
 use crate::core::Core;
-use crate::dispatch::local::unknown_or_arity;
 
 /// Words of a command that are kept, and bytes of each: Redis's.
 const WORDS_MAX: usize = 32;
@@ -167,7 +167,7 @@ pub fn write_entries(reply: &mut Reply<'_>, answers: &[Answer], count: usize) {
 
 #[cfg(test)]
 mod tests {
-    use engine::command::table;
+    use engine::command::table::{self};
 
     use super::*;
 

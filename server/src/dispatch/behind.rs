@@ -9,11 +9,6 @@ use engine::command::spec::CommandSpec;
 use crate::connection::{Connection, Waiting};
 use crate::core::Core;
 
-/// Whether a command asks which nodes have what was written before.
-pub fn waits_for_nodes(spec: &CommandSpec) -> bool {
-    matches!(spec.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))
-}
-
 /// A command without a reply rests on this entry.
 pub fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
     match unreleased.iter_mut().find(|(noted, _)| *noted == shard) {

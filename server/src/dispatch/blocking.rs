@@ -4,11 +4,12 @@
 use engine::args::OwnedArgs;
 use engine::command::call::{Block, ServedBy};
 use engine::command::spec::category::SORTEDSET;
+use engine::command::table::find_command;
 use engine::keyspace::waiters::{Awaited, Waiter};
 use engine::reply::Reply;
 use replication::fault::{Fault, is_planted};
 
-use super::local::{Caller, find_command};
+use super::local::Caller;
 use super::parked::Parked;
 use super::patience::with_rest;
 use super::route::{Route, ShardSet};

@@ -5,15 +5,15 @@
 //! may need memory, and between turns. What goes is in the log as a deletion.
 
 use engine::args::OwnedArgs;
-use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{DENYOOM, WRITE};
+use engine::command::spec::{CommandSpec, Frees};
+use engine::command::table::find_command;
 use engine::effect::bytes_of_words;
 use engine::error::CommandError;
 use replication::log::{Lack, LogWriter};
 
 use crate::core::Core;
 use crate::core::message::Message;
-use crate::dispatch::local::find_command;
 use crate::dispatch::route::ShardSet;
 use crate::limits::{
     EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
@@ -34,21 +34,6 @@ const NO_DESCRIPTORS: &str = "MISCONF The log cannot grow because too many files
 
 const GONE: &str = "MISCONF The files of the log were removed from the data directory. Writes are \
                     refused until they are back; reads go on.";
-
-/// Commands that need no memory and free no space: the log may have to hold all of a value, or keys
-/// only get another time.
-const FREE_NOTHING: [&str; 10] = [
-    "move",
-    "rename",
-    "renamenx",
-    "swapdb",
-    "expire",
-    "expireat",
-    "pexpire",
-    "pexpireat",
-    "persist",
-    "getex",
-];
 
 fn refusal(lack: Lack) -> &'static str {
     match lack {
@@ -172,11 +157,10 @@ impl Core {
         }
         self.look_for_log(true);
         let lack = self.lack_of_log()?;
-        let deletes = !spec.has(DENYOOM) && !FREE_NOTHING.contains(&spec.name);
-        match spec.name {
-            "flushall" | "flushdb" => self.log.as_ref()?.exhausted_for().map(refusal),
-            _ if deletes => self.refuse_entries(),
-            _ => Some(self.say_lack(lack)),
+        match spec.frees {
+            Some(Frees::Everything) => self.log.as_ref()?.exhausted_for().map(refusal),
+            Some(Frees::Something) => self.refuse_entries(),
+            Some(Frees::Nothing) | None => Some(self.say_lack(lack)),
         }
     }
 

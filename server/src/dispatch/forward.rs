@@ -112,18 +112,6 @@ impl Forwards {
     }
 }
 
-/// Whether the answer is a status or a number, whatever the keys hold.
-fn answers_briefly(spec: &CommandSpec, args: Args<'_>) -> bool {
-    match spec.name {
-        // Not with GET, which gives the value before.
-        "set" => (3..args.len()).all(|at| !args.at(at).eq_ignore_ascii_case(b"get")),
-        "append" | "decr" | "decrby" | "del" | "expire" | "hdel" | "hincrby" | "hmset" | "hset"
-        | "hsetnx" | "incr" | "incrby" | "lpush" | "lpushx" | "pexpire" | "psetex" | "rpush"
-        | "rpushx" | "sadd" | "setex" | "setnx" | "srem" | "unlink" | "zadd" | "zrem" => true,
-        _ => false,
-    }
-}
-
 impl Core {
     /// Sends a command to its shard's core and keeps a place for the answer.
     pub(crate) fn forward(
@@ -134,7 +122,7 @@ impl Core {
         args: Args<'_>,
     ) {
         let ticket = self.next_ticket();
-        connection.expect_forwarded(ticket, answers_briefly(spec, args), args.span_bytes());
+        connection.expect_forwarded(ticket, spec.answers_briefly(args), args.span_bytes());
         let head = ForwardedHead {
             spec,
             conn: connection.id,

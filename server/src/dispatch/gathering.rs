@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::table::find_command;
 use engine::keyspace::Shard;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_planted};
@@ -293,7 +294,7 @@ impl Core {
             }
         };
         let args = command.as_args();
-        if let Ok(spec) = super::local::find_command(args) {
+        if let Ok(spec) = find_command(args) {
             let needed = self.shards_needed(spec, args);
             if !needed.iter().all(|shard| self.shards.holds(usize::from(*shard))) {
                 // The trip was for what it waited with before, until CLIENT UNBLOCK.

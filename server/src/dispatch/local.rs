@@ -5,10 +5,12 @@ use std::borrow::Cow;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, ServerCommand};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, DENYOOM, NO_AUTH, NO_MULTI, PROTECTED, WRITE};
-use engine::command::table;
+use engine::command::spec::flag::{
+    BLOCKING, DENYOOM, NO_AUTH, NO_MULTI, PROTECTED, TOUCHES, WRITE,
+};
+use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::effect::bytes_of_words;
-use engine::error::{CommandError, c_text};
+use engine::error::CommandError;
 use engine::keyspace::Space;
 use engine::reply::{Protocol, Reply};
 use replication::fault::{Fault, is_planted};
@@ -23,12 +25,9 @@ use crate::connection::replies::{Hold, Part};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::core::io::ConnId;
-use crate::pubsub::subscribe::{is_subscribe, refused_while_subscribed, runs_while_subscribed};
+use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::serving::Serving;
 use crate::tunnel::words;
-
-/// Longest part of an unknown command's arguments that its error repeats, as in Redis.
-const ECHOED_ARGUMENTS_BYTES_MAX: usize = 128;
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.
@@ -107,7 +106,7 @@ impl Core {
         if connection.transaction.is_none() {
             return self.dispatch(connection, spec, args);
         }
-        if !runs_inside_multi(spec) {
+        if !spec.runs_inside_multi() {
             if let Some(refusal) = self.refuse_queueing(spec) {
                 if let Some(transaction) = &mut connection.transaction {
                     transaction.failed = true;
@@ -229,7 +228,7 @@ impl Core {
         }
         let keeps_expired = self.pause.is_on() || !self.decides();
         let mut space = Space::new(&mut self.shards, &self.settings, who.db, self.now.unix_ms);
-        space.notes_access = !who.no_touch || spec.name == "touch";
+        space.notes_access = !who.no_touch || spec.has(TOUCHES);
         space.keeps_expired = keeps_expired && !spec.has(WRITE);
         let mut call = Call { args, space, reply, rng: &mut self.rng, block: None };
         let failed = call::run(handler, !spec.has(WRITE), &mut call);
@@ -366,7 +365,7 @@ impl Core {
                 self.check_protected(connection)?;
                 return Err(unknown_or_arity(args));
             }
-            Ok(spec) => return Err(engine::error::wrong_arity(&full_name(spec, args))),
+            Ok(spec) => return Err(engine::error::wrong_arity(spec.full_name)),
             Err(error) => {
                 if table::find(args.at(0)).is_some_and(|parent| parent.has(PROTECTED)) {
                     self.check_protected(connection)?;
@@ -383,11 +382,11 @@ impl Core {
         }
         if connection.is_subscribed()
             && connection.protocol == Protocol::Resp2
-            && !runs_while_subscribed(spec)
+            && !spec.runs_while_subscribed()
         {
-            return Err(refused_while_subscribed(&full_name(spec, args)));
+            return Err(refused_while_subscribed(spec.full_name));
         }
-        if connection.transaction.is_some() && (spec.has(NO_MULTI) || is_subscribe(spec)) {
+        if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe()) {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
         }
         Ok(spec)
@@ -412,68 +411,6 @@ pub struct Caller {
 impl Caller {
     pub fn of(connection: &Connection) -> Caller {
         Caller { db: connection.db, protocol: connection.protocol, no_touch: connection.no_touch }
-    }
-}
-
-/// A container that does not tell apart what it does not know from what has too few words.
-pub fn unknown_or_arity(args: Args<'_>) -> CommandError {
-    let name = args.at(0).to_ascii_uppercase();
-    let sub = truncated(args.at(1), ECHOED_ARGUMENTS_BYTES_MAX);
-    let before = &b"ERR unknown subcommand or wrong number of arguments for '"[..];
-    CommandError::from_text([before, sub, b"'. Try ", &name, b" HELP."].concat())
-}
-
-pub(crate) fn runs_inside_multi(spec: &CommandSpec) -> bool {
-    matches!(
-        spec.run,
-        Run::Server(
-            ServerCommand::Exec
-                | ServerCommand::Discard
-                | ServerCommand::Multi
-                | ServerCommand::Watch
-                | ServerCommand::Quit
-                | ServerCommand::Reset
-        )
-    )
-}
-
-/// The command that these words name, a container's subcommand if it is one.
-pub fn find_command(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
-    let Some(spec) = table::find(args.at(0)) else { return Err(unknown_command(args)) };
-    if spec.subcommands.is_empty() || args.len() == 1 {
-        return Ok(spec);
-    }
-    table::find_subcommand(spec, args.at(1)).ok_or_else(|| {
-        let name = spec.name.to_uppercase();
-        let sub = truncated(args.at(1), ECHOED_ARGUMENTS_BYTES_MAX);
-        let parts = [&b"ERR unknown subcommand '"[..], sub, b"'. Try ", name.as_bytes(), b" HELP."];
-        CommandError::from_text(parts.concat())
-    })
-}
-
-fn truncated(text: &[u8], len_max: usize) -> &[u8] {
-    c_text(&text[..text.len().min(len_max)])
-}
-
-fn unknown_command(args: Args<'_>) -> CommandError {
-    let name = truncated(args.at(0), ECHOED_ARGUMENTS_BYTES_MAX);
-    let mut text = [&b"ERR unknown command '"[..], name, b"', with args beginning with: "].concat();
-    let start = text.len();
-    for word in args.iter_from(1) {
-        let room = ECHOED_ARGUMENTS_BYTES_MAX.saturating_sub(text.len() - start);
-        if room == 0 {
-            break;
-        }
-        text.extend_from_slice(&[b"'", truncated(word, room), b"' "].concat());
-    }
-    CommandError::from_text(text)
-}
-
-/// `name`, or `container|sub` for a subcommand, as errors give it.
-pub fn full_name(spec: &CommandSpec, args: Args<'_>) -> String {
-    match table::find(args.at(0)) {
-        Some(parent) if !std::ptr::eq(parent, spec) => format!("{}|{}", parent.name, spec.name),
-        _ => spec.name.to_owned(),
     }
 }
 

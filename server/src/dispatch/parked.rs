@@ -2,9 +2,9 @@
 //! Once it is home they run in as many turns as they take, and nothing overtakes them.
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
 
-use super::local::find_command;
 use super::route::ShardSet;
 use crate::connection::{Connection, Waiting};
 use crate::core::Core;

@@ -3,12 +3,9 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::list_move::parse_timeout;
-use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::BLOCKING;
+use engine::command::spec::{CommandSpec, Timeout};
+use engine::command::table::find_command;
 use engine::number::parse_i64;
-
-use super::behind::waits_for_nodes;
-use super::local::find_command;
 
 /// Of a command that waits for a bounded time.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +21,10 @@ pub struct Patience {
 impl Patience {
     /// `None` for a command that waits for nothing, for ever, or for a time that is none.
     pub fn of(spec: &CommandSpec, args: Args<'_>) -> Option<Patience> {
-        if !spec.has(BLOCKING) {
-            return None;
-        }
-        let in_ms = waits_for_nodes(spec);
-        let place = if matches!(spec.name, "blmpop" | "bzmpop") { 1 } else { args.len() - 1 };
+        let (in_ms, place) = match spec.timeout? {
+            Timeout::Seconds(find) => (false, find(args)?),
+            Timeout::Millis(find) => (true, find(args)?),
+        };
         let timeout_ms = match in_ms {
             true => u64::try_from(parse_i64(args.at(place))?).ok()?,
             false => parse_timeout(args.at(place), 0).ok()?,

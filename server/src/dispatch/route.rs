@@ -4,6 +4,7 @@ use engine::args::Args;
 use engine::command::keys::{key_positions, needs_all_shards};
 use engine::command::scan;
 use engine::command::spec::flag::PUBSUB;
+use engine::command::spec::flag::SHARD_CURSOR;
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use smallvec::SmallVec;
 
@@ -36,7 +37,7 @@ impl Core {
             needed.push(self.shards.shard_of(args.at(at)) as u16);
             return needed;
         }
-        if spec.name == "scan" {
+        if spec.has(SHARD_CURSOR) {
             let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
             let first = scan::shard_of_cursor(cursor, self.shards.count());
             needed.push(first as u16);

@@ -6,13 +6,13 @@ use std::borrow::Cow;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
+use engine::command::table::find_command;
 use engine::error::CommandError;
 use engine::keyspace::Space;
 use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Reply;
 
-use super::behind::waits_for_nodes;
-use super::local::{Caller, find_command};
+use super::local::Caller;
 use super::parked::Parked;
 use super::route::{ShardSet, add_shard};
 use crate::connection::watched::WatchedKey;
@@ -31,7 +31,7 @@ impl Core {
     ) {
         let command = OwnedArgs::copy_of(args);
         if let Some(transaction) = &mut connection.transaction {
-            transaction.waits |= waits_for_nodes(spec);
+            transaction.waits |= spec.waits_for_nodes();
             transaction.add(command);
         }
         self.reply_with(connection, |reply| reply.simple("QUEUED"));

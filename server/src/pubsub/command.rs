@@ -1,12 +1,12 @@
 //! PUBSUB: who listens to what, on all cores. Each core knows.
 
 use engine::args::Args;
+use engine::command::table::unknown_or_arity;
 
 use super::Kind;
 use super::directory::Topic;
 use crate::connection::Connection;
 use crate::core::Core;
-use crate::dispatch::local::unknown_or_arity;
 
 impl Core {
     pub(crate) fn pubsub_command(

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use engine::args::Args;
-use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use replication::fault::{Fault, is_planted};
 
@@ -44,11 +43,6 @@ impl Publication {
     pub fn bytes(&self) -> usize {
         self.bytes.len() + OVERHEAD_BYTES
     }
-}
-
-/// Whether a command publishes.
-pub fn is_publish(spec: &CommandSpec) -> bool {
-    matches!(spec.run, Run::Server(ServerCommand::Publish))
 }
 
 impl Core {

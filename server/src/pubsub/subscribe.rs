@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use engine::args::Args;
-use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::reply::Reply;
@@ -25,26 +24,6 @@ pub struct Change {
     pub kind: Kind,
     pub comes: bool,
     pub names: Arc<[Name]>,
-}
-
-/// Whether a command changes what its client listens to.
-pub fn is_subscribe(spec: &CommandSpec) -> bool {
-    matches!(spec.run, Run::Server(ServerCommand::Subscribe))
-}
-
-/// Whether a client that speaks RESP2 may run it while it listens, where everything that comes is
-/// a message.
-pub fn runs_while_subscribed(spec: &CommandSpec) -> bool {
-    match spec.run {
-        Run::Server(command) => matches!(
-            command,
-            ServerCommand::Subscribe
-                | ServerCommand::Ping
-                | ServerCommand::Quit
-                | ServerCommand::Reset
-        ),
-        _ => false,
-    }
 }
 
 pub fn refused_while_subscribed(full_name: &str) -> CommandError {

@@ -1,7 +1,7 @@
 //! What clients may do on this node: everything where it leads and holds the lease, reads of what
 //! it has applied where it follows and they have asked for that, nothing for the moment in between.
 
-use engine::command::call::{Run, ServerCommand};
+use engine::command::call::Run;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, WRITE};
 use replication::buggify::{Point, is_taken};
@@ -162,11 +162,7 @@ impl Core {
         spec: &CommandSpec,
     ) -> Option<String> {
         let Serving::AsReplica(leader) = self.replicas.serving else { return None };
-        let acts = match spec.run {
-            Run::Engine(_) => true,
-            Run::Container => false,
-            Run::Server(command) => needs_primary(command),
-        };
+        let acts = matches!(spec.run, Run::Engine(_)) || spec.needs_primary();
         if let Some(why) = self.membership.out.filter(|_| acts) {
             return Some(why.refusal().into());
         }
@@ -176,12 +172,7 @@ impl Core {
         if spec.has(WRITE) {
             return Some(READ_ONLY.into());
         }
-        let reads = match spec.run {
-            Run::Engine(_) => spec.has(READONLY),
-            Run::Container => false,
-            Run::Server(command) => needs_primary(command),
-        };
-        if !reads || connection.reads_replica || is_planted(Fault::FollowerAnswers) {
+        if !spec.needs_primary() || connection.reads_replica || is_planted(Fault::FollowerAnswers) {
             return None;
         }
         Some(match leader {
@@ -194,16 +185,4 @@ impl Core {
             .into(),
         })
     }
-}
-
-/// Of the server's own commands those that are about the primary's data or clients.
-fn needs_primary(command: ServerCommand) -> bool {
-    matches!(
-        command,
-        ServerCommand::Exec
-            | ServerCommand::Watch
-            | ServerCommand::Publish
-            | ServerCommand::Pubsub
-            | ServerCommand::Subscribe
-    )
 }

@@ -6,8 +6,10 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
+use engine::command::place::{ClientState, Place};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, READONLY, WRITE};
+use engine::command::spec::flag::{BLOCKING, SETS_REPLY_MODE};
+use engine::command::table::find_command;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 
@@ -16,22 +18,9 @@ use super::words::{session_of, write_command};
 use super::{Tunnel, Until};
 use crate::connection::{Connection, Waiting};
 use crate::core::Core;
-use crate::dispatch::behind::waits_for_nodes;
-use crate::dispatch::local::{find_command, runs_inside_multi};
 use crate::dispatch::patience::Patience;
 use crate::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
-use crate::pubsub::subscribe::is_subscribe;
 use crate::replica::serving::Serving;
-
-/// Where a command runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
-    Primary,
-    /// On this node, which answers at once: it is about the connection.
-    Session,
-    /// On this node.
-    Node,
-}
 
 impl Core {
     /// Runs a command where another node leads.
@@ -52,8 +41,8 @@ impl Core {
             self.measures.calls.reject(spec);
             return self.refuse(connection, args, text.into_bytes().into());
         }
-        if connection.transaction.is_some() && !runs_inside_multi(spec) {
-            return self.behind(connection, |core, connection| match is_client_reply(spec) {
+        if connection.transaction.is_some() && !spec.runs_inside_multi() {
+            return self.behind(connection, |core, connection| match spec.has(SETS_REPLY_MODE) {
                 true => core.refuse_in_transaction(connection),
                 false => core.queue_command(connection, spec, args),
             });
@@ -152,15 +141,15 @@ impl Core {
         let passed = Passed {
             kind,
             silent: connection.is_silent(),
-            harmless: is_read(spec) || waits_for_nodes(spec) || is_subscribe(spec),
-            reads: is_read(spec),
+            harmless: spec.is_read() || spec.waits_for_nodes() || spec.is_subscribe(),
+            reads: spec.is_read(),
             blocking: spec.has(BLOCKING),
             patience: Patience::of(spec, args).map(Box::new),
             protocol: connection.protocol,
             ..Passed::default()
         };
         self.pass(connection, passed, |text| write_command(text, args.iter_from(0)));
-        if is_subscribe(spec) && !connection.closing {
+        if spec.is_subscribe() && !connection.closing {
             // What is answered here depends on what it listens to.
             self.wait_beside_tunnel(connection, None, Until::Empty);
         }
@@ -221,7 +210,7 @@ impl Core {
         let needs_primary = |spec: &CommandSpec| {
             // Who listens there is told in step with his messages.
             place_of(connection, spec) == Place::Primary
-                || connection.subscribed_upstream && changes_session(spec)
+                || connection.subscribed_upstream && spec.changes_session()
         };
         if !watches && !queued().any(needs_primary) {
             return self.run_on_node(connection, spec, args);
@@ -233,13 +222,14 @@ impl Core {
                 Until::Local,
             );
         }
-        let session = |command: &&OwnedArgs| specs(command).is_some_and(changes_session);
+        let session =
+            |command: &&OwnedArgs| specs(command).is_some_and(CommandSpec::changes_session);
         let after: Vec<OwnedArgs> =
             transaction.commands().iter().filter(session).cloned().collect();
         let passed = Passed {
             kind: Kind::Exec,
             silent: connection.is_silent(),
-            harmless: queued().all(is_read),
+            harmless: queued().all(CommandSpec::is_read),
             reads: true,
             hidden: 1 + transaction.commands().len(),
             protocol: connection.protocol,
@@ -376,73 +366,11 @@ impl Core {
     }
 }
 
-fn is_client_reply(spec: &CommandSpec) -> bool {
-    matches!(spec.run, Run::Server(ServerCommand::ClientCommand)) && spec.name == "reply"
-}
-
-fn is_read(spec: &CommandSpec) -> bool {
-    matches!(spec.run, Run::Engine(_)) && spec.has(READONLY) && !spec.has(WRITE)
-}
-
 /// Which node a client's command is for, where another one leads than the one it is connected to.
 fn place_of(connection: &Connection, spec: &CommandSpec) -> Place {
     // Between WATCH and EXEC what is read must be as new as what is watched.
     let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
     let reads_here = connection.reads_replica && !watches || is_planted(Fault::FollowerAnswers);
-    match spec.run {
-        Run::Engine(_) if is_read(spec) && reads_here => Place::Node,
-        Run::Engine(_) if spec.has(WRITE | READONLY) => Place::Primary,
-        Run::Engine(_) | Run::Container => Place::Node,
-        Run::Server(command) => match command {
-            ServerCommand::Watch if connection.transaction.is_some() => Place::Session,
-            ServerCommand::Watch | ServerCommand::Exec => Place::Primary,
-            ServerCommand::Unwatch if watches => Place::Primary,
-            ServerCommand::Wait | ServerCommand::Waitaof => Place::Primary,
-            ServerCommand::Publish | ServerCommand::Pubsub | ServerCommand::Subscribe => {
-                Place::Primary
-            }
-            ServerCommand::Reset if connection.subscribed_upstream => Place::Node,
-            // With READONLY, as this node sees them.
-            ServerCommand::Nodes if !reads_here => Place::Primary,
-            ServerCommand::ClientCommand => match spec.name {
-                "list" | "kill" | "unblock" | "pause" | "unpause" => match reads_here {
-                    true => Place::Node,
-                    false => Place::Primary,
-                },
-                "info" if connection.subscribed_upstream => Place::Primary,
-                _ => Place::Session,
-            },
-            ServerCommand::Asking
-            | ServerCommand::Auth
-            | ServerCommand::Command
-            | ServerCommand::Discard
-            | ServerCommand::Echo
-            | ServerCommand::Hello
-            | ServerCommand::Help
-            | ServerCommand::Multi
-            | ServerCommand::Ping
-            | ServerCommand::Reset
-            | ServerCommand::Select
-            | ServerCommand::Time
-            | ServerCommand::Unwatch => Place::Session,
-            _ => Place::Node,
-        },
-    }
-}
-
-/// Whether a command of a transaction leaves something that holds for the commands behind it.
-fn changes_session(spec: &CommandSpec) -> bool {
-    match spec.run {
-        Run::Server(ServerCommand::ClientCommand) => {
-            matches!(spec.name, "setname" | "setinfo" | "no-evict" | "no-touch")
-        }
-        Run::Server(command) => matches!(
-            command,
-            ServerCommand::Asking
-                | ServerCommand::Auth
-                | ServerCommand::Hello
-                | ServerCommand::Select
-        ),
-        _ => false,
-    }
+    let (in_multi, subscribed) = (connection.transaction.is_some(), connection.subscribed_upstream);
+    spec.place(ClientState { reads_here, watches, in_multi, subscribed })
 }

@@ -1,445 +1,273 @@
-//! Rows of the command table: watching and steering a server.
+//! Rows of the command table: monitoring and administration.
 
-use crate::command::call::{Run, ServerCommand};
-use crate::command::memory;
-use crate::command::spec::category::{ADMIN as ADMIN_CATEGORY, CONNECTION, DANGEROUS};
-use crate::command::spec::flag::{
-    ADMIN, BLOCKING, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE,
+use super::row::commands;
+use crate::command::call::ServerCommand::{
+    Asking, Bgsave, Help, Lastsave, Latency, Lolwut, Memory, Role, Save, Slowlog, Wait, Waitaof,
 };
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use crate::command::memory;
+use crate::command::spec::last_word;
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "asking",
-        arity: 1,
-        flags: FAST,
-        categories: CONNECTION,
-        keys: &[],
-        tips: &[],
-        since: "3.0.0",
-        group: "cluster",
+commands! {
+    "asking" "" {
         summary: "Lets the next command reach a slot that is being moved.",
-        run: Run::Server(ServerCommand::Asking),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "bgsave",
-        arity: -1,
-        flags: NO_ASYNC_LOADING | ADMIN | NOSCRIPT,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "1.0.0",
-        group: "server",
+        group: "cluster", since: "3.0.0", cost: "O(1)",
+        arity: 1, flags: [FAST], acl: [CONNECTION], keys: [],
+        run: Server(Asking), place: SessionChange,
+    }
+    "bgsave" "[SCHEDULE]" {
         summary: "Begins checkpoints of all shards.",
-        run: Run::Server(ServerCommand::Bgsave),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "save",
-        arity: 1,
-        flags: NO_ASYNC_LOADING | ADMIN | NOSCRIPT | NO_MULTI,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "1.0.0",
-        group: "server",
+        group: "server", since: "1.0.0", cost: "O(1)",
+        arity: -1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
+        run: Server(Bgsave), place: Node,
+    }
+    "save" "" {
         summary: "Makes checkpoints of all shards.",
-        run: Run::Server(ServerCommand::Save),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lastsave",
-        arity: 1,
-        flags: LOADING | STALE | FAST,
-        categories: ADMIN_CATEGORY | DANGEROUS,
-        keys: &[],
-        tips: &["nondeterministic_output"],
-        since: "1.0.0",
-        group: "server",
+        group: "server", since: "1.0.0", cost: "O(N), N the number of keys in all databases",
+        arity: 1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
+        run: Server(Save), place: Node,
+    }
+    "lastsave" "" {
         summary: "Returns when the last checkpoint was made.",
-        run: Run::Server(ServerCommand::Lastsave),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "latency",
-        arity: -2,
-        flags: 0,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.8.13",
-        group: "server",
+        group: "server", since: "1.0.0", cost: "O(1)",
+        arity: 1, flags: [LOADING STALE FAST], acl: [ADMIN DANGEROUS], keys: [],
+        run: Server(Lastsave), place: Node, tips: ["nondeterministic_output"],
+    }
+    "latency" "" {
         summary: "Shows what took long.",
-        run: Run::Container,
-        subcommands: &[
-            CommandSpec {
-                name: "doctor",
-                arity: 2,
-                flags: ADMIN | NOSCRIPT | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[
-                    "nondeterministic_output",
-                    "request_policy:all_nodes",
-                    "response_policy:special",
-                ],
-                since: "2.8.13",
-                group: "server",
+        group: "server", since: "2.8.13", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "doctor" "" {
                 summary: "Says in words what took long.",
-                run: Run::Server(ServerCommand::Latency),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "graph",
-                arity: 3,
-                flags: ADMIN | NOSCRIPT | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[
+                group: "server", since: "2.8.13", cost: "O(1)",
+                arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Latency), place: Node,
+                tips: [
                     "nondeterministic_output",
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                since: "2.8.13",
-                group: "server",
+                help: ["DOCTOR", "    What took long, in words."],
+            }
+            "graph" "event" {
                 summary: "Draws the history of an event.",
-                run: Run::Server(ServerCommand::Latency),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "help",
-                arity: 2,
-                flags: LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "2.8.13",
-                group: "server",
+                group: "server", since: "2.8.13", cost: "O(1)",
+                arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Latency), place: Node,
+                tips: [
+                    "nondeterministic_output",
+                    "request_policy:all_nodes",
+                    "response_policy:special",
+                ],
+                help: ["GRAPH <event>", "    The history of an event as a picture."],
+            }
+            "help" "" {
                 summary: "Shows the forms of LATENCY.",
-                run: Run::Server(ServerCommand::Help),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "histogram",
-                arity: -2,
-                flags: ADMIN | NOSCRIPT | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[
-                    "nondeterministic_output",
-                    "request_policy:all_nodes",
-                    "response_policy:special",
-                ],
-                since: "7.0.0",
-                group: "server",
+                group: "server", since: "2.8.13", cost: "O(1)",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "histogram" "[command...]" {
                 summary: "Counts calls of commands by the time they took.",
-                run: Run::Server(ServerCommand::Latency),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "history",
-                arity: 3,
-                flags: ADMIN | NOSCRIPT | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[
+                group: "server", since: "7.0.0", cost: "O(N), N the commands with a histogram",
+                arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Latency), place: Node,
+                tips: [
                     "nondeterministic_output",
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                since: "2.8.13",
-                group: "server",
+                help: [
+                    "HISTOGRAM [<command> ...]",
+                    "    How often commands took how long (with latency-tracking yes).",
+                ],
+            }
+            "history" "event" {
                 summary: "Returns the recorded moments of an event.",
-                run: Run::Server(ServerCommand::Latency),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "latest",
-                arity: 2,
-                flags: ADMIN | NOSCRIPT | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[
+                group: "server", since: "2.8.13", cost: "O(1)",
+                arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Latency), place: Node,
+                tips: [
                     "nondeterministic_output",
                     "request_policy:all_nodes",
                     "response_policy:special",
                 ],
-                since: "2.8.13",
-                group: "server",
+                help: ["HISTORY <event>", "    The moments of an event and how long it took."],
+            }
+            "latest" "" {
                 summary: "Returns the last and the longest time of every event.",
-                run: Run::Server(ServerCommand::Latency),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "reset",
-                arity: -2,
-                flags: ADMIN | NOSCRIPT | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
-                since: "2.8.13",
-                group: "server",
+                group: "server", since: "2.8.13", cost: "O(1)",
+                arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Latency), place: Node,
+                tips: [
+                    "nondeterministic_output",
+                    "request_policy:all_nodes",
+                    "response_policy:special",
+                ],
+                help: ["LATEST", "    The last and the longest time of each event."],
+            }
+            "reset" "[event...]" {
                 summary: "Forgets what was recorded of events.",
-                run: Run::Server(ServerCommand::Latency),
-                subcommands: &[],
-            },
-        ],
-    },
-    CommandSpec {
-        name: "lolwut",
-        arity: -1,
-        flags: READONLY | FAST,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "5.0.0",
-        group: "server",
+                group: "server", since: "2.8.13", cost: "O(1)",
+                arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Latency), place: Node,
+                tips: ["request_policy:all_nodes", "response_policy:agg_sum"],
+                help: ["RESET [<event> ...]", "    Forgets these events, or all."],
+            }
+        },
+    }
+    "lolwut" "[VERSION version:int]" {
         summary: "Draws something and shows the version.",
-        run: Run::Server(ServerCommand::Lolwut),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "memory",
-        arity: -2,
-        flags: 0,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "4.0.0",
-        group: "server",
+        group: "server", since: "5.0.0", cost: "O(1)",
+        arity: -1, flags: [READONLY FAST], acl: [], keys: [],
+        run: Server(Lolwut), place: Node,
+    }
+    "memory" "" {
         summary: "Shows how memory is used.",
-        run: Run::Container,
-        subcommands: &[
-            CommandSpec {
-                name: "doctor",
-                arity: 2,
-                flags: 0,
-                categories: 0,
-                keys: &[],
-                tips: &[
-                    "nondeterministic_output",
-                    "request_policy:all_shards",
-                    "response_policy:special",
-                ],
-                since: "4.0.0",
-                group: "server",
+        group: "server", since: "4.0.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "doctor" "" {
                 summary: "Says in words how memory is used.",
-                run: Run::Server(ServerCommand::Memory),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "help",
-                arity: 2,
-                flags: LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "4.0.0",
-                group: "server",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 2, flags: [], acl: [], keys: [],
+                run: Server(Memory), place: Node,
+                tips: [
+                    "nondeterministic_output",
+                    "request_policy:all_shards",
+                    "response_policy:special",
+                ],
+                help: ["DOCTOR", "    What is unusual about the memory used, in words."],
+            }
+            "help" "" {
                 summary: "Shows the forms of MEMORY.",
-                run: Run::Server(ServerCommand::Help),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "malloc-stats",
-                arity: 2,
-                flags: 0,
-                categories: 0,
-                keys: &[],
-                tips: &[
-                    "nondeterministic_output",
-                    "request_policy:all_shards",
-                    "response_policy:special",
-                ],
-                since: "4.0.0",
-                group: "server",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "malloc-stats" "" {
                 summary: "Returns what the allocator tells of itself.",
-                run: Run::Server(ServerCommand::Memory),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "purge",
-                arity: 2,
-                flags: 0,
-                categories: 0,
-                keys: &[],
-                tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-                since: "4.0.0",
-                group: "server",
-                summary: "Gives unused memory back to the system.",
-                run: Run::Server(ServerCommand::Memory),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "stats",
-                arity: 2,
-                flags: 0,
-                categories: 0,
-                keys: &[],
-                tips: &[
+                group: "server", since: "4.0.0",
+                cost: "O(1) and at most O(N), N the allocator's pages",
+                arity: 2, flags: [], acl: [], keys: [],
+                run: Server(Memory), place: Node,
+                tips: [
                     "nondeterministic_output",
                     "request_policy:all_shards",
                     "response_policy:special",
                 ],
-                since: "4.0.0",
-                group: "server",
+                help: ["MALLOC-STATS", "    The allocator's own report."],
+            }
+            "purge" "" {
+                summary: "Gives unused memory back to the system.",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 2, flags: [], acl: [], keys: [],
+                run: Server(Memory), place: Node,
+                tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+                help: ["PURGE", "    Gives free memory back to the system."],
+            }
+            "stats" "" {
                 summary: "Returns figures of memory use.",
-                run: Run::Server(ServerCommand::Memory),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "usage",
-                arity: -3,
-                flags: READONLY,
-                categories: 0,
-                keys: &[KeySpec {
-                    flags: &["RO"],
-                    begin: Begin::Index(2),
-                    find: Find::Range { last: 0, step: 1, limit: 0 },
-                }],
-                tips: &[],
-                since: "4.0.0",
-                group: "server",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 2, flags: [], acl: [], keys: [],
+                run: Server(Memory), place: Node,
+                tips: [
+                    "nondeterministic_output",
+                    "request_policy:all_shards",
+                    "response_policy:special",
+                ],
+                help: ["STATS", "    Figures of the memory used."],
+            }
+            "usage" "key [SAMPLES count:int]" {
                 summary: "Returns how many bytes a key and its value take.",
-                run: Run::Engine(memory::usage),
-                subcommands: &[],
-            },
-        ],
-    },
-    CommandSpec {
-        name: "readonly",
-        arity: 1,
-        flags: LOADING | STALE | FAST,
-        categories: CONNECTION,
-        keys: &[],
-        tips: &[],
-        since: "3.0.0",
-        group: "cluster",
+                group: "server", since: "4.0.0", cost: "O(N), N the parts of the value",
+                arity: -3, flags: [READONLY], acl: [], keys: [one(2) [RO]],
+                run: Engine(memory::usage), place: Read,
+                help: [
+                    "USAGE <key> [SAMPLES <count>]",
+                    "    Bytes that a key and its value take. The figure is exact, whatever the count.",
+                ],
+            }
+        },
+    }
+    "readonly" "" {
         summary: "Lets a replica of a cluster answer reads.",
-        run: Run::Server(ServerCommand::Asking),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "readwrite",
-        arity: 1,
-        flags: LOADING | STALE | FAST,
-        categories: CONNECTION,
-        keys: &[],
-        tips: &[],
-        since: "3.0.0",
-        group: "cluster",
+        group: "cluster", since: "3.0.0", cost: "O(1)",
+        arity: 1, flags: [LOADING STALE FAST], acl: [CONNECTION], keys: [],
+        run: Server(Asking), place: SessionChange,
+    }
+    "readwrite" "" {
         summary: "Takes READONLY back.",
-        run: Run::Server(ServerCommand::Asking),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "role",
-        arity: 1,
-        flags: NOSCRIPT | LOADING | STALE | FAST,
-        categories: ADMIN_CATEGORY | DANGEROUS,
-        keys: &[],
-        tips: &[],
-        since: "2.8.12",
-        group: "server",
+        group: "cluster", since: "3.0.0", cost: "O(1)",
+        arity: 1, flags: [LOADING STALE FAST], acl: [CONNECTION], keys: [],
+        run: Server(Asking), place: SessionChange,
+    }
+    "role" "" {
         summary: "Returns the role in replication.",
-        run: Run::Server(ServerCommand::Role),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "slowlog",
-        arity: -2,
-        flags: 0,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.2.12",
-        group: "server",
+        group: "server", since: "2.8.12", cost: "O(1)",
+        arity: 1, flags: [NOSCRIPT LOADING STALE FAST], acl: [ADMIN DANGEROUS], keys: [],
+        run: Server(Role), place: Node,
+    }
+    "slowlog" "" {
         summary: "Shows commands that took long.",
-        run: Run::Container,
-        subcommands: &[
-            CommandSpec {
-                name: "get",
-                arity: -2,
-                flags: ADMIN | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &["request_policy:all_nodes", "nondeterministic_output"],
-                since: "2.2.12",
-                group: "server",
+        group: "server", since: "2.2.12", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "get" "[count:int]" {
                 summary: "Returns the last slow commands.",
-                run: Run::Server(ServerCommand::Slowlog),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "help",
-                arity: 2,
-                flags: LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "6.2.0",
-                group: "server",
+                group: "server", since: "2.2.12", cost: "O(N), N the number of entries",
+                arity: -2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
+                run: Server(Slowlog), place: Node,
+                tips: ["request_policy:all_nodes", "nondeterministic_output"],
+                help: [
+                    "GET [<count>]",
+                    "    The last slow commands, 10 if no count is given, all for -1. Each has its number,",
+                    "    time, duration in microseconds, words, client address and client name.",
+                ],
+            }
+            "help" "" {
                 summary: "Shows the forms of SLOWLOG.",
-                run: Run::Server(ServerCommand::Help),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "len",
-                arity: 2,
-                flags: ADMIN | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[
+                group: "server", since: "6.2.0", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "len" "" {
+                summary: "Counts the slow commands that are kept.",
+                group: "server", since: "2.2.12", cost: "O(1)",
+                arity: 2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
+                run: Server(Slowlog), place: Node,
+                tips: [
                     "request_policy:all_nodes",
                     "response_policy:agg_sum",
                     "nondeterministic_output",
                 ],
-                since: "2.2.12",
-                group: "server",
-                summary: "Counts the slow commands that are kept.",
-                run: Run::Server(ServerCommand::Slowlog),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "reset",
-                arity: 2,
-                flags: ADMIN | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-                since: "2.2.12",
-                group: "server",
+                help: ["LEN", "    How many are kept."],
+            }
+            "reset" "" {
                 summary: "Forgets the slow commands.",
-                run: Run::Server(ServerCommand::Slowlog),
-                subcommands: &[],
-            },
-        ],
-    },
-    CommandSpec {
-        name: "wait",
-        arity: 3,
-        flags: BLOCKING,
-        categories: CONNECTION,
-        keys: &[],
-        tips: &["request_policy:all_shards", "response_policy:agg_min"],
-        since: "3.0.0",
-        group: "generic",
+                group: "server", since: "2.2.12", cost: "O(N), N the number of entries",
+                arity: 2, flags: [ADMIN LOADING STALE], acl: [], keys: [],
+                run: Server(Slowlog), place: Node,
+                tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
+                help: ["RESET", "    Forgets them."],
+            }
+        },
+    }
+    "wait" "numreplicas:int timeout:int" {
         summary: "Waits until replicas have what this connection wrote.",
-        run: Run::Server(ServerCommand::Wait),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "waitaof",
-        arity: 4,
-        flags: BLOCKING,
-        categories: CONNECTION,
-        keys: &[],
-        tips: &["request_policy:all_shards", "response_policy:agg_min"],
-        since: "7.2.0",
-        group: "generic",
+        group: "generic", since: "3.0.0", cost: "O(1)",
+        arity: 3, flags: [BLOCKING], acl: [CONNECTION], keys: [],
+        run: Server(Wait), place: Primary, timeout: Millis(last_word),
+        tips: ["request_policy:all_shards", "response_policy:agg_min"],
+    }
+    "waitaof" "numlocal:int numreplicas:int timeout:int" {
         summary: "Waits until what this connection wrote is on stable storage.",
-        run: Run::Server(ServerCommand::Waitaof),
-        subcommands: &[],
-    },
-];
+        group: "generic", since: "7.2.0", cost: "O(1)",
+        arity: 4, flags: [BLOCKING], acl: [CONNECTION], keys: [],
+        run: Server(Waitaof), place: Primary, timeout: Millis(last_word),
+        tips: ["request_policy:all_shards", "response_policy:agg_min"],
+    }
+}

@@ -1,566 +1,257 @@
-//! Rows of the command table.
+//! Rows of the command table: keys of any type.
 
-use crate::command::call::Run;
-use crate::command::spec::category::{DANGEROUS, KEYSPACE, LIST, SET, SORTEDSET};
-use crate::command::spec::flag::{
-    ALL_SHARDS, DENYOOM, FAST, LOADING, PATTERN_KEYS, READONLY, STALE, WRITE,
-};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
 use crate::command::{expiry, generic, scan, sort};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "copy",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: KEYSPACE,
-        keys: &[
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "6.2.0",
-        group: "generic",
+const BY_OR_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key \
+                         names derive from the content of the key we sort";
+const STORE: &str = "For the optional STORE keyword. It is marked 'unknown' because the keyword \
+                     can appear anywhere in the argument array";
+
+commands! {
+    "copy" "source:key destination:key@1 [DB destination-db:int] [REPLACE]" {
         summary: "Copies a value to another key.",
-        run: Run::Engine(generic::copy),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "del",
-        arity: -2,
-        flags: WRITE,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RM", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "6.2.0", cost: "O(N), N the number of elements copied",
+        arity: -3, flags: [WRITE DENYOOM], acl: [KEYSPACE],
+        keys: [one(1) [RO ACCESS], one(2) [OW UPDATE]],
+        run: Engine(generic::copy), place: Primary,
+    }
+    "del" "key..." {
         summary: "Deletes keys.",
-        run: Run::Engine(generic::del),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "exists",
-        arity: -2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(N), N the number of keys",
+        arity: -2, flags: [WRITE BRIEF], acl: [KEYSPACE], keys: [rest(1) [RM DELETE]],
+        run: Engine(generic::del), place: Primary, frees: Something,
+        tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
+    }
+    "exists" "key..." {
         summary: "Counts which of the keys exist.",
-        run: Run::Engine(generic::exists),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "expire",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(N), N the number of keys",
+        arity: -2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [rest(1) [RO]],
+        run: Engine(generic::exists), place: Read,
+        tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
+    }
+    "expire" "key seconds:int [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key in seconds from now.",
-        run: Run::Engine(expiry::expire),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "expireat",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: -3, flags: [WRITE FAST BRIEF], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        run: Engine(expiry::expire), place: Primary, frees: Nothing,
+    }
+    "expireat" "key unix-time-seconds:unix-time [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key to a second since 1970.",
-        run: Run::Engine(expiry::expireat),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "expiretime",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "generic",
+        group: "generic", since: "1.2.0", cost: "O(1)",
+        arity: -3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        run: Engine(expiry::expireat), place: Primary, frees: Nothing,
+    }
+    "expiretime" "key" {
         summary: "Returns the expiry of a key as a second since 1970.",
-        run: Run::Engine(expiry::expiretime),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "keys",
-        arity: 2,
-        flags: READONLY | ALL_SHARDS,
-        categories: KEYSPACE | DANGEROUS,
-        keys: &[],
-        tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "7.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        run: Engine(expiry::expiretime), place: Read,
+    }
+    "keys" "pattern" {
         summary: "Returns all keys that match a pattern.",
-        run: Run::Engine(scan::keys),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "move",
-        arity: 3,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(N), N the number of keys of the database",
+        arity: 2, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        run: Engine(scan::keys), place: Read,
+        tips: ["request_policy:all_shards", "nondeterministic_output_order"],
+    }
+    "move" "key db:int" {
         summary: "Moves a key to another database.",
-        run: Run::Engine(generic::move_),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "object",
-        arity: -2,
-        flags: 0,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.2.3",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(generic::move_), place: Primary, frees: Nothing,
+    }
+    "object" "" {
         summary: "Looks at how a value is kept.",
-        run: Run::Container,
-        subcommands: &[
-            CommandSpec {
-                name: "encoding",
-                arity: 3,
-                flags: READONLY,
-                categories: KEYSPACE,
-                keys: &[KeySpec {
-                    flags: &["RO"],
-                    begin: Begin::Index(2),
-                    find: Find::Range { last: 0, step: 1, limit: 0 },
-                }],
-                tips: &["nondeterministic_output"],
-                since: "2.2.3",
-                group: "generic",
+        group: "generic", since: "2.2.3", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "encoding" "key" {
                 summary: "Returns the encoding of a value.",
-                run: Run::Engine(generic::object_encoding),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "freq",
-                arity: 3,
-                flags: READONLY,
-                categories: KEYSPACE,
-                keys: &[KeySpec {
-                    flags: &["RO"],
-                    begin: Begin::Index(2),
-                    find: Find::Range { last: 0, step: 1, limit: 0 },
-                }],
-                tips: &["nondeterministic_output"],
-                since: "4.0.0",
-                group: "generic",
+                group: "generic", since: "2.2.3", cost: "O(1)",
+                arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
+                run: Engine(generic::object_encoding), place: Read,
+                tips: ["nondeterministic_output"],
+                help: [
+                    "ENCODING <key>",
+                    "    Return the kind of internal representation used in order to store the value",
+                    "    associated with a <key>.",
+                ],
+            }
+            "freq" "key" {
                 summary: "Returns how often a key is used.",
-                run: Run::Engine(generic::object_freq),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "help",
-                arity: 2,
-                flags: LOADING | STALE,
-                categories: KEYSPACE,
-                keys: &[],
-                tips: &[],
-                since: "6.2.0",
-                group: "generic",
+                group: "generic", since: "4.0.0", cost: "O(1)",
+                arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
+                run: Engine(generic::object_freq), place: Read, tips: ["nondeterministic_output"],
+                help: [
+                    "FREQ <key>",
+                    "    Return the access frequency index of the <key>. The returned integer is",
+                    "    proportional to the logarithm of the recent access frequency of the key.",
+                ],
+            }
+            "help" "" {
                 summary: "Lists the subcommands.",
-                run: Run::Engine(generic::object_help),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "idletime",
-                arity: 3,
-                flags: READONLY,
-                categories: KEYSPACE,
-                keys: &[KeySpec {
-                    flags: &["RO"],
-                    begin: Begin::Index(2),
-                    find: Find::Range { last: 0, step: 1, limit: 0 },
-                }],
-                tips: &["nondeterministic_output"],
-                since: "2.2.3",
-                group: "generic",
+                group: "generic", since: "6.2.0", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [KEYSPACE], keys: [],
+                run: Engine(generic::help), place: Node,
+            }
+            "idletime" "key" {
                 summary: "Returns the seconds since a key was last used.",
-                run: Run::Engine(generic::object_idletime),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "refcount",
-                arity: 3,
-                flags: READONLY,
-                categories: KEYSPACE,
-                keys: &[KeySpec {
-                    flags: &["RO"],
-                    begin: Begin::Index(2),
-                    find: Find::Range { last: 0, step: 1, limit: 0 },
-                }],
-                tips: &["nondeterministic_output"],
-                since: "2.2.3",
-                group: "generic",
+                group: "generic", since: "2.2.3", cost: "O(1)",
+                arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
+                run: Engine(generic::object_idletime), place: Read,
+                tips: ["nondeterministic_output"],
+                help: [
+                    "IDLETIME <key>",
+                    "    Return the idle time of the <key>, that is the approximated number of",
+                    "    seconds elapsed since the last access to the key.",
+                ],
+            }
+            "refcount" "key" {
                 summary: "Returns the number of references to a value.",
-                run: Run::Engine(generic::object_refcount),
-                subcommands: &[],
-            },
-        ],
-    },
-    CommandSpec {
-        name: "persist",
-        arity: 2,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "generic",
+                group: "generic", since: "2.2.3", cost: "O(1)",
+                arity: 3, flags: [READONLY], acl: [KEYSPACE], keys: [one(2) [RO]],
+                run: Engine(generic::object_refcount), place: Read,
+                tips: ["nondeterministic_output"],
+                help: [
+                    "REFCOUNT <key>",
+                    "    Return the number of references of the value associated with the specified",
+                    "    <key>.",
+                ],
+            }
+        },
+    }
+    "persist" "key" {
         summary: "Takes the expiry of a key away.",
-        run: Run::Engine(expiry::persist),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "pexpire",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.6.0",
-        group: "generic",
+        group: "generic", since: "2.2.0", cost: "O(1)",
+        arity: 2, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        run: Engine(expiry::persist), place: Primary, frees: Nothing,
+    }
+    "pexpire" "key milliseconds:int [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key in milliseconds from now.",
-        run: Run::Engine(expiry::pexpire),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "pexpireat",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.6.0",
-        group: "generic",
+        group: "generic", since: "2.6.0", cost: "O(1)",
+        arity: -3, flags: [WRITE FAST BRIEF], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        run: Engine(expiry::pexpire), place: Primary, frees: Nothing,
+    }
+    "pexpireat" "key unix-time-milliseconds:unix-time [NX | XX | GT | LT]:condition" {
         summary: "Sets the expiry of a key to a millisecond since 1970.",
-        run: Run::Engine(expiry::pexpireat),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "pexpiretime",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "generic",
+        group: "generic", since: "2.6.0", cost: "O(1)",
+        arity: -3, flags: [WRITE FAST], acl: [KEYSPACE], keys: [one(1) [RW UPDATE]],
+        run: Engine(expiry::pexpireat), place: Primary, frees: Nothing,
+    }
+    "pexpiretime" "key" {
         summary: "Returns the expiry of a key as a millisecond since 1970.",
-        run: Run::Engine(expiry::pexpiretime),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "pttl",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "2.6.0",
-        group: "generic",
+        group: "generic", since: "7.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        run: Engine(expiry::pexpiretime), place: Read,
+    }
+    "pttl" "key" {
         summary: "Returns the milliseconds a key has left.",
-        run: Run::Engine(expiry::pttl),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "randomkey",
-        arity: 1,
-        flags: READONLY | ALL_SHARDS,
-        categories: KEYSPACE,
-        keys: &[],
-        tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "2.6.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        run: Engine(expiry::pttl), place: Read, tips: ["nondeterministic_output"],
+    }
+    "randomkey" "" {
         summary: "Returns some key.",
-        run: Run::Engine(scan::randomkey),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "rename",
-        arity: 3,
-        flags: WRITE,
-        categories: KEYSPACE,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: 1, flags: [READONLY ALL_SHARDS], acl: [KEYSPACE], keys: [],
+        run: Engine(scan::randomkey), place: Read,
+        tips: ["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
+    }
+    "rename" "key newkey:key@1" {
         summary: "Gives a key another name.",
-        run: Run::Engine(generic::rename),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "renamenx",
-        arity: 3,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["OW", "INSERT"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE], acl: [KEYSPACE],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [OW UPDATE]],
+        run: Engine(generic::rename), place: Primary, frees: Nothing,
+    }
+    "renamenx" "key newkey:key@1" {
         summary: "Gives a key another name if that is free.",
-        run: Run::Engine(generic::renamenx),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "scan",
-        arity: -2,
-        flags: READONLY,
-        categories: KEYSPACE,
-        keys: &[],
-        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-        since: "2.8.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE FAST], acl: [KEYSPACE],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [OW INSERT]],
+        run: Engine(generic::renamenx), place: Primary, frees: Nothing,
+    }
+    "scan" "cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]" {
         summary: "Walks over the keys in slices.",
-        run: Run::Engine(scan::scan),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sort",
-        arity: -2,
-        flags: WRITE | DENYOOM | PATTERN_KEYS,
-        categories: SET | SORTEDSET | LIST | DANGEROUS,
-        keys: &[
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec { flags: &["RO", "ACCESS"], begin: Begin::Unknown, find: Find::Unknown },
-            KeySpec { flags: &["OW", "UPDATE"], begin: Begin::Unknown, find: Find::SortTarget },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
+        arity: -2, flags: [READONLY SHARD_CURSOR], acl: [KEYSPACE], keys: [],
+        run: Engine(scan::scan), place: Read,
+        tips: ["nondeterministic_output", "request_policy:special", "response_policy:special"],
+    }
+    "sort" "key [BY by-pattern:pattern\"pattern\"@1] [LIMIT (offset:int count:int):limit] [(GET \
+            get-pattern:pattern\"pattern\"@1)...] [ASC | DESC]:order [ALPHA=sorting] [STORE \
+            destination:key@2]" {
         summary: "Sorts a list, set or sorted set, and may store the result.",
-        run: Run::Engine(sort::sort),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sort_ro",
-        arity: -2,
-        flags: READONLY | PATTERN_KEYS,
-        categories: SET | SORTEDSET | LIST | DANGEROUS,
-        keys: &[
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec { flags: &["RO", "ACCESS"], begin: Begin::Unknown, find: Find::Unknown },
+        group: "generic", since: "1.0.0", cost: "",
+        arity: -2, flags: [WRITE DENYOOM PATTERN_KEYS], acl: [SET SORTEDSET LIST DANGEROUS],
+        keys: [
+            one(1) [RO ACCESS],
+            unknown() [RO ACCESS].note(BY_OR_GET),
+            sort_target() [OW UPDATE].note(STORE),
         ],
-        tips: &[],
-        since: "7.0.0",
-        group: "generic",
+        run: Engine(sort::sort), place: Primary,
+    }
+    "sort_ro" "key [BY by-pattern:pattern\"pattern\"@1] [LIMIT (offset:int count:int):limit] \
+               [(GET get-pattern:pattern\"pattern\"@1)...] [ASC | DESC]:order [ALPHA=sorting]" {
         summary: "Sorts a list, set or sorted set.",
-        run: Run::Engine(sort::sort_ro),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "touch",
-        arity: -2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        since: "3.2.1",
-        group: "generic",
+        group: "generic", since: "7.0.0", cost: "",
+        arity: -2, flags: [READONLY PATTERN_KEYS], acl: [SET SORTEDSET LIST DANGEROUS],
+        keys: [one(1) [RO ACCESS], unknown() [RO ACCESS].note(BY_OR_GET)],
+        run: Engine(sort::sort_ro), place: Read,
+    }
+    "touch" "key..." {
         summary: "Counts which keys exist and notes their use.",
-        run: Run::Engine(generic::touch),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "ttl",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "3.2.1", cost: "O(N), N the number of keys",
+        arity: -2, flags: [READONLY FAST TOUCHES], acl: [KEYSPACE], keys: [rest(1) [RO]],
+        run: Engine(generic::touch), place: Read,
+        tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
+    }
+    "ttl" "key" {
         summary: "Returns the seconds a key has left.",
-        run: Run::Engine(expiry::ttl),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "type",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        run: Engine(expiry::ttl), place: Read, tips: ["nondeterministic_output"],
+    }
+    "type" "key" {
         summary: "Returns the type of a value.",
-        run: Run::Engine(generic::type_),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "unlink",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: KEYSPACE,
-        keys: &[KeySpec {
-            flags: &["RM", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        since: "4.0.0",
-        group: "generic",
+        group: "generic", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [KEYSPACE], keys: [one(1) [RO]],
+        run: Engine(generic::type_), place: Read,
+    }
+    "unlink" "key..." {
         summary: "Deletes keys, freeing them in the background.",
-        run: Run::Engine(generic::unlink),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "dbsize",
-        arity: 1,
-        flags: READONLY | FAST | ALL_SHARDS,
-        categories: KEYSPACE,
-        keys: &[],
-        tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-        since: "1.0.0",
-        group: "server",
+        group: "generic", since: "4.0.0", cost: "O(N), N the number of keys",
+        arity: -2, flags: [WRITE FAST BRIEF], acl: [KEYSPACE], keys: [rest(1) [RM DELETE]],
+        run: Engine(generic::unlink), place: Primary, frees: Something,
+        tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
+    }
+    "dbsize" "" {
         summary: "Counts the keys of the database.",
-        run: Run::Engine(generic::dbsize),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "flushall",
-        arity: -1,
-        flags: WRITE | ALL_SHARDS,
-        categories: KEYSPACE | DANGEROUS,
-        keys: &[],
-        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        since: "1.0.0",
-        group: "server",
+        group: "server", since: "1.0.0", cost: "O(1)",
+        arity: 1, flags: [READONLY FAST ALL_SHARDS], acl: [KEYSPACE], keys: [],
+        run: Engine(generic::dbsize), place: Read,
+        tips: ["request_policy:all_shards", "response_policy:agg_sum"],
+    }
+    "flushall" "[ASYNC | SYNC]:flush-type" {
         summary: "Deletes the keys of all databases.",
-        run: Run::Engine(generic::flushall),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "flushdb",
-        arity: -1,
-        flags: WRITE | ALL_SHARDS,
-        categories: KEYSPACE | DANGEROUS,
-        keys: &[],
-        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        since: "1.0.0",
-        group: "server",
+        group: "server", since: "1.0.0", cost: "O(N), N the number of keys of all databases",
+        arity: -1, flags: [WRITE ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        run: Engine(generic::flushall), place: Primary, frees: Everything,
+        tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+    }
+    "flushdb" "[ASYNC | SYNC]:flush-type" {
         summary: "Deletes the keys of the database.",
-        run: Run::Engine(generic::flushdb),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "swapdb",
-        arity: 3,
-        flags: WRITE | FAST | ALL_SHARDS,
-        categories: KEYSPACE | DANGEROUS,
-        keys: &[],
-        tips: &[],
-        since: "4.0.0",
-        group: "server",
+        group: "server", since: "1.0.0", cost: "O(N), N the number of keys of the database",
+        arity: -1, flags: [WRITE ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        run: Engine(generic::flushdb), place: Primary, frees: Everything,
+        tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+    }
+    "swapdb" "index1:int index2:int" {
         summary: "Exchanges two databases.",
-        run: Run::Engine(generic::swapdb),
-        subcommands: &[],
-    },
-];
+        group: "server", since: "4.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE FAST ALL_SHARDS], acl: [KEYSPACE DANGEROUS], keys: [],
+        run: Engine(generic::swapdb), place: Primary, frees: Nothing,
+    }
+}

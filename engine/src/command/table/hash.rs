@@ -1,282 +1,103 @@
-//! Rows of the command table.
+//! Rows of the command table: hashes.
 
-use crate::command::call::Run;
+use super::row::commands;
 use crate::command::hash;
-use crate::command::spec::category::HASH;
-use crate::command::spec::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "hset",
-        arity: -4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+commands! {
+    "hset" "key (field value):data..." {
         summary: "Sets fields of a hash.",
-        run: Run::Engine(hash::hset),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hsetnx",
-        arity: 4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields named",
+        arity: -4, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash::hset), place: Primary,
+    }
+    "hsetnx" "key field value" {
         summary: "Sets a field of a hash if it is absent.",
-        run: Run::Engine(hash::hsetnx),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hmset",
-        arity: -4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(1)",
+        arity: 4, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW INSERT]],
+        run: Engine(hash::hsetnx), place: Primary,
+    }
+    "hmset" "key (field value):data..." {
         summary: "Sets several fields of a hash.",
-        run: Run::Engine(hash::hmset),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hget",
-        arity: 3,
-        flags: READONLY | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields named",
+        arity: -4, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash::hmset), place: Primary,
+    }
+    "hget" "key field" {
         summary: "Returns a field of a hash.",
-        run: Run::Engine(hash::hget),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hmget",
-        arity: -3,
-        flags: READONLY | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(1)",
+        arity: 3, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hget), place: Read,
+    }
+    "hmget" "key field..." {
         summary: "Returns several fields of a hash.",
-        run: Run::Engine(hash::hmget),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hgetall",
-        arity: 2,
-        flags: READONLY,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields named",
+        arity: -3, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hmget), place: Read,
+    }
+    "hgetall" "key" {
         summary: "Returns all fields and values of a hash.",
-        run: Run::Engine(hash::hgetall),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hdel",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields of the hash",
+        arity: 2, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hgetall), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "hdel" "key field..." {
         summary: "Deletes fields of a hash.",
-        run: Run::Engine(hash::hdel),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hexists",
-        arity: 3,
-        flags: READONLY | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields named",
+        arity: -3, flags: [WRITE FAST BRIEF], acl: [HASH], keys: [one(1) [RW DELETE]],
+        run: Engine(hash::hdel), place: Primary, frees: Something,
+    }
+    "hexists" "key field" {
         summary: "Tells whether a hash has a field.",
-        run: Run::Engine(hash::hexists),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hlen",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(1)",
+        arity: 3, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO]],
+        run: Engine(hash::hexists), place: Read,
+    }
+    "hlen" "key" {
         summary: "Counts the fields of a hash.",
-        run: Run::Engine(hash::hlen),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hstrlen",
-        arity: 3,
-        flags: READONLY | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "3.2.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO]],
+        run: Engine(hash::hlen), place: Read,
+    }
+    "hstrlen" "key field" {
         summary: "Returns the length of a field's value.",
-        run: Run::Engine(hash::hstrlen),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hkeys",
-        arity: 2,
-        flags: READONLY,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "3.2.0", cost: "O(1)",
+        arity: 3, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO]],
+        run: Engine(hash::hstrlen), place: Read,
+    }
+    "hkeys" "key" {
         summary: "Returns all fields of a hash.",
-        run: Run::Engine(hash::hkeys),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hvals",
-        arity: 2,
-        flags: READONLY,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields of the hash",
+        arity: 2, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hkeys), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "hvals" "key" {
         summary: "Returns all values of a hash.",
-        run: Run::Engine(hash::hvals),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hincrby",
-        arity: 4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(N), N the number of fields of the hash",
+        arity: 2, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hvals), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "hincrby" "key field increment:int" {
         summary: "Raises an integer field by a number.",
-        run: Run::Engine(hash::hincrby),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hincrbyfloat",
-        arity: 4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.6.0",
-        group: "hash",
+        group: "hash", since: "2.0.0", cost: "O(1)",
+        arity: 4, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(hash::hincrby), place: Primary,
+    }
+    "hincrbyfloat" "key field increment:double" {
         summary: "Raises a field by a floating point number.",
-        run: Run::Engine(hash::hincrbyfloat),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hrandfield",
-        arity: -2,
-        flags: READONLY,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "6.2.0",
-        group: "hash",
+        group: "hash", since: "2.6.0", cost: "O(1)",
+        arity: 4, flags: [WRITE DENYOOM FAST], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(hash::hincrbyfloat), place: Primary,
+    }
+    "hrandfield" "key [count:int [WITHVALUES]]:options" {
         summary: "Returns fields of a hash by chance.",
-        run: Run::Engine(hash::hrandfield),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "hscan",
-        arity: -3,
-        flags: READONLY,
-        categories: HASH,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "2.8.0",
-        group: "hash",
+        group: "hash", since: "6.2.0", cost: "O(N), N the number of elements returned",
+        arity: -2, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hrandfield), place: Read, tips: ["nondeterministic_output"],
+    }
+    "hscan" "key cursor:int [MATCH pattern] [COUNT count:int] [NOVALUES]" {
         summary: "Walks over the fields of a hash in slices.",
-        run: Run::Engine(hash::hscan),
-        subcommands: &[],
-    },
-];
+        group: "hash", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
+        arity: -3, flags: [READONLY], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash::hscan), place: Read, tips: ["nondeterministic_output"],
+    }
+}

@@ -1,412 +1,151 @@
-//! Rows of the command table.
+//! Rows of the command table: lists.
 
-use crate::command::call::Run;
-use crate::command::spec::category::LIST;
-use crate::command::spec::flag::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
+use crate::command::spec::{first_word, last_word};
 use crate::command::{list, list_move};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "blmove",
-        arity: 6,
-        flags: WRITE | DENYOOM | BLOCKING,
-        categories: LIST,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RW", "INSERT"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "6.2.0",
-        group: "list",
+commands! {
+    "blmove" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto \
+              timeout:double" {
         summary: "Moves an element between lists, waiting for one.",
-        run: Run::Engine(list_move::blmove),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "blmpop",
-        arity: -5,
-        flags: WRITE | BLOCKING,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(2),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "list",
+        group: "list", since: "6.2.0", cost: "O(1)",
+        arity: 6, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(list_move::blmove), place: Primary, timeout: Seconds(last_word),
+    }
+    "blmpop" "timeout:double numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
         summary: "Takes elements off the first list that has some, waiting for one.",
-        run: Run::Engine(list_move::blmpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "blpop",
-        arity: -3,
-        flags: WRITE | BLOCKING,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -2, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "list",
+        group: "list", since: "7.0.0",
+        cost: "O(N+M), N the number of keys, M the elements returned",
+        arity: -5, flags: [WRITE BLOCKING], acl: [LIST], keys: [counted(2, 1) [RW ACCESS DELETE]],
+        run: Engine(list_move::blmpop), place: Primary, frees: Something,
+        timeout: Seconds(first_word),
+    }
+    "blpop" "key... timeout:double" {
         summary: "Takes the first element of a list, waiting for one.",
-        run: Run::Engine(list_move::blpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "brpop",
-        arity: -3,
-        flags: WRITE | BLOCKING,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -2, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "list",
+        group: "list", since: "2.0.0", cost: "O(N), N the number of keys",
+        arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [range(1, -2, 1) [RW ACCESS DELETE]],
+        run: Engine(list_move::blpop), place: Primary, frees: Something,
+        timeout: Seconds(last_word),
+    }
+    "brpop" "key... timeout:double" {
         summary: "Takes the last element of a list, waiting for one.",
-        run: Run::Engine(list_move::brpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "brpoplpush",
-        arity: 4,
-        flags: WRITE | DENYOOM | BLOCKING,
-        categories: LIST,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RW", "INSERT"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "2.2.0",
-        group: "list",
+        group: "list", since: "2.0.0", cost: "O(N), N the number of keys",
+        arity: -3, flags: [WRITE BLOCKING], acl: [LIST], keys: [range(1, -2, 1) [RW ACCESS DELETE]],
+        run: Engine(list_move::brpop), place: Primary, frees: Something,
+        timeout: Seconds(last_word),
+    }
+    "brpoplpush" "source:key destination:key@1 timeout:double" {
         summary: "Moves the last element of a list to another's front, waiting for one.",
-        run: Run::Engine(list_move::brpoplpush),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lindex",
-        arity: 3,
-        flags: READONLY,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "2.2.0", cost: "O(1)",
+        arity: 4, flags: [WRITE DENYOOM BLOCKING], acl: [LIST],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(list_move::brpoplpush), place: Primary, timeout: Seconds(last_word),
+    }
+    "lindex" "key index:int" {
         summary: "Returns the element at a position of a list.",
-        run: Run::Engine(list::lindex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "linsert",
-        arity: 5,
-        flags: WRITE | DENYOOM,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
+        arity: 3, flags: [READONLY], acl: [LIST], keys: [one(1) [RO ACCESS]],
+        run: Engine(list::lindex), place: Read,
+    }
+    "linsert" "key (BEFORE | AFTER):where pivot element" {
         summary: "Puts an element before or behind another.",
-        run: Run::Engine(list::linsert),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "llen",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "2.2.0", cost: "O(N), N the elements walked over",
+        arity: 5, flags: [WRITE DENYOOM], acl: [LIST], keys: [one(1) [RW INSERT]],
+        run: Engine(list::linsert), place: Primary,
+    }
+    "llen" "key" {
         summary: "Returns the length of a list.",
-        run: Run::Engine(list::llen),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lmove",
-        arity: 5,
-        flags: WRITE | DENYOOM,
-        categories: LIST,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RW", "INSERT"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "6.2.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [LIST], keys: [one(1) [RO]],
+        run: Engine(list::llen), place: Read,
+    }
+    "lmove" "source:key destination:key@1 (LEFT | RIGHT):wherefrom (LEFT | RIGHT):whereto" {
         summary: "Moves an element between lists.",
-        run: Run::Engine(list_move::lmove),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lmpop",
-        arity: -4,
-        flags: WRITE,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "list",
+        group: "list", since: "6.2.0", cost: "O(1)",
+        arity: 5, flags: [WRITE DENYOOM], acl: [LIST],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(list_move::lmove), place: Primary,
+    }
+    "lmpop" "numkeys:int key... (LEFT | RIGHT):where [COUNT count:int]" {
         summary: "Takes elements off the first list that has some.",
-        run: Run::Engine(list_move::lmpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lpop",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "7.0.0",
+        cost: "O(N+M), N the number of keys, M the elements returned",
+        arity: -4, flags: [WRITE], acl: [LIST], keys: [counted(1, 1) [RW ACCESS DELETE]],
+        run: Engine(list_move::lmpop), place: Primary, frees: Something,
+    }
+    "lpop" "key [count:int]" {
         summary: "Takes elements off the front of a list.",
-        run: Run::Engine(list::lpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lpos",
-        arity: -3,
-        flags: READONLY,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "6.0.6",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(1)",
+        arity: -2, flags: [WRITE FAST], acl: [LIST], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(list::lpop), place: Primary, frees: Something,
+    }
+    "lpos" "key element [RANK rank:int] [COUNT num-matches:int] [MAXLEN len:int]" {
         summary: "Finds the positions of an element in a list.",
-        run: Run::Engine(list::lpos),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lpush",
-        arity: -3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "6.0.6", cost: "O(N), N the elements walked over",
+        arity: -3, flags: [READONLY], acl: [LIST], keys: [one(1) [RO ACCESS]],
+        run: Engine(list::lpos), place: Read,
+    }
+    "lpush" "key element..." {
         summary: "Puts elements at the front of a list.",
-        run: Run::Engine(list::lpush),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lpushx",
-        arity: -3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
+        run: Engine(list::lpush), place: Primary,
+    }
+    "lpushx" "key element..." {
         summary: "Puts elements at the front of a list that exists.",
-        run: Run::Engine(list::lpushx),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lrange",
-        arity: 4,
-        flags: READONLY,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "2.2.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
+        run: Engine(list::lpushx), place: Primary,
+    }
+    "lrange" "key start:int stop:int" {
         summary: "Returns a range of a list.",
-        run: Run::Engine(list::lrange),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lrem",
-        arity: 4,
-        flags: WRITE,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "1.0.0",
+        cost: "O(S+N), S the elements before the first, N those returned",
+        arity: 4, flags: [READONLY], acl: [LIST], keys: [one(1) [RO ACCESS]],
+        run: Engine(list::lrange), place: Read,
+    }
+    "lrem" "key count:int element" {
         summary: "Removes elements equal to a value.",
-        run: Run::Engine(list::lrem),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lset",
-        arity: 4,
-        flags: WRITE | DENYOOM,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
+        arity: 4, flags: [WRITE], acl: [LIST], keys: [one(1) [RW DELETE]],
+        run: Engine(list::lrem), place: Primary, frees: Something,
+    }
+    "lset" "key index:int element" {
         summary: "Replaces the element at a position of a list.",
-        run: Run::Engine(list::lset),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "ltrim",
-        arity: 4,
-        flags: WRITE,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
+        arity: 4, flags: [WRITE DENYOOM], acl: [LIST], keys: [one(1) [RW UPDATE]],
+        run: Engine(list::lset), place: Primary,
+    }
+    "ltrim" "key start:int stop:int" {
         summary: "Keeps a range of a list only.",
-        run: Run::Engine(list::ltrim),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "rpop",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(N), N the elements walked over",
+        arity: 4, flags: [WRITE], acl: [LIST], keys: [one(1) [RW DELETE]],
+        run: Engine(list::ltrim), place: Primary, frees: Something,
+    }
+    "rpop" "key [count:int]" {
         summary: "Takes elements off the back of a list.",
-        run: Run::Engine(list::rpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "rpoplpush",
-        arity: 3,
-        flags: WRITE | DENYOOM,
-        categories: LIST,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RW", "INSERT"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.2.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(1)",
+        arity: -2, flags: [WRITE FAST], acl: [LIST], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(list::rpop), place: Primary, frees: Something,
+    }
+    "rpoplpush" "source:key destination:key@1" {
         summary: "Moves the last element of a list to another's front.",
-        run: Run::Engine(list_move::rpoplpush),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "rpush",
-        arity: -3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "list",
+        group: "list", since: "1.2.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM], acl: [LIST],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(list_move::rpoplpush), place: Primary,
+    }
+    "rpush" "key element..." {
         summary: "Puts elements at the back of a list.",
-        run: Run::Engine(list::rpush),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "rpushx",
-        arity: -3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: LIST,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "list",
+        group: "list", since: "1.0.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
+        run: Engine(list::rpush), place: Primary,
+    }
+    "rpushx" "key element..." {
         summary: "Puts elements at the back of a list that exists.",
-        run: Run::Engine(list::rpushx),
-        subcommands: &[],
-    },
-];
+        group: "list", since: "2.2.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [LIST], keys: [one(1) [RW INSERT]],
+        run: Engine(list::rpushx), place: Primary,
+    }
+}

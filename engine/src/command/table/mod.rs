@@ -1,15 +1,16 @@
 //! The one command table. Everything that is known of a command before it runs is
 //! said here: COMMAND, ACL, routing and the rules of MULTI derive from it.
+//!
+//! A new command is one row and one function. `row.rs` explains the notation.
 
 mod admin;
-pub mod complexity;
 mod debug;
 mod generic;
 mod hash;
 mod list;
-pub mod notes;
 mod pubsub;
 mod redis;
+mod row;
 mod server;
 mod set;
 mod string;
@@ -21,6 +22,9 @@ mod zset_range;
 use std::sync::OnceLock;
 
 use super::spec::CommandSpec;
+use crate::args::Args;
+use crate::error::{CommandError, c_text};
+use crate::reply::Reply;
 
 /// All commands, family by family.
 pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
@@ -45,6 +49,9 @@ static FAMILIES: &[&[CommandSpec]] = &[
 
 /// Longest name of a command or subcommand.
 const NAME_BYTES_MAX: usize = 32;
+
+/// Longest part of an unknown command's arguments that its error repeats, as in Redis.
+const ECHOED_ARGUMENTS_BYTES_MAX: usize = 128;
 
 /// Places of the lookup table: a power of two, at least twice the number of commands.
 const PLACES: usize = 1024;
@@ -81,10 +88,59 @@ pub fn find_subcommand(spec: &CommandSpec, name: &[u8]) -> Option<&'static Comma
     spec.subcommands.iter().find(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// `name`, or `container|name` of a subcommand. Searches the table: for what is shown to people.
-pub fn full_name(spec: &'static CommandSpec) -> String {
-    let parent = all().find(|parent| parent.subcommands.iter().any(|sub| std::ptr::eq(sub, spec)));
-    parent.map_or_else(|| spec.name.into(), |parent| format!("{}|{}", parent.name, spec.name))
+/// Writes a container's HELP, in the frame that Redis gives it.
+pub fn write_help(reply: &mut Reply<'_>, container: &[u8]) {
+    let rows =
+        find(container).into_iter().flat_map(|spec| [spec].into_iter().chain(spec.subcommands));
+    let lines: Vec<_> = rows.flat_map(|spec| spec.help).collect();
+    let name = String::from_utf8_lossy(container).to_uppercase();
+    reply.array(lines.len() + 3);
+    reply.simple(&format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
+    lines.iter().for_each(|line| reply.simple(line));
+    reply.simple("HELP");
+    reply.simple("    Print this help.");
+}
+
+/// The command that these words name, a container's subcommand if it is one.
+#[inline]
+pub fn find_command(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
+    let Some(spec) = find(args.at(0)) else { return Err(unknown_command(args)) };
+    if spec.subcommands.is_empty() || args.len() == 1 {
+        return Ok(spec);
+    }
+    find_subcommand(spec, args.at(1)).ok_or_else(|| {
+        let name = spec.name.to_uppercase();
+        let sub = truncated(args.at(1), ECHOED_ARGUMENTS_BYTES_MAX);
+        let parts = [&b"ERR unknown subcommand '"[..], sub, b"'. Try ", name.as_bytes(), b" HELP."];
+        CommandError::from_text(parts.concat())
+    })
+}
+
+/// A container that does not tell apart what it does not know from what has too few words.
+pub fn unknown_or_arity(args: Args<'_>) -> CommandError {
+    let name = args.at(0).to_ascii_uppercase();
+    let sub = truncated(args.at(1), ECHOED_ARGUMENTS_BYTES_MAX);
+    let before = &b"ERR unknown subcommand or wrong number of arguments for '"[..];
+    CommandError::from_text([before, sub, b"'. Try ", &name, b" HELP."].concat())
+}
+
+#[cold]
+fn unknown_command(args: Args<'_>) -> CommandError {
+    let name = truncated(args.at(0), ECHOED_ARGUMENTS_BYTES_MAX);
+    let mut text = [&b"ERR unknown command '"[..], name, b"', with args beginning with: "].concat();
+    let start = text.len();
+    for word in args.iter_from(1) {
+        let room = ECHOED_ARGUMENTS_BYTES_MAX.saturating_sub(text.len() - start);
+        if room == 0 {
+            break;
+        }
+        text.extend_from_slice(&[b"'", truncated(word, room), b"' "].concat());
+    }
+    CommandError::from_text(text)
+}
+
+fn truncated(text: &[u8], len_max: usize) -> &[u8] {
+    c_text(&text[..text.len().min(len_max)])
 }
 
 fn place_of(name: &[u8]) -> usize {

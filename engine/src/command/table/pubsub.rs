@@ -1,217 +1,123 @@
 //! Rows of the command table: publishing and subscribing.
 
-use crate::command::call::{Run, ServerCommand};
-use crate::command::spec::flag::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
+use crate::command::call::ServerCommand::{Help, Publish, Pubsub, Subscribe};
 
-/// Shard channels are spread over the slots as keys are.
-const NOT_KEY: &[&str] = &["NOT_KEY"];
-const ONE_CHANNEL: &[KeySpec] = &[KeySpec {
-    flags: NOT_KEY,
-    begin: Begin::Index(1),
-    find: Find::Range { last: 0, step: 1, limit: 0 },
-}];
-const ALL_CHANNELS: &[KeySpec] = &[KeySpec {
-    flags: NOT_KEY,
-    begin: Begin::Index(1),
-    find: Find::Range { last: -1, step: 1, limit: 0 },
-}];
-
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "psubscribe",
-        arity: -2,
-        flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.0.0",
-        group: "pubsub",
+commands! {
+    "psubscribe" "pattern..." {
         summary: "Listens to the channels that match patterns.",
-        run: Run::Server(ServerCommand::Subscribe),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "publish",
-        arity: 3,
-        flags: PUBSUB | LOADING | STALE | FAST | MAY_REPLICATE,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.0.0",
-        group: "pubsub",
+        group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",
+        arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        run: Server(Subscribe), place: Primary,
+    }
+    "publish" "channel message" {
         summary: "Sends a message to a channel.",
-        run: Run::Server(ServerCommand::Publish),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "pubsub",
-        arity: -2,
-        flags: 0,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.8.0",
-        group: "pubsub",
+        group: "pubsub", since: "2.0.0",
+        cost: "O(N+M), N the subscribers of the channel, M the patterns subscribed to",
+        arity: 3, flags: [PUBSUB LOADING STALE FAST MAY_REPLICATE], acl: [], keys: [],
+        run: Server(Publish), place: Primary,
+    }
+    "pubsub" "" {
         summary: "Who listens to what.",
-        run: Run::Container,
-        subcommands: &[
-            CommandSpec {
-                name: "channels",
-                arity: -2,
-                flags: PUBSUB | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "2.8.0",
-                group: "pubsub",
+        group: "pubsub", since: "2.8.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "channels" "[pattern]" {
                 summary: "The channels with subscribers.",
-                run: Run::Server(ServerCommand::Pubsub),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "help",
-                arity: 2,
-                flags: LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "6.2.0",
-                group: "pubsub",
+                group: "pubsub", since: "2.8.0", cost: "O(N), N the channels with subscribers",
+                arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
+                run: Server(Pubsub), place: Primary,
+                help: [
+                    "CHANNELS [<pattern>]",
+                    "    The channels with subscribers, all or those that match.",
+                ],
+            }
+            "help" "" {
                 summary: "The subcommands.",
-                run: Run::Server(ServerCommand::Help),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "numpat",
-                arity: 2,
-                flags: PUBSUB | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "2.8.0",
-                group: "pubsub",
+                group: "pubsub", since: "6.2.0", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "numpat" "" {
                 summary: "How many patterns have subscribers.",
-                run: Run::Server(ServerCommand::Pubsub),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "numsub",
-                arity: -2,
-                flags: PUBSUB | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "2.8.0",
-                group: "pubsub",
+                group: "pubsub", since: "2.8.0", cost: "O(1)",
+                arity: 2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
+                run: Server(Pubsub), place: Primary,
+                help: ["NUMPAT", "    How many patterns have subscribers."],
+            }
+            "numsub" "[channel...]" {
                 summary: "How many subscribers channels have.",
-                run: Run::Server(ServerCommand::Pubsub),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "shardchannels",
-                arity: -2,
-                flags: PUBSUB | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "7.0.0",
-                group: "pubsub",
+                group: "pubsub", since: "2.8.0", cost: "O(N), N the number of channels named",
+                arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
+                run: Server(Pubsub), place: Primary,
+                help: [
+                    "NUMSUB [<channel> ...]",
+                    "    How many subscribers each of these channels has, those by pattern not counted.",
+                ],
+            }
+            "shardchannels" "[pattern]" {
                 summary: "The shard channels with subscribers.",
-                run: Run::Server(ServerCommand::Pubsub),
-                subcommands: &[],
-            },
-            CommandSpec {
-                name: "shardnumsub",
-                arity: -2,
-                flags: PUBSUB | LOADING | STALE,
-                categories: 0,
-                keys: &[],
-                tips: &[],
-                since: "7.0.0",
-                group: "pubsub",
+                group: "pubsub", since: "7.0.0", cost: "O(N), N the channels with subscribers",
+                arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
+                run: Server(Pubsub), place: Primary,
+                help: [
+                    "SHARDCHANNELS [<pattern>]",
+                    "    The shard channels with subscribers, all or those that match.",
+                ],
+            }
+            "shardnumsub" "[shardchannel...]" {
                 summary: "How many subscribers shard channels have.",
-                run: Run::Server(ServerCommand::Pubsub),
-                subcommands: &[],
-            },
-        ],
-    },
-    CommandSpec {
-        name: "punsubscribe",
-        arity: -1,
-        flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.0.0",
-        group: "pubsub",
+                group: "pubsub", since: "7.0.0", cost: "O(N), N the number of channels named",
+                arity: -2, flags: [PUBSUB LOADING STALE], acl: [], keys: [],
+                run: Server(Pubsub), place: Primary,
+                help: [
+                    "SHARDNUMSUB [<shardchannel> ...]",
+                    "    How many subscribers each of these shard channels has.",
+                ],
+            }
+        },
+    }
+    "punsubscribe" "[pattern...]" {
         summary: "Listens no more to what matches patterns.",
-        run: Run::Server(ServerCommand::Subscribe),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "spublish",
-        arity: 3,
-        flags: PUBSUB | LOADING | STALE | FAST | MAY_REPLICATE,
-        categories: 0,
-        keys: ONE_CHANNEL,
-        tips: &[],
-        since: "7.0.0",
-        group: "pubsub",
+        group: "pubsub", since: "2.0.0",
+        cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
+        arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        run: Server(Subscribe), place: Primary,
+    }
+    "spublish" "shardchannel message" {
         summary: "Sends a message to a shard channel.",
-        run: Run::Server(ServerCommand::Publish),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "ssubscribe",
-        arity: -2,
-        flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        categories: 0,
-        keys: ALL_CHANNELS,
-        tips: &[],
-        since: "7.0.0",
-        group: "pubsub",
+        group: "pubsub", since: "7.0.0", cost: "O(N), N the subscribers of the channel",
+        arity: 3, flags: [PUBSUB LOADING STALE FAST MAY_REPLICATE], acl: [],
+        keys: [one(1) [NOT_KEY]],
+        run: Server(Publish), place: Primary,
+    }
+    "ssubscribe" "shardchannel..." {
         summary: "Listens to shard channels.",
-        run: Run::Server(ServerCommand::Subscribe),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "subscribe",
-        arity: -2,
-        flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.0.0",
-        group: "pubsub",
+        group: "pubsub", since: "7.0.0", cost: "O(N), N the number of channels or patterns named",
+        arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [],
+        keys: [rest(1) [NOT_KEY]],
+        run: Server(Subscribe), place: Primary,
+    }
+    "subscribe" "channel..." {
         summary: "Listens to channels.",
-        run: Run::Server(ServerCommand::Subscribe),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sunsubscribe",
-        arity: -1,
-        flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        categories: 0,
-        keys: ALL_CHANNELS,
-        tips: &[],
-        since: "7.0.0",
-        group: "pubsub",
+        group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",
+        arity: -2, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        run: Server(Subscribe), place: Primary,
+    }
+    "sunsubscribe" "[shardchannel...]" {
         summary: "Listens no more to shard channels.",
-        run: Run::Server(ServerCommand::Subscribe),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "unsubscribe",
-        arity: -1,
-        flags: PUBSUB | NOSCRIPT | LOADING | STALE,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "2.0.0",
-        group: "pubsub",
+        group: "pubsub", since: "7.0.0",
+        cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
+        arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [],
+        keys: [rest(1) [NOT_KEY]],
+        run: Server(Subscribe), place: Primary,
+    }
+    "unsubscribe" "[channel...]" {
         summary: "Listens no more to channels.",
-        run: Run::Server(ServerCommand::Subscribe),
-        subcommands: &[],
-    },
-];
+        group: "pubsub", since: "2.0.0",
+        cost: "O(N), N the number of channels or patterns named, or subscribed to where none is",
+        arity: -1, flags: [PUBSUB NOSCRIPT LOADING STALE WHILE_SUBSCRIBED], acl: [], keys: [],
+        run: Server(Subscribe), place: Primary,
+    }
+}

@@ -1,75 +1,39 @@
-//! Rows of the command table: what tools and scripts say to a Redis about its own files, modules,
-//! cluster and masters. Who has none of these answers so.
+//! Rows of the command table: Redis's own files, modules, cluster and replication.
 
-use crate::command::call::{Run, ServerCommand};
-use crate::command::spec::CommandSpec;
-use crate::command::spec::category::DANGEROUS;
-use crate::command::spec::flag::{ADMIN, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
+use super::row::commands;
+use crate::command::call::ServerCommand::{Bgsave, Cluster, Module, Replicaof};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "bgrewriteaof",
-        arity: 1,
-        flags: NO_ASYNC_LOADING | ADMIN | NOSCRIPT,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "1.0.0",
-        group: "server",
+commands! {
+    "bgrewriteaof" "" {
         summary: "Begins checkpoints of all shards, which keep the log short.",
-        run: Run::Server(ServerCommand::Bgsave),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "cluster",
-        arity: -2,
-        flags: LOADING | STALE,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "3.0.0",
-        group: "cluster",
+        group: "server", since: "1.0.0", cost: "O(1)",
+        arity: 1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
+        run: Server(Bgsave), place: Node,
+    }
+    "cluster" "subcommand [argument...]" {
         summary: "Says that the cluster protocol is not spoken.",
-        run: Run::Server(ServerCommand::Cluster),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "module",
-        arity: -2,
-        flags: ADMIN | NOSCRIPT,
-        categories: 0,
-        keys: &[],
-        tips: &[],
-        since: "4.0.0",
-        group: "server",
+        group: "cluster", since: "3.0.0", cost: "O(1)",
+        arity: -2, flags: [LOADING STALE], acl: [], keys: [],
+        run: Server(Cluster), place: Node,
+    }
+    "module" "subcommand [argument...]" {
         summary: "Says that there are no modules.",
-        run: Run::Server(ServerCommand::Module),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "replicaof",
-        arity: 3,
-        flags: NO_ASYNC_LOADING | ADMIN | NOSCRIPT | STALE | NO_MULTI,
-        categories: DANGEROUS,
-        keys: &[],
-        tips: &[],
-        since: "5.0.0",
-        group: "server",
+        group: "server", since: "4.0.0", cost: "O(1)",
+        arity: -2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
+        run: Server(Module), place: Node,
+    }
+    "replicaof" "host port" {
         summary: "Says whether this server follows another one.",
-        run: Run::Server(ServerCommand::Replicaof),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "slaveof",
-        arity: 3,
-        flags: NO_ASYNC_LOADING | ADMIN | NOSCRIPT | STALE | NO_MULTI,
-        categories: DANGEROUS,
-        keys: &[],
-        tips: &[],
-        since: "1.0.0",
-        group: "server",
+        group: "server", since: "5.0.0", cost: "O(1)",
+        arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT STALE NO_MULTI], acl: [DANGEROUS],
+        keys: [],
+        run: Server(Replicaof), place: Node,
+    }
+    "slaveof" "host port" {
         summary: "As REPLICAOF, under its earlier name.",
-        run: Run::Server(ServerCommand::Replicaof),
-        subcommands: &[],
-    },
-];
+        group: "server", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT STALE NO_MULTI], acl: [DANGEROUS],
+        keys: [],
+        run: Server(Replicaof), place: Node,
+    }
+}

@@ -1,327 +1,116 @@
-//! Rows of the command table.
+//! Rows of the command table: sets.
 
-use crate::command::call::Run;
-use crate::command::spec::category::SET;
-use crate::command::spec::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
 use crate::command::{set, set_store};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "sadd",
-        arity: -3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+commands! {
+    "sadd" "key member..." {
         summary: "Adds members to a set.",
-        run: Run::Engine(set::sadd),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "srem",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [SET], keys: [one(1) [RW INSERT]],
+        run: Engine(set::sadd), place: Primary,
+    }
+    "srem" "key member..." {
         summary: "Removes members of a set.",
-        run: Run::Engine(set::srem),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "scard",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the number of members named",
+        arity: -3, flags: [WRITE FAST BRIEF], acl: [SET], keys: [one(1) [RW DELETE]],
+        run: Engine(set::srem), place: Primary, frees: Something,
+    }
+    "scard" "key" {
         summary: "Counts the members of a set.",
-        run: Run::Engine(set::scard),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sismember",
-        arity: 3,
-        flags: READONLY | FAST,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [SET], keys: [one(1) [RO]],
+        run: Engine(set::scard), place: Read,
+    }
+    "sismember" "key member" {
         summary: "Tells whether a set has a member.",
-        run: Run::Engine(set::sismember),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "smismember",
-        arity: -3,
-        flags: READONLY | FAST,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [READONLY FAST], acl: [SET], keys: [one(1) [RO]],
+        run: Engine(set::sismember), place: Read,
+    }
+    "smismember" "key member..." {
         summary: "Tells which of several members a set has.",
-        run: Run::Engine(set::smismember),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "smembers",
-        arity: 2,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "6.2.0", cost: "O(N), N the number of members named",
+        arity: -3, flags: [READONLY FAST], acl: [SET], keys: [one(1) [RO ACCESS]],
+        run: Engine(set::smismember), place: Read,
+    }
+    "smembers" "key" {
         summary: "Returns all members of a set.",
-        run: Run::Engine(set::smembers),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "smove",
-        arity: 4,
-        flags: WRITE | FAST,
-        categories: SET,
-        keys: &[
-            KeySpec {
-                flags: &["RW", "ACCESS", "DELETE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RW", "INSERT"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the number of members of the set",
+        arity: 2, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
+        run: Engine(set::smembers), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "smove" "source:key destination:key@1 member" {
         summary: "Moves a member from one set to another.",
-        run: Run::Engine(set::smove),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "spop",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(1)",
+        arity: 4, flags: [WRITE FAST], acl: [SET],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW INSERT]],
+        run: Engine(set::smove), place: Primary, frees: Something,
+    }
+    "spop" "key [count:int]" {
         summary: "Takes members out of a set by chance.",
-        run: Run::Engine(set::spop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "srandmember",
-        arity: -2,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the number of elements returned",
+        arity: -2, flags: [WRITE FAST], acl: [SET], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(set::spop), place: Primary, frees: Something, tips: ["nondeterministic_output"],
+    }
+    "srandmember" "key [count:int]" {
         summary: "Returns members of a set by chance.",
-        run: Run::Engine(set::srandmember),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sscan",
-        arity: -3,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "2.8.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the number of elements returned",
+        arity: -2, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
+        run: Engine(set::srandmember), place: Read, tips: ["nondeterministic_output"],
+    }
+    "sscan" "key cursor:int [MATCH pattern] [COUNT count:int]" {
         summary: "Walks over the members of a set in slices.",
-        run: Run::Engine(set::sscan),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sinter",
-        arity: -2,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
+        arity: -3, flags: [READONLY], acl: [SET], keys: [one(1) [RO ACCESS]],
+        run: Engine(set::sscan), place: Read, tips: ["nondeterministic_output"],
+    }
+    "sinter" "key..." {
         summary: "Returns the members common to sets.",
-        run: Run::Engine(set_store::sinter),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sintercard",
-        arity: -3,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "set",
+        group: "set", since: "1.0.0",
+        cost: "O(N*M), N the smallest set's members, M the number of sets",
+        arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
+        run: Engine(set_store::sinter), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "sintercard" "numkeys:int key... [LIMIT limit:int]" {
         summary: "Counts the members common to sets.",
-        run: Run::Engine(set_store::sintercard),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sinterstore",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: SET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: -1, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "7.0.0",
+        cost: "O(N*M), N the smallest set's members, M the number of sets",
+        arity: -3, flags: [READONLY], acl: [SET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(set_store::sintercard), place: Read,
+    }
+    "sinterstore" "destination:key key@1..." {
         summary: "Stores the members common to sets.",
-        run: Run::Engine(set_store::sinterstore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sunion",
-        arity: -2,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0",
+        cost: "O(N*M), N the smallest set's members, M the number of sets",
+        arity: -3, flags: [WRITE DENYOOM], acl: [SET],
+        keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
+        run: Engine(set_store::sinterstore), place: Primary,
+    }
+    "sunion" "key..." {
         summary: "Returns the members of any of the sets.",
-        run: Run::Engine(set_store::sunion),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sunionstore",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: SET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: -1, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
+        arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
+        run: Engine(set_store::sunion), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "sunionstore" "destination:key key@1..." {
         summary: "Stores the members of any of the sets.",
-        run: Run::Engine(set_store::sunionstore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sdiff",
-        arity: -2,
-        flags: READONLY,
-        categories: SET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output_order"],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
+        arity: -3, flags: [WRITE DENYOOM], acl: [SET],
+        keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
+        run: Engine(set_store::sunionstore), place: Primary,
+    }
+    "sdiff" "key..." {
         summary: "Returns the members of a set that others lack.",
-        run: Run::Engine(set_store::sdiff),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "sdiffstore",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: SET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: -1, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "1.0.0",
-        group: "set",
+        group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
+        arity: -2, flags: [READONLY], acl: [SET], keys: [rest(1) [RO ACCESS]],
+        run: Engine(set_store::sdiff), place: Read, tips: ["nondeterministic_output_order"],
+    }
+    "sdiffstore" "destination:key key@1..." {
         summary: "Stores the members of a set that others lack.",
-        run: Run::Engine(set_store::sdiffstore),
-        subcommands: &[],
-    },
-];
+        group: "set", since: "1.0.0", cost: "O(N), N the members of all sets",
+        arity: -3, flags: [WRITE DENYOOM], acl: [SET],
+        keys: [one(1) [OW UPDATE], rest(2) [RO ACCESS]],
+        run: Engine(set_store::sdiffstore), place: Primary,
+    }
+}

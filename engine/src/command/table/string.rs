@@ -1,384 +1,156 @@
-//! Rows of the command table.
+//! Rows of the command table: strings.
 
-use crate::command::call::Run;
-use crate::command::spec::category::STRING;
-use crate::command::spec::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
 use crate::command::{lcs, string};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "append",
-        arity: 3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "string",
+commands! {
+    "append" "key value" {
         summary: "Appends text to a string, creating it where absent.",
-        run: Run::Engine(string::append),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "decr",
-        arity: 2,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "2.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING], keys: [one(1) [RW INSERT]],
+        run: Engine(string::append), place: Primary,
+    }
+    "decr" "key" {
         summary: "Lowers an integer by one.",
-        run: Run::Engine(string::decr),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "decrby",
-        arity: 3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
+        keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(string::decr), place: Primary,
+    }
+    "decrby" "key decrement:int" {
         summary: "Lowers an integer by a number.",
-        run: Run::Engine(string::decrby),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "get",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
+        keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(string::decrby), place: Primary,
+    }
+    "get" "key" {
         summary: "Returns a string.",
-        run: Run::Engine(string::get),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "getdel",
-        arity: 2,
-        flags: WRITE | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [STRING], keys: [one(1) [RO ACCESS]],
+        run: Engine(string::get), place: Read,
+    }
+    "getdel" "key" {
         summary: "Returns a string and deletes its key.",
-        run: Run::Engine(string::getdel),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "getex",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "string",
+        group: "string", since: "6.2.0", cost: "O(1)",
+        arity: 2, flags: [WRITE FAST], acl: [STRING], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(string::getdel), place: Primary, frees: Something,
+    }
+    "getex" "key [EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT \
+             unix-time-milliseconds:unix-time | PERSIST]:expiration" {
         summary: "Returns a string and changes its expiry.",
-        run: Run::Engine(string::getex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "getrange",
-        arity: 4,
-        flags: READONLY,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.4.0",
-        group: "string",
+        group: "string", since: "6.2.0", cost: "O(1)",
+        arity: -2, flags: [WRITE FAST], acl: [STRING],
+        keys: [one(1) [RW ACCESS UPDATE].note("RW and UPDATE because it changes the TTL")],
+        run: Engine(string::getex), place: Primary, frees: Nothing,
+    }
+    "getrange" "key start:int end:int" {
         summary: "Returns part of a string.",
-        run: Run::Engine(string::getrange),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "getset",
-        arity: 3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "2.4.0",
+        cost: "O(N), N the length of the string returned or changed",
+        arity: 4, flags: [READONLY], acl: [STRING], keys: [one(1) [RO ACCESS]],
+        run: Engine(string::getrange), place: Read,
+    }
+    "getset" "key value" {
         summary: "Sets a string and returns what it was.",
-        run: Run::Engine(string::getset),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "incr",
-        arity: 2,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM FAST], acl: [STRING], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(string::getset), place: Primary,
+    }
+    "incr" "key" {
         summary: "Raises an integer by one.",
-        run: Run::Engine(string::incr),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "incrby",
-        arity: 3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 2, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
+        keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(string::incr), place: Primary,
+    }
+    "incrby" "key increment:int" {
         summary: "Raises an integer by a number.",
-        run: Run::Engine(string::incrby),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "mget",
-        arity: -2,
-        flags: READONLY | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 1, limit: 0 },
-        }],
-        tips: &["request_policy:multi_shard"],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
+        keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(string::incrby), place: Primary,
+    }
+    "mget" "key..." {
         summary: "Returns the strings of several keys at one moment.",
-        run: Run::Engine(string::mget),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "mset",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["OW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 2, limit: 0 },
-        }],
-        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        since: "1.0.1",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(N), N the number of keys",
+        arity: -2, flags: [READONLY FAST], acl: [STRING], keys: [rest(1) [RO ACCESS]],
+        run: Engine(string::mget), place: Read, tips: ["request_policy:multi_shard"],
+    }
+    "mset" "(key value):data..." {
         summary: "Sets several strings at once.",
-        run: Run::Engine(string::mset),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "msetnx",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["OW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -1, step: 2, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.1",
-        group: "string",
+        group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
+        arity: -3, flags: [WRITE DENYOOM], acl: [STRING], keys: [range(1, -1, 2) [OW UPDATE]],
+        run: Engine(string::mset), place: Primary,
+        tips: ["request_policy:multi_shard", "response_policy:all_succeeded"],
+    }
+    "msetnx" "(key value):data..." {
         summary: "Sets several strings at once if none of the keys exists.",
-        run: Run::Engine(string::msetnx),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "psetex",
-        arity: 4,
-        flags: WRITE | DENYOOM,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["OW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.6.0",
-        group: "string",
+        group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
+        arity: -3, flags: [WRITE DENYOOM], acl: [STRING], keys: [range(1, -1, 2) [OW INSERT]],
+        run: Engine(string::msetnx), place: Primary,
+    }
+    "psetex" "key milliseconds:int value" {
         summary: "Sets a string with an expiry in milliseconds.",
-        run: Run::Engine(string::psetex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "set",
-        arity: -3,
-        flags: WRITE | DENYOOM,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE", "VARIABLE_FLAGS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "2.6.0", cost: "O(1)",
+        arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [STRING], keys: [one(1) [OW UPDATE]],
+        run: Engine(string::psetex), place: Primary,
+    }
+    "set" "key value [NX | XX]:condition [GET] [EX seconds:int | PX milliseconds:int | EXAT \
+           unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time | \
+           KEEPTTL]:expiration" {
         summary: "Sets a string, with conditions and expiry.",
-        run: Run::Engine(string::set),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "setex",
-        arity: 4,
-        flags: WRITE | DENYOOM,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["OW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM BRIEF_WITHOUT_GET], acl: [STRING],
+        keys: [
+            one(1) [RW ACCESS UPDATE VARIABLE_FLAGS]
+                .note("RW and ACCESS due to the optional `GET` argument")
+                .flags_by(string::set_key_flags),
+        ],
+        run: Engine(string::set), place: Primary,
+    }
+    "setex" "key seconds:int value" {
         summary: "Sets a string with an expiry in seconds.",
-        run: Run::Engine(string::setex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "setnx",
-        arity: 3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["OW", "INSERT"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "2.0.0", cost: "O(1)",
+        arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [STRING], keys: [one(1) [OW UPDATE]],
+        run: Engine(string::setex), place: Primary,
+    }
+    "setnx" "key value" {
         summary: "Sets a string if the key is absent.",
-        run: Run::Engine(string::setnx),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "setrange",
-        arity: 4,
-        flags: WRITE | DENYOOM,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "string",
+        group: "string", since: "1.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING], keys: [one(1) [OW INSERT]],
+        run: Engine(string::setnx), place: Primary,
+    }
+    "setrange" "key offset:int value" {
         summary: "Overwrites part of a string.",
-        run: Run::Engine(string::setrange),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "strlen",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "string",
+        group: "string", since: "2.2.0",
+        cost: "O(N), N the length of the string returned or changed",
+        arity: 4, flags: [WRITE DENYOOM], acl: [STRING], keys: [one(1) [RW UPDATE]],
+        run: Engine(string::setrange), place: Primary,
+    }
+    "strlen" "key" {
         summary: "Returns the length of a string.",
-        run: Run::Engine(string::strlen),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "substr",
-        arity: 4,
-        flags: READONLY,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.0",
-        group: "string",
+        group: "string", since: "2.2.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [STRING], keys: [one(1) [RO]],
+        run: Engine(string::strlen), place: Read,
+    }
+    "substr" "key start:int end:int" {
         summary: "Returns part of a string.",
-        run: Run::Engine(string::substr),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "incrbyfloat",
-        arity: 3,
-        flags: WRITE | DENYOOM | FAST,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.6.0",
-        group: "string",
+        group: "string", since: "1.0.0",
+        cost: "O(N), N the length of the string returned or changed",
+        arity: 4, flags: [READONLY], acl: [STRING], keys: [one(1) [RO ACCESS]],
+        run: Engine(string::substr), place: Read,
+    }
+    "incrbyfloat" "key increment:double" {
         summary: "Raises a number by a floating point number.",
-        run: Run::Engine(string::incrbyfloat),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "lcs",
-        arity: -3,
-        flags: READONLY,
-        categories: STRING,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 1, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "string",
+        group: "string", since: "2.6.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM FAST], acl: [STRING], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(string::incrbyfloat), place: Primary,
+    }
+    "lcs" "key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:int] [WITHMATCHLEN]" {
         summary: "Finds the longest common subsequence of two strings.",
-        run: Run::Engine(lcs::lcs),
-        subcommands: &[],
-    },
-];
+        group: "string", since: "7.0.0", cost: "O(N*M), N and M the lengths of the strings",
+        arity: -3, flags: [READONLY], acl: [STRING], keys: [range(1, 1, 1) [RO ACCESS]],
+        run: Engine(lcs::lcs), place: Read,
+    }
+}

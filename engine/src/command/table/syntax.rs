@@ -1,9 +1,6 @@
-//! What words a command takes: `syntax.txt` beside this file, one command a line, read at first use
-//! and shown by COMMAND DOCS, from which `redis-cli` makes its hints.
+//! The syntax column of the command table. COMMAND DOCS shows it, and `redis-cli` makes hints of it.
 //!
 //! ```text
-//! command  = name sequence              a line that begins with a blank goes on with the one before;
-//!                                       a subcommand is written container|name
 //! sequence = element …
 //! element  = item | item...             `...`: once or more
 //! item     = NAME                       the word itself (NAME=name where they are called differently)
@@ -17,10 +14,8 @@
 //! `(NAME argument)...` repeats the word, `NAME argument...` does not.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
-use std::sync::OnceLock;
 
-const TEXT: &str = include_str!("syntax.txt");
+use crate::command::spec::CommandSpec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArgumentKind {
@@ -135,47 +130,23 @@ pub fn word_counts(arguments: &[Argument]) -> (usize, Option<usize>) {
     sum_of(&arguments.iter().map(Argument::word_counts).collect::<Vec<_>>())
 }
 
-/// The arguments of a command, named as `container|sub` where it is a subcommand.
-pub fn arguments_of(name: &str) -> &'static [Argument] {
-    static ALL: OnceLock<HashMap<&'static str, Vec<Argument>>> = OnceLock::new();
-    let all = ALL.get_or_init(|| {
-        parse_all(TEXT).expect("the file is part of the program, and a test reads it")
-    });
-    all.get(name).map_or(&[], Vec::as_slice)
+/// The arguments of a command.
+pub fn arguments_of(spec: &CommandSpec) -> Vec<Argument> {
+    parse(spec.syntax).expect("the rows are part of the program, and a test reads them")
 }
 
-/// Why a line is none, and which.
 type SyntaxError = String;
 
-fn parse_all(text: &'static str) -> Result<HashMap<&'static str, Vec<Argument>>, SyntaxError> {
-    let mut lines: Vec<(&'static str, Vec<&'static str>)> = Vec::new();
-    for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let mut symbols = symbols_of(line);
-        match lines.last_mut() {
-            Some((_, before)) if line.starts_with(' ') => before.append(&mut symbols),
-            _ => {
-                let name = symbols.remove(0);
-                lines.push((name, symbols));
-            }
-        }
+fn parse(text: &'static str) -> Result<Vec<Argument>, SyntaxError> {
+    let mut parser = Parser { symbols: &symbols_of(text), at: 0 };
+    let arguments = parser.sequence().map_err(|why| format!("{text}: {why}"))?;
+    match parser.peek() {
+        None => Ok(arguments),
+        Some(symbol) => Err(format!("{text}: {symbol:?} is not expected")),
     }
-    let mut all = HashMap::new();
-    for (name, symbols) in lines {
-        let mut parser = Parser { symbols: &symbols, at: 0 };
-        let arguments = parser.sequence().and_then(|arguments| match parser.peek() {
-            None => Ok(arguments),
-            Some(symbol) => Err(format!("{symbol:?} is not expected")),
-        });
-        let arguments = arguments.map_err(|why| format!("{name}: {why}"))?;
-        if all.insert(name, arguments).is_some() {
-            return Err(format!("{name} is there twice"));
-        }
-    }
-    Ok(all)
 }
 
-/// Brackets, bars and `...` for themselves, words with their types. A bar within a word, which is a
-/// command's name, is part of it.
+/// Brackets, bars and `...` for themselves, words with their types.
 fn symbols_of(line: &'static str) -> Vec<&'static str> {
     let mut symbols = Vec::new();
     let mut rest = line.trim_start();

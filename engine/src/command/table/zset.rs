@@ -1,422 +1,174 @@
-//! Rows of the command table: sorted sets but for their ranges.
+//! Rows of the command table: sorted sets, except their ranges.
 
-use crate::command::call::Run;
-use crate::command::spec::category::SORTEDSET;
-use crate::command::spec::flag::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
+use crate::command::spec::{first_word, last_word};
 use crate::command::{zset, zset_pop, zset_store};
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "bzmpop",
-        arity: -5,
-        flags: WRITE | BLOCKING,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(2),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "sorted-set",
+commands! {
+    "bzmpop" "timeout:double numkeys:int key... (MIN | MAX):where [COUNT count:int]" {
         summary: "Takes members off the first sorted set that has some, waiting for one.",
-        run: Run::Engine(zset_pop::bzmpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "bzpopmax",
-        arity: -3,
-        flags: WRITE | FAST | BLOCKING,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -2, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "5.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "7.0.0",
+        cost: "O(K+M*log(N)), K keys, N the members of the set, M those removed",
+        arity: -5, flags: [WRITE BLOCKING], acl: [SORTEDSET],
+        keys: [counted(2, 1) [RW ACCESS DELETE]],
+        run: Engine(zset_pop::bzmpop), place: Primary, frees: Something,
+        timeout: Seconds(first_word),
+    }
+    "bzpopmax" "key... timeout:double" {
         summary: "Takes the member with the highest score, waiting for one.",
-        run: Run::Engine(zset_pop::bzpopmax),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "bzpopmin",
-        arity: -3,
-        flags: WRITE | FAST | BLOCKING,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: -2, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "5.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "5.0.0", cost: "O(log(N)), N the members of the set",
+        arity: -3, flags: [WRITE FAST BLOCKING], acl: [SORTEDSET],
+        keys: [range(1, -2, 1) [RW ACCESS DELETE]],
+        run: Engine(zset_pop::bzpopmax), place: Primary, frees: Something,
+        timeout: Seconds(last_word),
+    }
+    "bzpopmin" "key... timeout:double" {
         summary: "Takes the member with the lowest score, waiting for one.",
-        run: Run::Engine(zset_pop::bzpopmin),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zadd",
-        arity: -4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "5.0.0", cost: "O(log(N)), N the members of the set",
+        arity: -3, flags: [WRITE FAST BLOCKING], acl: [SORTEDSET],
+        keys: [range(1, -2, 1) [RW ACCESS DELETE]],
+        run: Engine(zset_pop::bzpopmin), place: Primary, frees: Something,
+        timeout: Seconds(last_word),
+    }
+    "zadd" "key [NX | XX]:condition [GT | LT]:comparison [CH=change] [INCR=increment] \
+            (score:double member):data..." {
         summary: "Adds members to a sorted set or changes their scores.",
-        run: Run::Engine(zset::zadd),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zcard",
-        arity: 2,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0",
+        cost: "O(log(N)), N the members of the set, for each one named",
+        arity: -4, flags: [WRITE DENYOOM FAST BRIEF], acl: [SORTEDSET], keys: [one(1) [RW UPDATE]],
+        run: Engine(zset::zadd), place: Primary,
+    }
+    "zcard" "key" {
         summary: "Counts the members of a sorted set.",
-        run: Run::Engine(zset::zcard),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zdiff",
-        arity: -3,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO]],
+        run: Engine(zset::zcard), place: Read,
+    }
+    "zdiff" "numkeys:int key... [WITHSCORES]" {
         summary: "Returns the members of a sorted set that others lack.",
-        run: Run::Engine(zset_store::zdiff),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zdiffstore",
-        arity: -4,
-        flags: WRITE | DENYOOM,
-        categories: SORTEDSET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-            },
-        ],
-        tips: &[],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0",
+        cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
+        arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(zset_store::zdiff), place: Read,
+    }
+    "zdiffstore" "destination:key numkeys:int key@1..." {
         summary: "Stores the members of a sorted set that others lack.",
-        run: Run::Engine(zset_store::zdiffstore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zincrby",
-        arity: 4,
-        flags: WRITE | DENYOOM | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "UPDATE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0",
+        cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
+        arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
+        keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
+        run: Engine(zset_store::zdiffstore), place: Primary,
+    }
+    "zincrby" "key increment:double member" {
         summary: "Raises the score of a member.",
-        run: Run::Engine(zset::zincrby),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zinter",
-        arity: -3,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0",
+        cost: "O(log(N)), N the members of the set, for each one named",
+        arity: 4, flags: [WRITE DENYOOM FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(zset::zincrby), place: Primary,
+    }
+    "zinter" "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM | MIN | \
+              MAX):aggregate] [WITHSCORES]" {
         summary: "Returns the members common to sorted sets.",
-        run: Run::Engine(zset_store::zinter),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zintercard",
-        arity: -3,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0",
+        cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
+        arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(zset_store::zinter), place: Read,
+    }
+    "zintercard" "numkeys:int key... [LIMIT limit:int]" {
         summary: "Counts the members common to sorted sets.",
-        run: Run::Engine(zset_store::zintercard),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zinterstore",
-        arity: -4,
-        flags: WRITE | DENYOOM,
-        categories: SORTEDSET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-            },
-        ],
-        tips: &[],
-        since: "2.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "7.0.0",
+        cost: "O(N*K), N the smallest set's members, K the number of sets",
+        arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(zset_store::zintercard), place: Read,
+    }
+    "zinterstore" "destination:key numkeys:int key@1... [WEIGHTS weight:double...] [AGGREGATE \
+                   (SUM | MIN | MAX):aggregate]" {
         summary: "Stores the members common to sorted sets.",
-        run: Run::Engine(zset_store::zinterstore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zmpop",
-        arity: -4,
-        flags: WRITE,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "7.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.0.0",
+        cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
+        arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
+        keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
+        run: Engine(zset_store::zinterstore), place: Primary,
+    }
+    "zmpop" "numkeys:int key... (MIN | MAX):where [COUNT count:int]" {
         summary: "Takes members off the first sorted set that has some.",
-        run: Run::Engine(zset_pop::zmpop),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zmscore",
-        arity: -3,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "7.0.0",
+        cost: "O(K+M*log(N)), K keys, N the members of the set, M those removed",
+        arity: -4, flags: [WRITE], acl: [SORTEDSET], keys: [counted(1, 1) [RW ACCESS DELETE]],
+        run: Engine(zset_pop::zmpop), place: Primary, frees: Something,
+    }
+    "zmscore" "key member..." {
         summary: "Returns the scores of several members.",
-        run: Run::Engine(zset::zmscore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zpopmax",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "5.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0", cost: "O(N), N the number of members named",
+        arity: -3, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset::zmscore), place: Read,
+    }
+    "zpopmax" "key [count:int]" {
         summary: "Takes the members with the highest scores.",
-        run: Run::Engine(zset_pop::zpopmax),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zpopmin",
-        arity: -2,
-        flags: WRITE | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "ACCESS", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "5.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "5.0.0",
+        cost: "O(M*log(N)), N the members of the set, M those removed",
+        arity: -2, flags: [WRITE FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(zset_pop::zpopmax), place: Primary, frees: Something,
+    }
+    "zpopmin" "key [count:int]" {
         summary: "Takes the members with the lowest scores.",
-        run: Run::Engine(zset_pop::zpopmin),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrandmember",
-        arity: -2,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "5.0.0",
+        cost: "O(M*log(N)), N the members of the set, M those removed",
+        arity: -2, flags: [WRITE FAST], acl: [SORTEDSET], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(zset_pop::zpopmin), place: Primary, frees: Something,
+    }
+    "zrandmember" "key [count:int [WITHSCORES]]:options" {
         summary: "Returns members of a sorted set by chance.",
-        run: Run::Engine(zset::zrandmember),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrank",
-        arity: -3,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0", cost: "O(N), N the number of elements returned",
+        arity: -2, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset::zrandmember), place: Read, tips: ["nondeterministic_output"],
+    }
+    "zrank" "key member [WITHSCORE]" {
         summary: "Returns the rank of a member, lowest score first.",
-        run: Run::Engine(zset::zrank),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrem",
-        arity: -3,
-        flags: WRITE | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.0.0", cost: "O(log(N)), N the members of the set",
+        arity: -3, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset::zrank), place: Read,
+    }
+    "zrem" "key member..." {
         summary: "Removes members of a sorted set.",
-        run: Run::Engine(zset::zrem),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrevrank",
-        arity: -3,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0",
+        cost: "O(log(N)), N the members of the set, for each one named",
+        arity: -3, flags: [WRITE FAST BRIEF], acl: [SORTEDSET], keys: [one(1) [RW DELETE]],
+        run: Engine(zset::zrem), place: Primary, frees: Something,
+    }
+    "zrevrank" "key member [WITHSCORE]" {
         summary: "Returns the rank of a member, highest score first.",
-        run: Run::Engine(zset::zrevrank),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zscan",
-        arity: -3,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &["nondeterministic_output"],
-        since: "2.8.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.0.0", cost: "O(log(N)), N the members of the set",
+        arity: -3, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset::zrevrank), place: Read,
+    }
+    "zscan" "key cursor:int [MATCH pattern] [COUNT count:int] [NOSCORES]" {
         summary: "Walks over the members of a sorted set in slices.",
-        run: Run::Engine(zset::zscan),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zscore",
-        arity: 3,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.8.0", cost: "O(1) a call, O(N) for a whole iteration",
+        arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset::zscan), place: Read, tips: ["nondeterministic_output"],
+    }
+    "zscore" "key member" {
         summary: "Returns the score of a member.",
-        run: Run::Engine(zset::zscore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zunion",
-        arity: -3,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-        }],
-        tips: &[],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0", cost: "O(1)",
+        arity: 3, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset::zscore), place: Read,
+    }
+    "zunion" "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM | MIN | \
+              MAX):aggregate] [WITHSCORES]" {
         summary: "Returns the members of any of the sorted sets.",
-        run: Run::Engine(zset_store::zunion),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zunionstore",
-        arity: -4,
-        flags: WRITE | DENYOOM,
-        categories: SORTEDSET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::KeyCount { count_index: 0, first: 1, step: 1 },
-            },
-        ],
-        tips: &[],
-        since: "2.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0",
+        cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
+        arity: -3, flags: [READONLY], acl: [SORTEDSET], keys: [counted(1, 1) [RO ACCESS]],
+        run: Engine(zset_store::zunion), place: Read,
+    }
+    "zunionstore" "destination:key numkeys:int key@1... [WEIGHTS weight:double...] [AGGREGATE \
+                   (SUM | MIN | MAX):aggregate]" {
         summary: "Stores the members of any of the sorted sets.",
-        run: Run::Engine(zset_store::zunionstore),
-        subcommands: &[],
-    },
-];
+        group: "sorted-set", since: "2.0.0",
+        cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
+        arity: -4, flags: [WRITE DENYOOM], acl: [SORTEDSET],
+        keys: [one(1) [OW UPDATE], counted(2, 1) [RO ACCESS]],
+        run: Engine(zset_store::zunionstore), place: Primary,
+    }
+}

@@ -1,221 +1,93 @@
 //! Rows of the command table: ranges of sorted sets.
 
-use crate::command::call::Run;
-use crate::command::spec::category::SORTEDSET;
-use crate::command::spec::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::row::commands;
 use crate::command::zset_range;
 
-pub static COMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "zcount",
-        arity: 4,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "sorted-set",
+commands! {
+    "zcount" "key min:double max:double" {
         summary: "Counts the members within a range of scores.",
-        run: Run::Engine(zset_range::zcount),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zlexcount",
-        arity: 4,
-        flags: READONLY | FAST,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.8.9",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.0.0", cost: "O(log(N)), N the members of the set",
+        arity: 4, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zcount), place: Read,
+    }
+    "zlexcount" "key min max" {
         summary: "Counts the members within a range of names.",
-        run: Run::Engine(zset_range::zlexcount),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrange",
-        arity: -4,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.8.9", cost: "O(log(N)), N the members of the set",
+        arity: 4, flags: [READONLY FAST], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zlexcount), place: Read,
+    }
+    "zrange" "key start stop [BYSCORE | BYLEX]:sortby [REV] [LIMIT (offset:int count:int):limit] \
+              [WITHSCORES]" {
         summary: "Returns a range of a sorted set, by rank, score or name.",
-        run: Run::Engine(zset_range::zrange),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrangebylex",
-        arity: -4,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.8.9",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0",
+        cost: "O(log(N)+M), N the members of the set, M those returned",
+        arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zrange), place: Read,
+    }
+    "zrangebylex" "key min max [LIMIT (offset:int count:int):limit]" {
         summary: "Returns a range of a sorted set by name.",
-        run: Run::Engine(zset_range::zrangebylex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrangebyscore",
-        arity: -4,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.0.5",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.8.9",
+        cost: "O(log(N)+M), N the members of the set, M those returned",
+        arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zrangebylex), place: Read,
+    }
+    "zrangebyscore" "key min:double max:double [WITHSCORES] [LIMIT (offset:int count:int):limit]" {
         summary: "Returns a range of a sorted set by score.",
-        run: Run::Engine(zset_range::zrangebyscore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrangestore",
-        arity: -5,
-        flags: WRITE | DENYOOM,
-        categories: SORTEDSET,
-        keys: &[
-            KeySpec {
-                flags: &["OW", "UPDATE"],
-                begin: Begin::Index(1),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-            KeySpec {
-                flags: &["RO", "ACCESS"],
-                begin: Begin::Index(2),
-                find: Find::Range { last: 0, step: 1, limit: 0 },
-            },
-        ],
-        tips: &[],
-        since: "6.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.0.5",
+        cost: "O(log(N)+M), N the members of the set, M those returned",
+        arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zrangebyscore), place: Read,
+    }
+    "zrangestore" "dst:key src:key@1 min max [BYSCORE | BYLEX]:sortby [REV] [LIMIT (offset:int \
+                   count:int):limit]" {
         summary: "Stores a range of a sorted set.",
-        run: Run::Engine(zset_range::zrangestore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zremrangebylex",
-        arity: 4,
-        flags: WRITE,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.8.9",
-        group: "sorted-set",
+        group: "sorted-set", since: "6.2.0",
+        cost: "O(log(N)+M), N the members of the set, M those moved or removed",
+        arity: -5, flags: [WRITE DENYOOM], acl: [SORTEDSET],
+        keys: [one(1) [OW UPDATE], one(2) [RO ACCESS]],
+        run: Engine(zset_range::zrangestore), place: Primary,
+    }
+    "zremrangebylex" "key min max" {
         summary: "Removes a range of members by name.",
-        run: Run::Engine(zset_range::zremrangebylex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zremrangebyrank",
-        arity: 4,
-        flags: WRITE,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.0.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.8.9",
+        cost: "O(log(N)+M), N the members of the set, M those moved or removed",
+        arity: 4, flags: [WRITE], acl: [SORTEDSET], keys: [one(1) [RW DELETE]],
+        run: Engine(zset_range::zremrangebylex), place: Primary, frees: Something,
+    }
+    "zremrangebyrank" "key start:int stop:int" {
         summary: "Removes a range of members by rank.",
-        run: Run::Engine(zset_range::zremrangebyrank),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zremrangebyscore",
-        arity: 4,
-        flags: WRITE,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RW", "DELETE"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.0.0",
+        cost: "O(log(N)+M), N the members of the set, M those moved or removed",
+        arity: 4, flags: [WRITE], acl: [SORTEDSET], keys: [one(1) [RW DELETE]],
+        run: Engine(zset_range::zremrangebyrank), place: Primary, frees: Something,
+    }
+    "zremrangebyscore" "key min:double max:double" {
         summary: "Removes a range of members by score.",
-        run: Run::Engine(zset_range::zremrangebyscore),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrevrange",
-        arity: -4,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "1.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0",
+        cost: "O(log(N)+M), N the members of the set, M those moved or removed",
+        arity: 4, flags: [WRITE], acl: [SORTEDSET], keys: [one(1) [RW DELETE]],
+        run: Engine(zset_range::zremrangebyscore), place: Primary, frees: Something,
+    }
+    "zrevrange" "key start:int stop:int [WITHSCORES]" {
         summary: "Returns a range of a sorted set by rank, highest score first.",
-        run: Run::Engine(zset_range::zrevrange),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrevrangebylex",
-        arity: -4,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.8.9",
-        group: "sorted-set",
+        group: "sorted-set", since: "1.2.0",
+        cost: "O(log(N)+M), N the members of the set, M those returned",
+        arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zrevrange), place: Read,
+    }
+    "zrevrangebylex" "key max min [LIMIT (offset:int count:int):limit]" {
         summary: "Returns a range of a sorted set by name, last first.",
-        run: Run::Engine(zset_range::zrevrangebylex),
-        subcommands: &[],
-    },
-    CommandSpec {
-        name: "zrevrangebyscore",
-        arity: -4,
-        flags: READONLY,
-        categories: SORTEDSET,
-        keys: &[KeySpec {
-            flags: &["RO", "ACCESS"],
-            begin: Begin::Index(1),
-            find: Find::Range { last: 0, step: 1, limit: 0 },
-        }],
-        tips: &[],
-        since: "2.2.0",
-        group: "sorted-set",
+        group: "sorted-set", since: "2.8.9",
+        cost: "O(log(N)+M), N the members of the set, M those returned",
+        arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zrevrangebylex), place: Read,
+    }
+    "zrevrangebyscore" "key max:double min:double [WITHSCORES] [LIMIT (offset:int \
+                        count:int):limit]" {
         summary: "Returns a range of a sorted set by score, highest first.",
-        run: Run::Engine(zset_range::zrevrangebyscore),
-        subcommands: &[],
-    },
-];
+        group: "sorted-set", since: "2.2.0",
+        cost: "O(log(N)+M), N the members of the set, M those returned",
+        arity: -4, flags: [READONLY], acl: [SORTEDSET], keys: [one(1) [RO ACCESS]],
+        run: Engine(zset_range::zrevrangebyscore), place: Read,
+    }
+}

@@ -1,5 +1,5 @@
 use super::*;
-use crate::dispatch::local::find_command;
+use engine::command::table::find_command;
 
 fn command(words: &str) -> Vec<u8> {
     let mut out = Vec::new();

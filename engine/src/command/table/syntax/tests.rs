@@ -1,13 +1,8 @@
-//! The syntax of commands: how lines are read, and that the file agrees with the command table.
+//! The syntax of commands: how lines are read, and that they agree with the other columns.
 
 use super::*;
-use crate::command::spec::CommandSpec;
 use crate::command::spec::flag::{PROTECTED, PUBSUB};
 use crate::command::table;
-
-fn parse(line: &'static str) -> Result<Vec<Argument>, SyntaxError> {
-    Ok(parse_all(line)?.remove("x").unwrap_or_default())
-}
 
 fn string(name: &'static str) -> Argument {
     Argument::new(name, ArgumentKind::String)
@@ -32,17 +27,17 @@ fn arguments_are_read_as_they_are_written() {
     let block = group("pair", ArgumentKind::Block, vec![string("a"), string("b")]);
     let shown = Argument { display: Some("ip:port".into()), ..string("addr") };
     let cases = [
-        ("x a b:int", vec![string("a"), number("b")]),
-        ("x key key@2...", vec![key(0), Argument { multiple: true, ..key(2) }]),
-        ("x [GET]", vec![Argument { optional: true, ..pure_token("GET", "get") }]),
-        ("x CH=change", vec![pure_token("CH", "change")]),
-        ("x addr\"ip:port\"", vec![shown]),
+        ("a b:int", vec![string("a"), number("b")]),
+        ("key key@2...", vec![key(0), Argument { multiple: true, ..key(2) }]),
+        ("[GET]", vec![Argument { optional: true, ..pure_token("GET", "get") }]),
+        ("CH=change", vec![pure_token("CH", "change")]),
+        ("addr\"ip:port\"", vec![shown]),
         (
-            "x [ID n:int...]",
+            "[ID n:int...]",
             vec![Argument { token: Some("ID"), optional: true, multiple: true, ..number("n") }],
         ),
         (
-            "x [(ID n:int)...]",
+            "[(ID n:int)...]",
             vec![Argument {
                 token: Some("ID"),
                 optional: true,
@@ -51,13 +46,10 @@ fn arguments_are_read_as_they_are_written() {
                 ..number("n")
             }],
         ),
-        ("x (NX | EX seconds:int | normal=usual):when", vec![oneof.clone()]),
-        (
-            "x [NX | EX seconds:int\n  | normal=usual]:when",
-            vec![Argument { optional: true, ..oneof }],
-        ),
-        ("x LIMIT (a b):pair", vec![Argument { token: Some("LIMIT"), ..block.clone() }]),
-        ("x (a b):pair...", vec![Argument { multiple: true, ..block }]),
+        ("(NX | EX seconds:int | normal=usual):when", vec![oneof.clone()]),
+        ("[NX | EX seconds:int | normal=usual]:when", vec![Argument { optional: true, ..oneof }]),
+        ("LIMIT (a b):pair", vec![Argument { token: Some("LIMIT"), ..block.clone() }]),
+        ("(a b):pair...", vec![Argument { multiple: true, ..block }]),
     ];
     for (line, arguments) in cases {
         assert_eq!(parse(line), Ok(arguments), "{line}");
@@ -67,19 +59,18 @@ fn arguments_are_read_as_they_are_written() {
 #[test]
 fn what_is_no_syntax_is_refused() {
     for line in [
-        "x (a b)",
-        "x (a):one",
-        "x (a",
-        "x a)",
-        "x []",
-        "x ...",
-        "x a:nosuchtype",
-        "x a:",
-        "x a@b",
-        "x a_b",
-        "x (NX XX | b):c",
-        "x ID TYPE a",
-        "x a\nx b",
+        "(a b)",
+        "(a):one",
+        "(a",
+        "a)",
+        "[]",
+        "...",
+        "a:nosuchtype",
+        "a:",
+        "a@b",
+        "a_b",
+        "(NX XX | b):c",
+        "ID TYPE a",
     ] {
         assert!(parse(line).is_err(), "{line}");
     }
@@ -87,12 +78,10 @@ fn what_is_no_syntax_is_refused() {
 
 #[test]
 fn every_command_s_syntax_agrees_with_its_arity_and_keys() {
-    let mut names: Vec<&str> = parse_all(TEXT).unwrap().into_keys().collect();
     let mut wrong: Vec<String> = Vec::new();
     let mut check = |spec: &'static CommandSpec, words_of_name: usize| {
-        let name = table::full_name(spec);
-        names.retain(|known| *known != name);
-        let arguments = arguments_of(&name);
+        let name = spec.full_name;
+        let arguments = &arguments_of(spec);
         let (least, most) = word_counts(arguments);
         let least = (least + words_of_name) as i32;
         let fixed = most.map(|most| (most + words_of_name) as i32) == Some(least);
@@ -116,7 +105,6 @@ fn every_command_s_syntax_agrees_with_its_arity_and_keys() {
         spec.subcommands.iter().for_each(|sub| check(sub, 2));
     }
     assert_eq!(wrong, Vec::<String>::new());
-    assert!(names.is_empty(), "no such commands: {names:?}");
 }
 
 fn note_key_specs(arguments: &[Argument], specs: &mut Vec<usize>) {
