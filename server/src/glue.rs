@@ -1,4 +1,4 @@
-//! How the log's operations become the runtime's, and back.
+//! The translation of storage orders into the runtime's operations, and back.
 #![allow(unsafe_code)]
 // JUSTIFICATION: the runtime gives a buffer's address to the kernel, which only the buffer's type
 // can promise to keep.
@@ -7,14 +7,15 @@ use replication::checkpoint::FileOperation;
 use replication::log::{BlockBuffer, LogOperation, LogWriter};
 
 use crate::core::Core;
-use crate::core::storage::StorageOperation;
-use crate::dispatch::log_done::LogDone;
 use crate::runtime::Drives;
-use crate::runtime::file::{Done, LogBuffer, Operation, PrepareSegment, SideOperation, Write};
+use crate::runtime::file::call::LogBuffer;
+use crate::runtime::file::prepare::PrepareSegment;
+use crate::runtime::file::{Done, Operation, SideOperation, Write};
 use crate::runtime::names::look_up;
-use crate::startup::checkpoint_files::{read_piece, verify_checkpoint};
-use crate::startup::rebuild_files::rebuild_shard;
-use crate::startup::segments::read_log_piece;
+use crate::storage::checkpoint_files::{read_piece, verify_checkpoint};
+use crate::storage::orders::{LogDone, StorageOperation};
+use crate::storage::rebuild_files::rebuild_shard;
+use crate::storage::segments::read_log_piece;
 
 // SAFETY: the bytes lie in a heap allocation that is neither moved nor changed while the buffer is
 // owned by the runtime, which has no access but `as_ref`.
@@ -28,7 +29,7 @@ impl Drives for Core {
     type Buffer = BlockBuffer;
 
     fn log_segment(&self) -> Option<u64> {
-        self.log.as_ref().and_then(LogWriter::current_segment)
+        self.store.log.as_ref().and_then(LogWriter::current_segment)
     }
 
     fn into_operation(operation: StorageOperation) -> Operation<BlockBuffer> {

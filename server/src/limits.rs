@@ -207,6 +207,9 @@ pub const SEGMENT_RETRY_NS: u64 = 1_000_000_000;
 /// some seconds, more than a disk takes that only has much to do.
 pub const DISK_LOOKS_MAX: u32 = 30;
 
+/// Messages in one parcel to another core. The bounds of rings count parcels, so a parcel is small.
+pub const PARCEL_MESSAGES_MAX: usize = 16;
+
 /// Messages to one core that wait because its ring is full, at which clients wait too.
 pub const MESH_WAITING_MAX: u32 = 1024;
 

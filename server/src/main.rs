@@ -10,7 +10,8 @@ use server::config::flags::Flags;
 use server::config::log_filter::log_filter;
 use server::runtime::log_output::LogOutput;
 use server::runtime::supervisor;
-use server::startup::{self, Banner, StartError};
+use server::startup::{self, Banner};
+use server::storage::error::StartError;
 use tracing_subscriber::EnvFilter;
 
 #[global_allocator]

@@ -8,7 +8,7 @@ use std::process::Command;
 use engine::rng::Rng;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
-use server::startup::identity::Identity;
+use server::storage::identity::Identity;
 use tests::harness::{Cluster, Server, Value};
 
 /// Runs the program; its exit code and what it printed.

@@ -11,9 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
 use memchr::memmem::Finder;
-use server::core::io::{ConnId, Input, Machine, Now, Output};
+use server::machine::io::{ConnId, Input, Machine, Now, Output};
 use server::runtime::disk::AlignedBytes;
-use server::runtime::file::{Done, LogBuffer, Operation};
+use server::runtime::file::call::LogBuffer;
+use server::runtime::file::{Done, Operation};
 use server::runtime::signals::Signals;
 use server::runtime::{Config, Drives, run};
 

@@ -12,36 +12,28 @@ use engine::reply::Reply;
 
 use super::docs::write_docs;
 use crate::connection::Connection;
-use crate::core::Core;
 
-impl Core {
-    pub(crate) fn command_command(
-        &mut self,
-        connection: &mut Connection,
-        spec: &CommandSpec,
-        args: Args<'_>,
-    ) {
-        self.reply_with(connection, |reply| match spec.name {
-            "count" => reply.count(table::all().count()),
-            "info" if args.len() > 2 => {
-                reply.array(args.len() - 2);
-                for name in args.iter_from(2) {
-                    match find_by_full_name(name) {
-                        Some(spec) => write_info(reply, spec),
-                        None => reply.null(),
-                    }
+pub(crate) fn command_command(connection: &mut Connection, spec: &CommandSpec, args: Args<'_>) {
+    connection.reply(|reply| match spec.name {
+        "count" => reply.count(table::all().count()),
+        "info" if args.len() > 2 => {
+            reply.array(args.len() - 2);
+            for name in args.iter_from(2) {
+                match find_by_full_name(name) {
+                    Some(spec) => write_info(reply, spec),
+                    None => reply.null(),
                 }
             }
-            "list" => write_list(reply, args),
-            "getkeys" => write_keys(reply, args.tail(2), false),
-            "getkeysandflags" => write_keys(reply, args.tail(2), true),
-            "docs" => write_docs(reply, args),
-            _ => {
-                reply.array(table::all().count());
-                table::all().for_each(|spec| write_info(reply, spec));
-            }
-        });
-    }
+        }
+        "list" => write_list(reply, args),
+        "getkeys" => write_keys(reply, args.tail(2), false),
+        "getkeysandflags" => write_keys(reply, args.tail(2), true),
+        "docs" => write_docs(reply, args),
+        _ => {
+            reply.array(table::all().count());
+            table::all().for_each(|spec| write_info(reply, spec));
+        }
+    });
 }
 
 pub fn find_by_full_name(name: &[u8]) -> Option<&'static CommandSpec> {

@@ -6,11 +6,13 @@ use engine::error::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use engine::number::parse_i64;
 use replication::group::NodeId;
 
-use super::everywhere::{Purpose, Question};
 use crate::connection::Connection;
-use crate::core::Core;
-use crate::replica::handover::FailoverOrder;
-use crate::replica::serving::Serving;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::lead::FailoverOrder;
+use crate::mesh::question::Question;
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
 
 const NO_REPLICA: CommandError =
     CommandError::new("ERR FAILOVER target HOST and PORT is not a replica.");
@@ -23,65 +25,73 @@ struct Asked<'a> {
     timeout_ms: Option<u64>,
 }
 
-impl Core {
-    /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]. Host and port are those that
-    /// INFO and ROLE give of the other nodes.
-    pub(crate) fn failover(&mut self, connection: &mut Connection, args: Args<'_>) {
-        match self.failover_order(args) {
-            Ok(order) => self.ask_everywhere(connection, Question::Failover(order), Purpose::Ok),
-            Err(error) => self.reply_with(connection, |reply| reply.error(&error.0)),
-        }
+/// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]. Host and port are those that
+/// INFO and ROLE give of the other nodes.
+pub(crate) fn failover(
+    context: &Context,
+    replication: &Replication,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    match failover_order(context, replication, args) {
+        Ok(order) => inquiries.ask(Question::Failover(order), Purpose::Ok),
+        Err(error) => connection.reply(|reply| reply.error(&error.0)),
     }
+}
 
-    fn failover_order(&self, args: Args<'_>) -> Result<FailoverOrder, CommandError> {
-        if args.len() == 2 && args.is(1, "abort") {
-            return match self.hands_over() {
-                true => Ok(FailoverOrder::Abort),
-                false => Err(CommandError::new("ERR No failover in progress.")),
-            };
-        }
-        let asked = parse(args)?;
-        if self.hands_over() {
-            return Err(CommandError::new("ERR FAILOVER already in progress."));
-        }
-        if matches!(self.replicas.serving, Serving::AsReplica(_)) {
-            return Err(CommandError::new("ERR FAILOVER is not valid when server is a replica."));
-        }
-        if !self.replicas.is_grouped() || self.candidates().next().is_none() {
-            return Err(CommandError::new("ERR FAILOVER requires connected replicas."));
-        }
-        if asked.force && (asked.timeout_ms.is_none() || asked.to.is_none()) {
-            return Err(CommandError::new(
-                "ERR FAILOVER with force option requires both a timeout and target HOST and IP.",
-            ));
-        }
-        if asked.force {
-            return Err(CommandError::new(
-                "ERR FAILOVER cannot be forced: a node that lacks acknowledged writes is not \
-                 elected. Leave FORCE out",
-            ));
-        }
-        let to = asked.to.map(|(host, port)| self.named_node(host, port)).transpose()?;
-        if to.is_some_and(|node| !self.links.is_linked(node)) {
-            return Err(CommandError::new("ERR FAILOVER target replica is not online."));
-        }
-        let sync_ns_max = asked.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
-        Ok(FailoverOrder::Begin { to, sync_ns_max })
+fn failover_order(
+    context: &Context,
+    replication: &Replication,
+    args: Args<'_>,
+) -> Result<FailoverOrder, CommandError> {
+    if args.len() == 2 && args.is(1, "abort") {
+        return match hands_over(context, replication) {
+            true => Ok(FailoverOrder::Abort),
+            false => Err(CommandError::new("ERR No failover in progress.")),
+        };
     }
+    let asked = parse(args)?;
+    if hands_over(context, replication) {
+        return Err(CommandError::new("ERR FAILOVER already in progress."));
+    }
+    if matches!(replication.replicas.serving, Serving::AsReplica(_)) {
+        return Err(CommandError::new("ERR FAILOVER is not valid when server is a replica."));
+    }
+    if !replication.replicas.is_grouped() || replication.candidates(context).next().is_none() {
+        return Err(CommandError::new("ERR FAILOVER requires connected replicas."));
+    }
+    if asked.force && (asked.timeout_ms.is_none() || asked.to.is_none()) {
+        return Err(CommandError::new(
+            "ERR FAILOVER with force option requires both a timeout and target HOST and IP.",
+        ));
+    }
+    if asked.force {
+        return Err(CommandError::new(
+            "ERR FAILOVER cannot be forced: a node that lacks acknowledged writes is not \
+             elected. Leave FORCE out",
+        ));
+    }
+    let to = asked.to.map(|(host, port)| named_node(replication, host, port)).transpose()?;
+    if to.is_some_and(|node| !replication.links.is_linked(node)) {
+        return Err(CommandError::new("ERR FAILOVER target replica is not online."));
+    }
+    let sync_ns_max = asked.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+    Ok(FailoverOrder::Begin { to, sync_ns_max })
+}
 
-    fn hands_over(&self) -> bool {
-        match self.is_coordinator() {
-            true => !self.handover.is_idle(),
-            false => self.replicas.lead.is_handing_over,
-        }
+fn hands_over(context: &Context, replication: &Replication) -> bool {
+    match context.is_coordinator() {
+        true => !replication.handover.is_idle(),
+        false => replication.replicas.lead.is_handing_over,
     }
+}
 
-    /// The other node at that address.
-    fn named_node(&self, host: &[u8], port: i64) -> Result<NodeId, CommandError> {
-        let (host, port) = (std::str::from_utf8(host).ok(), u16::try_from(port).ok());
-        let found = host.zip(port).and_then(|(host, port)| self.node_at(host, port));
-        found.ok_or(NO_REPLICA)
-    }
+/// The other node at that address.
+fn named_node(replication: &Replication, host: &[u8], port: i64) -> Result<NodeId, CommandError> {
+    let (host, port) = (std::str::from_utf8(host).ok(), u16::try_from(port).ok());
+    let found = host.zip(port).and_then(|(host, port)| replication.node_at(host, port));
+    found.ok_or(NO_REPLICA)
 }
 
 fn parse(args: Args<'_>) -> Result<Asked<'_>, CommandError> {

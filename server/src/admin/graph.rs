@@ -1,7 +1,8 @@
 //! LATENCY GRAPH: an event's history as a picture of letters. Columns are the newest moments, the
 //! newest to the right; below each stands how long ago it was.
 
-use super::latency::{Event, Sample, short_time};
+use super::latency::short_time;
+use crate::metrics::events::{Event, Sample};
 
 /// Columns, and rows of the picture, as wide as a terminal is.
 const COLUMNS_MAX: usize = 80;

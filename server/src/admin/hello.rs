@@ -7,7 +7,8 @@ use engine::reply::Protocol;
 use super::client::set_name;
 use super::session::{REDIS_VERSION, check_password};
 use crate::connection::Connection;
-use crate::core::Core;
+use crate::context::Context;
+use crate::replica::Replication;
 
 pub const HELLO_UNAUTHENTICATED: &str = "NOAUTH HELLO must be called with the client already \
      authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to \
@@ -55,51 +56,58 @@ impl Hello<'_> {
     }
 }
 
-impl Core {
-    pub(super) fn hello(&mut self, connection: &mut Connection, args: Args<'_>) {
-        if let Err(text) = self.try_hello(connection, args) {
-            return self.reply_with(connection, |reply| reply.error(&text));
-        }
-        let id = connection.client_id as i64;
-        let role = if self.replicas.is_grouped() && !self.leads() { "replica" } else { "master" };
-        self.reply_with(connection, |reply| {
-            reply.map(7);
-            for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
-                reply.bulk(name.as_bytes());
-                reply.bulk(value.as_bytes());
-            }
-            reply.bulk(b"proto");
-            reply.integer(if reply.is_resp3() { 3 } else { 2 });
-            reply.bulk(b"id");
-            reply.integer(id);
-            for (name, value) in [("mode", "standalone"), ("role", role)] {
-                reply.bulk(name.as_bytes());
-                reply.bulk(value.as_bytes());
-            }
-            reply.bulk(b"modules");
-            reply.array(0);
-        });
+pub(crate) fn hello(
+    context: &Context,
+    replication: &Replication,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    if let Err(text) = try_hello(context, connection, args) {
+        return connection.reply(|reply| reply.error(&text));
     }
+    let id = connection.client_id as i64;
+    let role = if replication.replicas.is_grouped() && !replication.leads() {
+        "replica"
+    } else {
+        "master"
+    };
+    connection.reply(|reply| {
+        reply.map(7);
+        for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+        reply.bulk(b"proto");
+        reply.integer(if reply.is_resp3() { 3 } else { 2 });
+        reply.bulk(b"id");
+        reply.integer(id);
+        for (name, value) in [("mode", "standalone"), ("role", role)] {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+        reply.bulk(b"modules");
+        reply.array(0);
+    });
+}
 
-    fn try_hello(&mut self, connection: &mut Connection, args: Args<'_>) -> Result<(), String> {
-        let words: Vec<&[u8]> = args.iter_from(0).collect();
-        let Hello { protocol, login, name } = Hello::parse(&words)?;
-        if let Some((user, password)) = login {
-            let expected = self.config.requirepass.as_deref();
-            check_password(expected, Some(user), password).map_err(str::to_owned)?;
-            connection.authenticated = true;
-        }
-        if self.is_unauthenticated(connection) {
-            return Err(HELLO_UNAUTHENTICATED.into());
-        }
-        if let Some(name) = name {
-            set_name(connection, name)?;
-        }
-        if let Some(protocol) = protocol {
-            connection.protocol = protocol;
-        }
-        Ok(())
+fn try_hello(context: &Context, connection: &mut Connection, args: Args<'_>) -> Result<(), String> {
+    let words: Vec<&[u8]> = args.iter_from(0).collect();
+    let Hello { protocol, login, name } = Hello::parse(&words)?;
+    if let Some((user, password)) = login {
+        let expected = context.config.requirepass.as_deref();
+        check_password(expected, Some(user), password).map_err(str::to_owned)?;
+        connection.authenticated = true;
     }
+    if context.is_unauthenticated(connection) {
+        return Err(HELLO_UNAUTHENTICATED.into());
+    }
+    if let Some(name) = name {
+        set_name(connection, name)?;
+    }
+    if let Some(protocol) = protocol {
+        connection.protocol = protocol;
+    }
+    Ok(())
 }
 
 /// The reply of a server that is not ready, as a client reads it that asked for this protocol.

@@ -4,16 +4,21 @@ use std::path::Path;
 
 use engine::args::Args;
 
-use super::calls::info_commandstats;
-use super::everywhere::{Purpose, Question};
-use super::memory_figures::Figures;
-use super::rates::PerSecond;
+use super::replication::info_replication;
+use super::save::info_checkpoints;
 use super::session::REDIS_VERSION;
-use super::stats::Snapshot;
-use crate::connection::Connection;
-use crate::core::Core;
-use crate::pubsub::Kind;
+use crate::connection::subscriptions::Kind;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::Question;
+use crate::metrics::calls::info_commandstats;
+use crate::metrics::memory_figures::Figures;
+use crate::metrics::rates::PerSecond;
+use crate::metrics::snapshot::Snapshot;
+use crate::pubsub::Pubsub;
 use crate::pubsub::directory::Directory;
+use crate::replica::Replication;
+use crate::store::Store;
 
 /// In the order in which they are shown.
 const SECTIONS: &[&str] = &[
@@ -48,100 +53,103 @@ const OF_NOTHING: &str = "\
     total_active_defrag_time:0\r\ncurrent_active_defrag_time:0\r\ntracking_total_keys:0\r\n\
     tracking_total_items:0\r\ntracking_total_prefixes:0\r\nunexpected_error_replies:0\r\n";
 
-impl Core {
-    pub(crate) fn info(&mut self, connection: &mut Connection, args: Args<'_>) {
-        let asked: Vec<String> =
-            args.iter_from(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
-        let named = |names: &[&str]| asked.iter().any(|name| names.contains(&name.as_str()));
-        let all = named(&["all", "everything"]);
-        let default = asked.is_empty() || named(&["default"]);
-        let sections = SECTIONS
-            .iter()
-            .filter(|section| {
-                all || default && !ON_REQUEST.contains(section) || named(&[**section])
-            })
-            .map(|section| (*section).to_owned())
-            .collect();
-        self.ask_everywhere(connection, Question::Snapshot, Purpose::Info { sections });
-    }
+pub(crate) fn info(inquiries: &mut Inquiries, args: Args<'_>) {
+    let asked: Vec<String> =
+        args.iter_from(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
+    let named = |names: &[&str]| asked.iter().any(|name| names.contains(&name.as_str()));
+    let all = named(&["all", "everything"]);
+    let default = asked.is_empty() || named(&["default"]);
+    let sections = SECTIONS
+        .iter()
+        .filter(|section| all || default && !ON_REQUEST.contains(section) || named(&[**section]))
+        .map(|section| (*section).to_owned())
+        .collect();
+    inquiries.ask(Question::Snapshot, Purpose::Info { sections });
+}
 
-    pub(crate) fn info_text(&self, sum: &Snapshot, sections: &[String]) -> String {
-        let texts: Vec<String> = sections
-            .iter()
-            .map(|section| match section.as_str() {
-                "server" => self.info_server(),
-                "clients" => self.info_clients(sum),
-                "memory" => Figures::of(sum, &self.config).info(),
-                "persistence" => self.info_persistence(sum),
-                "stats" => info_stats(sum, &self.pubsub.directory) + OF_NOTHING,
-                "turns" => sum.turns.info(),
-                "replication" => self.info_replication(&sum.groups),
-                "cpu" => info_cpu(),
-                "modules" => "# Modules\r\n".into(),
-                "cluster" => "# Cluster\r\ncluster_enabled:0\r\n".into(),
-                "commandstats" => info_commandstats(&sum.calls),
-                _ => info_keyspace(sum),
-            })
-            .collect();
-        texts.join("\r\n")
-    }
+pub(crate) fn info_text(
+    context: &Context,
+    store: &Store,
+    replication: &Replication,
+    pubsub: &Pubsub,
+    sum: &Snapshot,
+    sections: &[String],
+) -> String {
+    let texts: Vec<String> = sections
+        .iter()
+        .map(|section| match section.as_str() {
+            "server" => info_server(context, store, replication),
+            "clients" => info_clients(context, sum),
+            "memory" => Figures::of(sum, &context.config).info(),
+            "persistence" => info_persistence(context, store, sum),
+            "stats" => info_stats(sum, &pubsub.directory) + OF_NOTHING,
+            "turns" => sum.turns.info(),
+            "replication" => info_replication(context, replication, &sum.groups),
+            "cpu" => info_cpu(),
+            "modules" => "# Modules\r\n".into(),
+            "cluster" => "# Cluster\r\ncluster_enabled:0\r\n".into(),
+            "commandstats" => info_commandstats(&sum.calls),
+            _ => info_keyspace(sum),
+        })
+        .collect();
+    texts.join("\r\n")
+}
 
-    fn info_server(&self) -> String {
-        let uptime_s = self.now.mono_ns.saturating_sub(self.config.started_ns) / 1_000_000_000;
-        format!(
-            "# Server\r\nredis_version:{REDIS_VERSION}\r\n\
-             redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
-             redis_mode:standalone\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
-             process_id:{}\r\ntcp_port:{}\r\n\
-             server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
-             uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
-             configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
-             executable:{}\r\nconfig_file:{}\r\n{}",
-            env!("CARGO_PKG_VERSION"),
-            self.config.io.unwrap_or_default().name(),
-            std::process::id(),
-            self.config.port,
-            self.now.unix_us,
-            (self.now.unix_ms / 1000) & LRU_CLOCK_MAX,
-            uptime_s / 86_400,
-            self.config.cores,
-            self.shards.count(),
-            self.config.run_id,
-            std::env::current_exe().unwrap_or_default().display(),
-            self.config.file.as_deref().unwrap_or(Path::new("")).display(),
-            match self.why_not_ready() {
-                None => "quoring_ready:1\r\n".into(),
-                Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
-            },
-        )
-    }
+fn info_server(context: &Context, store: &Store, replication: &Replication) -> String {
+    let uptime_s = context.now.mono_ns.saturating_sub(context.config.started_ns) / 1_000_000_000;
+    format!(
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\n\
+         redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
+         redis_mode:standalone\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
+         process_id:{}\r\ntcp_port:{}\r\n\
+         server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
+         uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
+         configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
+         executable:{}\r\nconfig_file:{}\r\n{}",
+        env!("CARGO_PKG_VERSION"),
+        context.config.io.unwrap_or_default().name(),
+        std::process::id(),
+        context.config.port,
+        context.now.unix_us,
+        (context.now.unix_ms / 1000) & LRU_CLOCK_MAX,
+        uptime_s / 86_400,
+        context.config.cores,
+        store.shards.count(),
+        context.config.run_id,
+        std::env::current_exe().unwrap_or_default().display(),
+        context.config.file.as_deref().unwrap_or(Path::new("")).display(),
+        match replication.why_not_ready(context,) {
+            None => "quoring_ready:1\r\n".into(),
+            Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
+        },
+    )
+}
 
-    fn info_clients(&self, sum: &Snapshot) -> String {
-        format!(
-            "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
-             pubsub_clients:{}\r\ntracking_clients:0\r\ncluster_connections:0\r\n\
-             client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n",
-            sum.clients, self.config.maxclients, sum.blocked, sum.pubsub_clients
-        )
-    }
+fn info_clients(context: &Context, sum: &Snapshot) -> String {
+    format!(
+        "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
+         pubsub_clients:{}\r\ntracking_clients:0\r\ncluster_connections:0\r\n\
+         client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n",
+        sum.clients, context.config.maxclients, sum.blocked, sum.pubsub_clients
+    )
+}
 
-    fn info_persistence(&self, sum: &Snapshot) -> String {
-        format!(
-            "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
-             aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n\
-             aof_last_bgrewrite_status:ok\r\naof_last_rewrite_time_sec:-1\r\n\
-             aof_current_rewrite_time_sec:-1\r\naof_last_cow_size:0\r\n\
-             rdb_changes_since_last_save:{}\r\nlog_records:{}\r\nlog_records_durable:{}\r\n\
-             log_bytes_written:{}\r\nlog_payload_bytes:{}\r\n",
-            u8::from(self.log.is_some()),
-            self.config.durability.name(),
-            sum.shards.changes.saturating_sub(sum.shards.changes_saved),
-            sum.log_records,
-            sum.log_durable,
-            sum.log_written_bytes,
-            sum.log_payload_bytes,
-        ) + &self.info_checkpoints(sum)
-    }
+fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String {
+    format!(
+        "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
+         aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n\
+         aof_last_bgrewrite_status:ok\r\naof_last_rewrite_time_sec:-1\r\n\
+         aof_current_rewrite_time_sec:-1\r\naof_last_cow_size:0\r\n\
+         rdb_changes_since_last_save:{}\r\nlog_records:{}\r\nlog_records_durable:{}\r\n\
+         log_bytes_written:{}\r\nlog_payload_bytes:{}\r\n",
+        u8::from(store.log.is_some()),
+        context.config.durability.name(),
+        sum.shards.changes.saturating_sub(sum.shards.changes_saved),
+        sum.log_records,
+        sum.log_durable,
+        sum.log_written_bytes,
+        sum.log_payload_bytes,
+    ) + &info_checkpoints(context, sum)
 }
 
 fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
@@ -182,7 +190,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
 }
 
 fn info_cpu() -> String {
-    let (user, system) = crate::memory::cpu_seconds();
+    let (user, system) = crate::process::cpu_seconds();
     format!(
         "# CPU\r\nused_cpu_sys:{system:.6}\r\nused_cpu_user:{user:.6}\r\n\
          used_cpu_sys_children:0.000000\r\nused_cpu_user_children:0.000000\r\n"

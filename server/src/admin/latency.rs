@@ -7,166 +7,98 @@ use std::fmt::Write;
 use engine::args::Args;
 use engine::reply::Reply;
 
-use super::everywhere::{Answer, Purpose, Question};
 use super::graph::draw;
-use crate::connection::Connection;
-use crate::core::Core;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose, View};
+use crate::mesh::question::{Answer, Question};
+use crate::metrics::events::{Event, Sample};
+use crate::metrics::histogram::{BUCKETS, Histogram, bucket_end_ns};
 
-/// Moments kept of each event, as in Redis.
-const SAMPLES_MAX: usize = 160;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Sample {
-    pub unix_s: i64,
-    pub ms: u64,
-}
-
-/// What is known of one kind of event, oldest first.
-#[derive(Clone, Debug, Default)]
-pub struct Event {
-    pub samples: VecDeque<Sample>,
-    /// Longest since the last reset.
-    pub ms_max: u64,
-}
-
-impl Event {
-    /// Within a second only the longest counts.
-    fn add(&mut self, sample: Sample) {
-        self.ms_max = self.ms_max.max(sample.ms);
-        match self.samples.back_mut() {
-            Some(last) if last.unix_s == sample.unix_s => last.ms = last.ms.max(sample.ms),
-            _ => self.samples.push_back(sample),
+pub(crate) fn latency_command(inquiries: &mut Inquiries, sub: &str, args: Args<'_>) {
+    let names = || -> Vec<String> {
+        args.iter_from(2).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect()
+    };
+    let name = || names().into_iter().next().unwrap_or_default();
+    let view = match sub {
+        "histogram" => {
+            let purpose = Purpose::Histograms { names: names() };
+            return inquiries.ask(Question::Histograms, purpose);
         }
-        if self.samples.len() > SAMPLES_MAX {
-            self.samples.pop_front();
+        "reset" => {
+            let question = Question::ResetEvents(names());
+            return inquiries.ask(question, Purpose::Latency(View::ResetCount));
         }
-    }
+        "latest" => View::Latest,
+        "history" => View::History(name()),
+        "graph" => View::Graph(name()),
+        _ => View::Doctor,
+    };
+    inquiries.ask(Question::Events, Purpose::Latency(view));
 }
 
-#[derive(Default)]
-pub struct Events(BTreeMap<&'static str, Event>);
-
-impl Events {
-    pub fn add(&mut self, name: &'static str, unix_s: i64, ms: u64) {
-        self.0.entry(name).or_default().add(Sample { unix_s, ms });
-    }
-
-    pub fn all(&self) -> Vec<(&'static str, Event)> {
-        self.0.iter().map(|(name, event)| (*name, event.clone())).collect()
-    }
-
-    /// Forgets these events, all where none is named; returns what was forgotten.
-    pub fn reset(&mut self, names: &[String]) -> Vec<(&'static str, Event)> {
-        let gone = |name: &str| names.is_empty() || names.iter().any(|wanted| wanted == name);
-        let forgotten = self.0.iter().filter(|(name, _)| gone(name));
-        let forgotten = forgotten.map(|(name, event)| (*name, event.clone())).collect();
-        self.0.retain(|name, _| !gone(name));
-        forgotten
-    }
-}
-
-/// What of the events a client wants to see.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum View {
-    Latest,
-    History(String),
-    Graph(String),
-    Doctor,
-    /// How many kinds of event were forgotten.
-    ResetCount,
-}
-
-impl Core {
-    pub(crate) fn latency_command(
-        &mut self,
-        connection: &mut Connection,
-        sub: &str,
-        args: Args<'_>,
-    ) {
-        let names = || -> Vec<String> {
-            args.iter_from(2).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect()
-        };
-        let name = || names().into_iter().next().unwrap_or_default();
-        let view = match sub {
-            "histogram" => {
-                let purpose = Purpose::Histograms { names: names() };
-                return self.ask_everywhere(connection, Question::Histograms, purpose);
+pub(crate) fn write_events(
+    context: &Context,
+    reply: &mut Reply<'_>,
+    answers: &[Answer],
+    view: &View,
+) {
+    let events = merged(answers);
+    match view {
+        View::ResetCount => reply.count(events.len()),
+        View::Latest => {
+            reply.array(events.len());
+            for (name, event) in &events {
+                let last = event.samples.back();
+                reply.array(4);
+                reply.bulk(name.as_bytes());
+                reply.integer(last.map_or(0, |sample| sample.unix_s));
+                reply.integer(last.map_or(0, |sample| sample.ms as i64));
+                reply.integer(event.ms_max as i64);
             }
-            "reset" => {
-                let question = Question::ResetEvents(names());
-                return self.ask_everywhere(
-                    connection,
-                    question,
-                    Purpose::Latency(View::ResetCount),
-                );
+        }
+        View::History(name) => {
+            let samples = events.get(name.as_str()).map(|event| &event.samples);
+            reply.array(samples.map_or(0, VecDeque::len));
+            for sample in samples.into_iter().flatten() {
+                reply.array(2);
+                reply.integer(sample.unix_s);
+                reply.integer(sample.ms as i64);
             }
-            "latest" => View::Latest,
-            "history" => View::History(name()),
-            "graph" => View::Graph(name()),
-            _ => View::Doctor,
-        };
-        self.ask_everywhere(connection, Question::Events, Purpose::Latency(view));
+        }
+        View::Graph(name) => match events.get(name.as_str()) {
+            Some(event) => reply.verbatim(&draw(name, event, context.now.unix_us / 1_000_000)),
+            None => {
+                reply.error(format!("ERR No samples available for event '{name}'"));
+            }
+        },
+        View::Doctor => reply.verbatim(&latency_report(context, &events)),
     }
+}
 
-    pub(crate) fn write_events(&self, reply: &mut Reply<'_>, answers: &[Answer], view: &View) {
-        let events = merged(answers);
-        match view {
-            View::ResetCount => reply.count(events.len()),
-            View::Latest => {
-                reply.array(events.len());
-                for (name, event) in &events {
-                    let last = event.samples.back();
-                    reply.array(4);
-                    reply.bulk(name.as_bytes());
-                    reply.integer(last.map_or(0, |sample| sample.unix_s));
-                    reply.integer(last.map_or(0, |sample| sample.ms as i64));
-                    reply.integer(event.ms_max as i64);
-                }
-            }
-            View::History(name) => {
-                let samples = events.get(name.as_str()).map(|event| &event.samples);
-                reply.array(samples.map_or(0, VecDeque::len));
-                for sample in samples.into_iter().flatten() {
-                    reply.array(2);
-                    reply.integer(sample.unix_s);
-                    reply.integer(sample.ms as i64);
-                }
-            }
-            View::Graph(name) => match events.get(name.as_str()) {
-                Some(event) => reply.verbatim(&draw(name, event, self.now.unix_us / 1_000_000)),
-                None => {
-                    reply.error(format!("ERR No samples available for event '{name}'"));
-                }
-            },
-            View::Doctor => reply.verbatim(&self.latency_report(&events)),
-        }
+fn latency_report(context: &Context, events: &BTreeMap<&str, Event>) -> String {
+    if !context.measures.records_events() {
+        return "Nothing is recorded: latency-monitor-threshold is 0. To record whatever takes \
+                10 ms or longer, say: CONFIG SET latency-monitor-threshold 10\n"
+            .into();
     }
-
-    fn latency_report(&self, events: &BTreeMap<&str, Event>) -> String {
-        if !self.measures.records_events() {
-            return "Nothing is recorded: latency-monitor-threshold is 0. To record whatever takes \
-                    10 ms or longer, say: CONFIG SET latency-monitor-threshold 10\n"
-                .into();
-        }
-        if events.is_empty() {
-            let threshold = self.config.latency_threshold_ms;
-            return format!("Nothing took {threshold} ms or longer since recording began.\n");
-        }
-        let mut text = String::from("What took long:\n");
-        for (name, event) in events {
-            let (count, sum) =
-                event.samples.iter().fold((0, 0), |(n, sum), sample| (n + 1, sum + sample.ms));
-            let seconds = if count == 1 { "1 second" } else { &format!("{count} seconds") };
-            let line = format!(
-                "- {name}: in {seconds}, {} ms on average, {} ms at most: {}\n",
-                sum / count.max(1),
-                event.ms_max,
-                advice(name)
-            );
-            text += &line;
-        }
-        text
+    if events.is_empty() {
+        let threshold = context.config.latency_threshold_ms;
+        return format!("Nothing took {threshold} ms or longer since recording began.\n");
     }
+    let mut text = String::from("What took long:\n");
+    for (name, event) in events {
+        let (count, sum) =
+            event.samples.iter().fold((0, 0), |(n, sum), sample| (n + 1, sum + sample.ms));
+        let seconds = if count == 1 { "1 second" } else { &format!("{count} seconds") };
+        let line = format!(
+            "- {name}: in {seconds}, {} ms on average, {} ms at most: {}\n",
+            sum / count.max(1),
+            event.ms_max,
+            advice(name)
+        );
+        text += &line;
+    }
+    text
 }
 
 fn advice(name: &str) -> &'static str {
@@ -214,9 +146,41 @@ pub fn short_time(seconds: i64) -> String {
     text
 }
 
+/// The histograms of these commands over all cores; of all commands where none is named.
+pub fn write_histograms(reply: &mut Reply<'_>, answers: &[Answer], names: &[String]) {
+    let mut sums: BTreeMap<&str, Histogram> = BTreeMap::new();
+    for answer in answers {
+        let Answer::Histograms(histograms) = answer else { continue };
+        for (name, histogram) in histograms {
+            // A container's name stands for all of its subcommands.
+            let parent = name.split('|').next().unwrap_or(name);
+            if names.is_empty() || names.iter().any(|wanted| wanted == name || wanted == parent) {
+                sums.entry(name).or_default().merge(histogram);
+            }
+        }
+    }
+    reply.map(sums.len());
+    for (name, histogram) in &sums {
+        reply.bulk(name.as_bytes());
+        reply.map(2);
+        reply.bulk(b"calls");
+        reply.integer(histogram.calls as i64);
+        reply.bulk(b"histogram_usec");
+        let filled: Vec<usize> = (0..BUCKETS).filter(|b| histogram.buckets[*b] > 0).collect();
+        reply.map(filled.len());
+        let mut sum = 0;
+        for bucket in filled {
+            sum += histogram.buckets[bucket];
+            reply.integer((bucket_end_ns(bucket) / 1_000) as i64);
+            reply.integer(sum as i64);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::events::{Events, SAMPLES_MAX};
 
     #[test]
     fn a_second_has_one_sample_and_cores_are_merged() {

@@ -6,7 +6,7 @@ use engine::rng::Rng;
 
 use super::session::REDIS_VERSION;
 use crate::connection::Connection;
-use crate::core::Core;
+use crate::context::Context;
 
 /// Size of the picture unless the client asks for another, and what it may ask for.
 const COLUMNS: i64 = 64;
@@ -20,26 +20,24 @@ const DROPS_MAX: u64 = 5;
 /// From trough to crest.
 const SHADES: &[char] = &[' ', '·', '-', '~', '=', '≈', '#'];
 
-impl Core {
-    /// LOLWUT [VERSION n] [columns [rows]]. There is one picture, whichever version is asked for.
-    pub(crate) fn lolwut(&mut self, connection: &mut Connection, args: Args<'_>) {
-        let first = if args.len() >= 3 && args.is(1, "version") { 3 } else { 1 };
-        let mut numbers = Vec::new();
-        for word in args.iter_from(if first == 3 { 2 } else { 1 }) {
-            let Some(number) = parse_i64(word) else {
-                return self.reply_with(connection, |reply| {
-                    reply.error("ERR value is not an integer or out of range");
-                });
-            };
-            numbers.push(number);
-        }
-        let sizes = if first == 3 { &numbers[1..] } else { &numbers[..] };
-        let columns = sizes.first().copied().unwrap_or(COLUMNS).clamp(1, COLUMNS_MAX);
-        let rows = sizes.get(1).copied().unwrap_or(ROWS).clamp(1, ROWS_MAX);
-        let mut text = rings(&mut self.rng, columns as usize, rows as usize);
-        text += &format!("\nRings on a pond, and no two ponds alike. Redis ver. {REDIS_VERSION}\n");
-        self.reply_with(connection, |reply| reply.verbatim(&text));
+/// LOLWUT [VERSION n] [columns [rows]]. There is one picture, whichever version is asked for.
+pub(crate) fn lolwut(context: &mut Context, connection: &mut Connection, args: Args<'_>) {
+    let first = if args.len() >= 3 && args.is(1, "version") { 3 } else { 1 };
+    let mut numbers = Vec::new();
+    for word in args.iter_from(if first == 3 { 2 } else { 1 }) {
+        let Some(number) = parse_i64(word) else {
+            return connection.reply(|reply| {
+                reply.error("ERR value is not an integer or out of range");
+            });
+        };
+        numbers.push(number);
     }
+    let sizes = if first == 3 { &numbers[1..] } else { &numbers[..] };
+    let columns = sizes.first().copied().unwrap_or(COLUMNS).clamp(1, COLUMNS_MAX);
+    let rows = sizes.get(1).copied().unwrap_or(ROWS).clamp(1, ROWS_MAX);
+    let mut text = rings(&mut context.rng, columns as usize, rows as usize);
+    text += &format!("\nRings on a pond, and no two ponds alike. Redis ver. {REDIS_VERSION}\n");
+    connection.reply(|reply| reply.verbatim(&text));
 }
 
 /// Rings on a pond into which a few drops fell.

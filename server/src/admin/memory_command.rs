@@ -4,11 +4,11 @@
 
 use engine::reply::Reply;
 
-use super::everywhere::{Purpose, Question};
-use super::memory_figures::{Figures, ratio};
 use crate::connection::Connection;
-use crate::core::Core;
-use crate::memory;
+use crate::crossing::inquiries::{Inquiries, MemoryView, Purpose};
+use crate::mesh::question::Question;
+use crate::metrics::memory_figures::{Figures, ratio};
+use crate::process;
 
 /// Below this nothing useful can be said of how memory is used.
 const SMALL_BYTES: u64 = 64 << 20;
@@ -19,27 +19,19 @@ const DATA_RATIO_LOW: f64 = 0.5;
 /// Bytes that a client holds on average, beyond which clients are worth a look.
 const CLIENT_BYTES_HIGH: u64 = 256 << 10;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemoryView {
-    Stats,
-    Doctor,
-}
-
-impl Core {
-    pub(crate) fn memory_command(&mut self, connection: &mut Connection, sub: &str) {
-        let view = match sub {
-            "purge" => {
-                return self.ask_everywhere(connection, Question::GiveMemoryBack, Purpose::Ok);
-            }
-            "malloc-stats" => {
-                let report = memory::allocator_report();
-                return self.reply_with(connection, |reply| reply.verbatim(&report));
-            }
-            "stats" => MemoryView::Stats,
-            _ => MemoryView::Doctor,
-        };
-        self.ask_everywhere(connection, Question::Snapshot, Purpose::Memory(view));
-    }
+pub(crate) fn memory_command(inquiries: &mut Inquiries, connection: &mut Connection, sub: &str) {
+    let view = match sub {
+        "purge" => {
+            return inquiries.ask(Question::GiveMemoryBack, Purpose::Ok);
+        }
+        "malloc-stats" => {
+            let report = process::allocator_report();
+            return connection.reply(|reply| reply.verbatim(&report));
+        }
+        "stats" => MemoryView::Stats,
+        _ => MemoryView::Doctor,
+    };
+    inquiries.ask(Question::Snapshot, Purpose::Memory(view));
 }
 
 pub fn write_memory(reply: &mut Reply<'_>, figures: &Figures, view: MemoryView) {

@@ -1,20 +1,17 @@
-//! What INFO and ROLE say of replication: which node leads, and how far the others are.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Replication in INFO and ROLE: which node leads, and how far the others are.
 
 use engine::args::Args;
 use engine::reply::Reply;
 use replication::group::NodeId;
 use replication::group::fetch::CatchUpWay;
-use replication::version::{Version, Versions};
+use replication::version::Versions;
 
-use super::stats::Snapshot;
 use crate::connection::Connection;
-use crate::core::Core;
-use crate::replica::Replica;
-use crate::replica::catchup::Caught;
-use crate::replica::serving::Serving;
-use crate::replica::standing::Standing;
+use crate::context::Context;
+use crate::metrics::groups::{Caught, GroupsSeen};
+use crate::metrics::snapshot::Snapshot;
+use crate::replica::Replication;
+use crate::replica::shard::{Replica, Standing};
 
 /// Another node, as this one sees it.
 struct Other {
@@ -31,233 +28,165 @@ struct Other {
     matched: u64,
 }
 
-/// The groups of a core, or of all.
-#[derive(Clone, Debug, Default)]
-pub struct GroupsSeen {
-    /// How far they are together, in entries.
-    last: u64,
-    committed: u64,
-    applied: u64,
-    /// By node: how many entries it is known to have.
-    matched: BTreeMap<u64, u64>,
-    /// By node: in how many it votes.
-    votes: BTreeMap<u64, usize>,
-    /// By node: how it gets what it lacks, and what it got so, as this node leads.
-    ways: BTreeMap<u64, CatchUpWay>,
-    caught: BTreeMap<u64, Caught>,
-    /// Nodes that have said nothing for too long, as the first core sees it: they talk to that one.
-    silent: BTreeSet<u64>,
-    /// A line each.
-    shards: BTreeMap<u16, String>,
-    /// How far a planned hand-over is, and how the last one went, as the first core sees it.
-    failover: Option<(&'static str, &'static str)>,
-    /// The version of the cluster that all of them have.
-    version: Option<Version>,
+pub(crate) fn see_groups(context: &Context, replication: &Replication) -> GroupsSeen {
+    let mut seen = GroupsSeen::default();
+    if !replication.replicas.is_grouped() {
+        return seen;
+    }
+    for (shard, replica) in replication.replicas.iter() {
+        seen.last += replica.group.last().0;
+        seen.committed += replica.group.committed().0;
+        seen.applied += replica.applied.0;
+        for (node, matched) in replica.group.progress() {
+            *seen.matched.entry(node.0).or_default() += matched.0;
+            let way = seen.ways.entry(node.0).or_default();
+            *way = replica.group.catch_up_way(node).max(*way);
+        }
+        for node in &replica.group.members().voters {
+            *seen.votes.entry(node.0).or_default() += 1;
+        }
+        seen.shards.insert(shard, info_shard(shard, replica));
+    }
+    seen.caught = replication.catch_up.caught().map(|(node, caught)| (node.0, caught)).collect();
+    seen.version = replication.replicas.iter().map(|(_, replica)| replica.group.version()).min();
+    if context.is_coordinator() {
+        seen.failover = Some((replication.handover.state(), replication.handover.last()));
+        let silent =
+            replication.other_nodes().filter(|(node, _)| !replication.links.is_heard(*node));
+        seen.silent = silent.map(|(node, _)| node.0).collect();
+    }
+    seen
 }
 
-impl GroupsSeen {
-    pub fn add(&mut self, other: &GroupsSeen) {
-        self.last += other.last;
-        self.committed += other.committed;
-        self.applied += other.applied;
-        for (node, matched) in &other.matched {
-            *self.matched.entry(*node).or_default() += matched;
+fn others(context: &Context, replication: &Replication, groups: &GroupsSeen) -> Vec<Other> {
+    let matched = |node: NodeId| groups.matched.get(&node.0).copied().unwrap_or_default();
+    let other = |(node, _)| {
+        let (host, port) = replication.entrance_of(node).unwrap_or_default();
+        let linked = replication.links.is_linked(node) && !groups.silent.contains(&node.0);
+        let silent_ns =
+            replication.links.heard_ns(node).map(|at| context.now.mono_ns.saturating_sub(at));
+        let way = groups.ways.get(&node.0).copied().unwrap_or_default();
+        Other {
+            node,
+            host,
+            port,
+            linked,
+            silent_s: silent_ns.map(|ns| ns / 1_000_000_000),
+            gets_checkpoint: way == CatchUpWay::Checkpoint,
+            matched: matched(node),
         }
-        for (node, votes) in &other.votes {
-            *self.votes.entry(*node).or_default() += votes;
-        }
-        for (node, way) in &other.ways {
-            let known = self.ways.entry(*node).or_default();
-            *known = (*known).max(*way);
-        }
-        for (node, caught) in &other.caught {
-            self.caught.entry(*node).or_default().add(caught);
-        }
-        self.shards.extend(other.shards.iter().map(|(shard, line)| (*shard, line.clone())));
-        self.silent.extend(&other.silent);
-        self.failover = self.failover.or(other.failover);
-        self.version = self.version.into_iter().chain(other.version).min();
-    }
-
-    pub(super) fn version(&self) -> Version {
-        self.version.unwrap_or_default()
-    }
-
-    pub(super) fn votes_in_all(&self, node: NodeId) -> bool {
-        self.votes.get(&node.0) == Some(&self.shards.len())
-    }
-
-    /// How many entries a node lacks, by what the leader of all knows.
-    pub(super) fn lag_of(&self, node: NodeId) -> Option<u64> {
-        let matched = self.matched.get(&node.0)?;
-        Some(self.last.saturating_sub(*matched))
-    }
+    };
+    replication.other_nodes().map(other).collect()
 }
 
-impl Core {
-    pub(super) fn see_groups(&self) -> GroupsSeen {
-        let mut seen = GroupsSeen::default();
-        if !self.replicas.is_grouped() {
-            return seen;
-        }
-        for (shard, replica) in self.replicas.iter() {
-            seen.last += replica.group.last().0;
-            seen.committed += replica.group.committed().0;
-            seen.applied += replica.applied.0;
-            for (node, matched) in replica.group.progress() {
-                *seen.matched.entry(node.0).or_default() += matched.0;
-                let way = seen.ways.entry(node.0).or_default();
-                *way = replica.group.catch_up_way(node).max(*way);
-            }
-            for node in &replica.group.members().voters {
-                *seen.votes.entry(node.0).or_default() += 1;
-            }
-            seen.shards.insert(shard, info_shard(shard, replica));
-        }
-        seen.caught = self.catch_up.caught().map(|(node, caught)| (node.0, caught)).collect();
-        seen.version = self.replicas.iter().map(|(_, replica)| replica.group.version()).min();
-        if self.is_coordinator() {
-            seen.failover = Some((self.handover.state(), self.handover.last()));
-            let silent = self.other_nodes().filter(|(node, _)| !self.links.is_heard(*node));
-            seen.silent = silent.map(|(node, _)| node.0).collect();
-        }
-        seen
+pub(super) fn info_replication(
+    context: &Context,
+    replication: &Replication,
+    groups: &GroupsSeen,
+) -> String {
+    if !replication.replicas.is_grouped() {
+        // No stream of changes goes to anybody, so nothing is at any offset of it.
+        return "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
+                master_failover_state:no-failover\r\nmaster_repl_offset:0\r\n"
+            .to_owned()
+            + &info_history(context);
     }
-
-    fn others(&self, groups: &GroupsSeen) -> Vec<Other> {
-        let matched = |node: NodeId| groups.matched.get(&node.0).copied().unwrap_or_default();
-        let other = |(node, _)| {
-            let (host, port) = self.entrance_of(node).unwrap_or_default();
-            let linked = self.links.is_linked(node) && !groups.silent.contains(&node.0);
-            let silent_ns = self.links.heard_ns(node).map(|at| self.now.mono_ns.saturating_sub(at));
-            let way = groups.ways.get(&node.0).copied().unwrap_or_default();
-            Other {
-                node,
-                host,
-                port,
-                linked,
-                silent_s: silent_ns.map(|ns| ns / 1_000_000_000),
-                gets_checkpoint: way == CatchUpWay::Checkpoint,
-                matched: matched(node),
-            }
-        };
-        self.other_nodes().map(other).collect()
-    }
-
-    pub(super) fn leads(&self) -> bool {
-        !matches!(self.replicas.serving, Serving::AsReplica(_))
-    }
-
-    /// Who leads, if that is known.
-    pub(super) fn leader(&self) -> Option<NodeId> {
-        match self.replicas.serving {
-            Serving::AsReplica(leader) => leader,
-            Serving::Everything => Some(NodeId(self.node.node)),
-            Serving::Waits => self.replicas.lead.leader,
+    let (others, leader) = (others(context, replication, groups), replication.leader(context));
+    let mut text = match replication.leads() {
+        true => info_leader(&others),
+        false => info_follower(&others, leader, groups.applied),
+    };
+    let (state, last) = groups.failover.unwrap_or_default();
+    text += &format!(
+        "master_failover_state:{state}\r\nquoring_last_failover:{last}\r\n\
+         master_repl_offset:{}\r\nquoring_node:{}\r\nquoring_leader:{}\r\n\
+         quoring_last_entry:{}\r\nquoring_committed:{}\r\nquoring_applied:{}\r\n\
+         quoring_cluster_version:{}\r\nquoring_applied_versions:{}\r\n",
+        groups.committed,
+        context.node.node,
+        leader.map_or(0, |node| node.0),
+        groups.last,
+        groups.committed,
+        groups.applied,
+        groups.version(),
+        text_of_range(Some(context.config.applied)),
+    );
+    text += &info_history(context);
+    text.extend(groups.shards.values().map(String::as_str));
+    for (place, other) in others.iter().enumerate() {
+        let link = if other.linked { "up" } else { "down" };
+        let applies = text_of_range(replication.links.applied_by(other.node));
+        text += &format!("quoring_peer{place}:node={},link={link},applies={applies}", other.node.0);
+        if replication.leads() {
+            let behind = groups.last.saturating_sub(other.matched);
+            text += &format!(",matched={},behind={behind}", other.matched);
+            text += &info_catch_up(groups, other.node);
         }
+        text += "\r\n";
     }
+    text
+}
 
-    pub(super) fn info_replication(&self, groups: &GroupsSeen) -> String {
-        if !self.replicas.is_grouped() {
-            // No stream of changes goes to anybody, so nothing is at any offset of it.
-            return "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
-                    master_failover_state:no-failover\r\nmaster_repl_offset:0\r\n"
-                .to_owned()
-                + &self.info_history();
-        }
-        let (others, leader) = (self.others(groups), self.leader());
-        let mut text = match self.leads() {
-            true => info_leader(&others),
-            false => info_follower(&others, leader, groups.applied),
-        };
-        let (state, last) = groups.failover.unwrap_or_default();
-        text += &format!(
-            "master_failover_state:{state}\r\nquoring_last_failover:{last}\r\n\
-             master_repl_offset:{}\r\nquoring_node:{}\r\nquoring_leader:{}\r\n\
-             quoring_last_entry:{}\r\nquoring_committed:{}\r\nquoring_applied:{}\r\n\
-             quoring_cluster_version:{}\r\nquoring_applied_versions:{}\r\n",
-            groups.committed,
-            self.node.node,
-            leader.map_or(0, |node| node.0),
-            groups.last,
-            groups.committed,
-            groups.applied,
-            groups.version(),
-            text_of_range(Some(self.config.applied)),
+/// Which history of changes the data have: the directory's, or its cluster's.
+fn info_history(context: &Context) -> String {
+    format!(
+        "master_replid:{:032x}00000000\r\nmaster_replid2:{:040}\r\nsecond_repl_offset:-1\r\n\
+         repl_backlog_active:0\r\nrepl_backlog_size:{}\r\nrepl_backlog_first_byte_offset:0\r\n\
+         repl_backlog_histlen:0\r\n",
+        context.node.cluster, 0, context.config.catch_up_memory_bytes,
+    )
+}
+
+/// REPLICAOF host port | NO ONE. Nobody follows a Redis; who leads is what it is asked to be.
+pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, args: Args<'_>) {
+    let leads = !replication.replicas.is_grouped() || replication.leads();
+    if leads && args.is(1, "no") && args.is(2, "one") {
+        return connection.reply_ok();
+    }
+    connection.reply(|reply| {
+        reply.error(
+            "ERR REPLICAOF is not how nodes follow each other here: --nodes or --join form a \
+             cluster, and FAILOVER hands over its lead",
         );
-        text += &self.info_history();
-        text.extend(groups.shards.values().map(String::as_str));
-        for (place, other) in others.iter().enumerate() {
-            let link = if other.linked { "up" } else { "down" };
-            let applies = text_of_range(self.links.applied_by(other.node));
-            text +=
-                &format!("quoring_peer{place}:node={},link={link},applies={applies}", other.node.0);
-            if self.leads() {
-                let behind = groups.last.saturating_sub(other.matched);
-                text += &format!(",matched={},behind={behind}", other.matched);
-                text += &info_catch_up(groups, other.node);
-            }
-            text += "\r\n";
-        }
-        text
-    }
+    });
+}
 
-    /// Which history of changes the data have: the directory's, or its cluster's.
-    fn info_history(&self) -> String {
-        format!(
-            "master_replid:{:032x}00000000\r\nmaster_replid2:{:040}\r\nsecond_repl_offset:-1\r\n\
-             repl_backlog_active:0\r\nrepl_backlog_size:{}\r\nrepl_backlog_first_byte_offset:0\r\n\
-             repl_backlog_histlen:0\r\n",
-            self.node.cluster, 0, self.config.catch_up_memory_bytes,
-        )
+/// ROLE.
+pub(crate) fn role(
+    context: &Context,
+    replication: &Replication,
+    reply: &mut Reply<'_>,
+    sum: &Snapshot,
+) {
+    if !replication.replicas.is_grouped() {
+        reply.array(3);
+        reply.bulk(b"master");
+        reply.integer(sum.log_records as i64);
+        return reply.array(0);
     }
-
-    /// REPLICAOF host port | NO ONE. Nobody follows a Redis; who leads is what it is asked to be.
-    pub(super) fn replicaof(&mut self, connection: &mut Connection, args: Args<'_>) {
-        let leads = !self.replicas.is_grouped() || self.leads();
-        if leads && args.is(1, "no") && args.is(2, "one") {
-            return self.reply_ok(connection);
-        }
-        self.reply_with(connection, |reply| {
-            reply.error(
-                "ERR REPLICAOF is not how nodes follow each other here: --nodes or --join form a \
-                 cluster, and FAILOVER hands over its lead",
-            );
-        });
-    }
-
-    /// ROLE.
-    pub(super) fn role(&self, reply: &mut Reply<'_>, sum: &Snapshot) {
-        if !self.replicas.is_grouped() {
+    let others = others(context, replication, &sum.groups);
+    if replication.leads() {
+        reply.array(3);
+        reply.bulk(b"master");
+        reply.integer(sum.groups.committed as i64);
+        let linked: Vec<&Other> = others.iter().filter(|other| other.linked).collect();
+        reply.array(linked.len());
+        for other in linked {
             reply.array(3);
-            reply.bulk(b"master");
-            reply.integer(sum.log_records as i64);
-            return reply.array(0);
+            reply.bulk(other.host.as_bytes());
+            reply.bulk(other.port.to_string().as_bytes());
+            reply.bulk(other.matched.to_string().as_bytes());
         }
-        let others = self.others(&sum.groups);
-        if self.leads() {
-            reply.array(3);
-            reply.bulk(b"master");
-            reply.integer(sum.groups.committed as i64);
-            let linked: Vec<&Other> = others.iter().filter(|other| other.linked).collect();
-            reply.array(linked.len());
-            for other in linked {
-                reply.array(3);
-                reply.bulk(other.host.as_bytes());
-                reply.bulk(other.port.to_string().as_bytes());
-                reply.bulk(other.matched.to_string().as_bytes());
-            }
-            return;
-        }
-        let leader = others.iter().find(|other| Some(other.node) == self.leader());
-        reply.array(5);
-        reply.bulk(b"slave");
-        reply.bulk(leader.map_or("", |other| &other.host).as_bytes());
-        reply.integer(leader.map_or(0, |other| i64::from(other.port)));
-        let state = if leader.is_some() { "connected" } else { "connect" };
-        reply.bulk(state.as_bytes());
-        reply.integer(sum.groups.applied as i64);
+        return;
     }
+    let leader = others.iter().find(|other| Some(other.node) == replication.leader(context));
+    reply.array(5);
+    reply.bulk(b"slave");
+    reply.bulk(leader.map_or("", |other| &other.host).as_bytes());
+    reply.integer(leader.map_or(0, |other| i64::from(other.port)));
+    let state = if leader.is_some() { "connected" } else { "connect" };
+    reply.bulk(state.as_bytes());
+    reply.integer(sum.groups.applied as i64);
 }
 
 /// Versions that a program applies, as INFO and NODES have them.

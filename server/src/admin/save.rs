@@ -4,89 +4,96 @@ use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use replication::log::Lack;
 
-use super::everywhere::{Answer, Purpose, Question};
-use super::stats::Snapshot;
-use super::wait::Asker;
+use crate::checkpoint::Checkpoints;
 use crate::connection::Connection;
-use crate::core::Core;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::{Answer, Asker, Question};
+use crate::metrics::snapshot::Snapshot;
+use crate::store::Store;
 
 const NO_DIRECTORY: &str =
     "ERR there is no data directory to save to: the server runs with --durability none";
 
-impl Core {
-    /// BGSAVE [SCHEDULE], and BGREWRITEAOF, which wants the log to be shorter. What is under way is
-    /// not begun again; what follows it is.
-    pub(crate) fn bgsave(
-        &mut self,
-        connection: &mut Connection,
-        spec: &CommandSpec,
-        args: Args<'_>,
-    ) {
-        let known = args.len() == 1 || args.len() == 2 && args.is(1, "schedule");
-        if !known {
-            return self.reply_with(connection, |reply| reply.error("ERR syntax error"));
-        }
-        if self.log.is_none() {
-            return self.reply_with(connection, |reply| reply.error(NO_DIRECTORY));
-        }
-        let purpose = match spec.name {
-            "bgrewriteaof" => Purpose::Started("Background append only file rewriting started"),
-            _ => Purpose::Started("Background saving started"),
-        };
-        self.ask_everywhere(connection, Question::Checkpoint { wait: false }, purpose);
+/// BGSAVE [SCHEDULE], and BGREWRITEAOF, which wants the log to be shorter. What is under way is
+/// not begun again; what follows it is.
+pub(crate) fn bgsave(
+    store: &Store,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) {
+    let known = args.len() == 1 || args.len() == 2 && args.is(1, "schedule");
+    if !known {
+        return connection.reply(|reply| reply.error("ERR syntax error"));
     }
+    if store.log.is_none() {
+        return connection.reply(|reply| reply.error(NO_DIRECTORY));
+    }
+    let purpose = match spec.name {
+        "bgrewriteaof" => Purpose::Started("Background append only file rewriting started"),
+        _ => Purpose::Started("Background saving started"),
+    };
+    inquiries.ask(Question::Checkpoint { wait: false }, purpose);
+}
 
-    /// SAVE: answers once the checkpoints are there. Other clients do not wait meanwhile.
-    pub(crate) fn save(&mut self, connection: &mut Connection) {
-        if self.log.is_none() {
-            return self.reply_with(connection, |reply| reply.error(NO_DIRECTORY));
-        }
-        self.ask_everywhere(connection, Question::Checkpoint { wait: true }, Purpose::Save);
+/// SAVE: answers once the checkpoints are there. Other clients do not wait meanwhile.
+pub(crate) fn save(store: &Store, inquiries: &mut Inquiries, connection: &mut Connection) {
+    if store.log.is_none() {
+        return connection.reply(|reply| reply.error(NO_DIRECTORY));
     }
+    inquiries.ask(Question::Checkpoint { wait: true }, Purpose::Save);
+}
 
-    pub(crate) fn lastsave(&mut self, connection: &mut Connection) {
-        self.ask_everywhere(connection, Question::Snapshot, Purpose::LastSave);
-    }
+pub(crate) fn lastsave(inquiries: &mut Inquiries) {
+    inquiries.ask(Question::Snapshot, Purpose::LastSave);
+}
 
-    /// When the last checkpoint was there, or the server began.
-    pub(crate) fn last_save_unix_s(&self, sum: &Snapshot) -> i64 {
-        match sum.checkpoints.last_unix_s {
-            0 => self.config.started_unix_s,
-            unix_s => unix_s,
-        }
+/// When the last checkpoint was there, or the server began.
+pub(crate) fn last_save_unix_s(context: &Context, sum: &Snapshot) -> i64 {
+    match sum.checkpoints.last_unix_s {
+        0 => context.config.started_unix_s,
+        unix_s => unix_s,
     }
+}
 
-    pub(crate) fn answer_checkpoint(&mut self, wait: bool, asker: Asker) -> Answer {
-        let asked = self.ask_checkpoints(wait.then_some(asker));
-        if wait && asked { Answer::Later } else { Answer::Count(0) }
-    }
+pub(crate) fn answer_checkpoint(
+    context: &Context,
+    store: &Store,
+    checkpoints: &mut Checkpoints,
+    wait: bool,
+    asker: Asker,
+) -> Answer {
+    let asked = checkpoints.ask_checkpoints(context, store, wait.then_some(asker));
+    if wait && asked { Answer::Later } else { Answer::Count(0) }
+}
 
-    pub(crate) fn info_checkpoints(&self, sum: &Snapshot) -> String {
-        let checkpoints = &sum.checkpoints;
-        format!(
-            "rdb_bgsave_in_progress:{}\r\nrdb_last_save_time:{}\r\nrdb_last_bgsave_status:{}\r\n\
-             rdb_last_bgsave_time_sec:-1\r\nrdb_current_bgsave_time_sec:-1\r\n\
-             rdb_last_cow_size:0\r\n\
-             current_save_keys_processed:{}\r\ncurrent_save_keys_total:{}\r\n\
-             rdb_saves:{}\r\ncheckpoints_failed:{}\r\ncheckpoint_bytes_written:{}\r\n\
-             log_segment_bytes_on_disk:{}\r\naof_last_write_status:{}\r\nwrites_refused:{}\r\n",
-            u8::from(checkpoints.in_progress > 0),
-            self.last_save_unix_s(sum),
-            if checkpoints.last_failed { "err" } else { "ok" },
-            checkpoints.keys_taken,
-            checkpoints.keys_total,
-            checkpoints.done,
-            checkpoints.failed,
-            checkpoints.bytes,
-            checkpoints.log_bytes,
-            if checkpoints.refused_for.is_some() { "err" } else { "ok" },
-            match checkpoints.refused_for {
-                None if checkpoints.disk_hangs => "disk_hangs",
-                None => "no",
-                Some(Lack::Space) => "disk_full",
-                Some(Lack::Descriptors) => "too_many_files",
-                Some(Lack::File) => "log_removed",
-            },
-        )
-    }
+pub(crate) fn info_checkpoints(context: &Context, sum: &Snapshot) -> String {
+    let checkpoints = &sum.checkpoints;
+    format!(
+        "rdb_bgsave_in_progress:{}\r\nrdb_last_save_time:{}\r\nrdb_last_bgsave_status:{}\r\n\
+         rdb_last_bgsave_time_sec:-1\r\nrdb_current_bgsave_time_sec:-1\r\n\
+         rdb_last_cow_size:0\r\n\
+         current_save_keys_processed:{}\r\ncurrent_save_keys_total:{}\r\n\
+         rdb_saves:{}\r\ncheckpoints_failed:{}\r\ncheckpoint_bytes_written:{}\r\n\
+         log_segment_bytes_on_disk:{}\r\naof_last_write_status:{}\r\nwrites_refused:{}\r\n",
+        u8::from(checkpoints.in_progress > 0),
+        last_save_unix_s(context, sum),
+        if checkpoints.last_failed { "err" } else { "ok" },
+        checkpoints.keys_taken,
+        checkpoints.keys_total,
+        checkpoints.done,
+        checkpoints.failed,
+        checkpoints.bytes,
+        checkpoints.log_bytes,
+        if checkpoints.refused_for.is_some() { "err" } else { "ok" },
+        match checkpoints.refused_for {
+            None if checkpoints.disk_hangs => "disk_hangs",
+            None => "no",
+            Some(Lack::Space) => "disk_full",
+            Some(Lack::Descriptors) => "too_many_files",
+            Some(Lack::File) => "log_removed",
+        },
+    )
 }

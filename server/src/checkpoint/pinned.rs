@@ -7,31 +7,9 @@
 //! that changes nothing, so that a second checkpoint can stand behind its last change.
 
 use super::Checkpoints;
-use crate::core::Core;
+use crate::context::Context;
 use crate::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
-
-/// What a core's log has grown by, a shard each, in bytes as they stand on the disk.
-#[derive(Default)]
-pub struct Growth {
-    /// The segments that the start had found.
-    found_bytes: u64,
-    /// By shard: how long the log was when its last checkpoint began.
-    begun_at_bytes: Vec<u64>,
-    /// It is looked at again once the log is so long.
-    look_at_bytes: u64,
-    /// Shards that get an entry in this turn although nothing has changed.
-    advancing: Vec<u16>,
-}
-
-impl Growth {
-    pub fn new(shards: usize, found_bytes: u64) -> Growth {
-        Growth { found_bytes, begun_at_bytes: vec![0; shards], ..Growth::default() }
-    }
-
-    pub fn note_begun(&mut self, shard: u16, written_bytes: u64) {
-        self.begun_at_bytes[usize::from(shard)] = self.found_bytes + written_bytes;
-    }
-}
+use crate::store::Store;
 
 impl Checkpoints {
     /// How much of a shard's entries brings the next checkpoint.
@@ -47,54 +25,56 @@ impl Checkpoints {
     }
 }
 
-impl Core {
+impl Checkpoints {
     /// Sees to it that no shard keeps much more of the log than checkpoints make up for. Before the
     /// turn's entries are closed.
-    pub(crate) fn keep_log_short(&mut self) {
+    pub(crate) fn keep_log_short(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        decides: impl Fn(u16) -> bool,
+    ) {
         // What the last turn had no place for, as the lead was lost, is not this one's to do.
-        self.checkpoints.growth.advancing.clear();
-        let Some(log) = &self.log else { return };
+        self.growth.advancing.clear();
+        let Some(log) = &store.log else { return };
         let written_bytes = log.written_bytes();
-        let long_bytes = self.checkpoints.growth.found_bytes + written_bytes;
+        let long_bytes = self.growth.found_bytes + written_bytes;
         let segment_bytes = log.segment_bytes();
-        self.look_at_space_if_due(long_bytes);
-        if long_bytes < self.checkpoints.growth.look_at_bytes {
+        self.look_at_space_if_due(context, store, long_bytes);
+        if long_bytes < self.growth.look_at_bytes {
             return;
         }
-        let least_bytes = self.config.checkpoint_log_bytes;
-        let own: Vec<u16> = (0..self.shards.count() as u16)
-            .filter(|shard| self.is_home(usize::from(*shard)))
+        let least_bytes = context.config.checkpoint_log_bytes;
+        let own: Vec<u16> = (0..store.shards.count() as u16)
+            .filter(|shard| context.is_home(usize::from(*shard)))
             .collect();
-        let wanted = own.iter().map(|shard| self.checkpoints.wanted_bytes(*shard, least_bytes));
+        let wanted = own.iter().map(|shard| self.wanted_bytes(*shard, least_bytes));
         // Less than a segment can not be let go.
         let whole_bytes = wanted.sum::<u64>().max(segment_bytes);
         for shard in own {
-            let begun_at = self.checkpoints.growth.begun_at_bytes[usize::from(shard)];
+            let begun_at = self.growth.begun_at_bytes[usize::from(shard)];
             if long_bytes.saturating_sub(begun_at) <= LOG_PER_CHECKPOINT * whole_bytes {
                 continue;
             }
-            if self.checkpoints.logged_bytes[usize::from(shard)] > 0 {
-                self.checkpoints.make_due(shard);
-            } else {
-                self.advance(shard);
+            if self.logged_bytes[usize::from(shard)] > 0 {
+                self.make_due(shard);
+            } else if decides(shard) {
+                self.advance(store, shard);
             }
         }
         // Who gets an entry has a checkpoint due the next time.
-        if self.checkpoints.growth.advancing.is_empty() {
-            self.checkpoints.growth.look_at_bytes = long_bytes + whole_bytes / LOG_LOOKS;
+        if self.growth.advancing.is_empty() {
+            self.growth.look_at_bytes = long_bytes + whole_bytes / LOG_LOOKS;
         }
     }
 
     /// A shard that rests gets an entry, where this node decides about such things. If something
     /// changes in this turn, it has one anyway.
-    fn advance(&mut self, shard: u16) {
-        let rests = self.shards.get(usize::from(shard)).is_some_and(|held| held.open_index() > 1);
-        let may = self.decides()
-            && self.replicas.get(shard).is_none_or(|replica| replica.executes())
-            && self.refuse_entries().is_none();
-        if rests && may {
-            self.checkpoints.growth.advancing.push(shard);
-            self.touch(shard);
+    fn advance(&mut self, store: &mut Store, shard: u16) {
+        let rests = store.shards.get(usize::from(shard)).is_some_and(|held| held.open_index() > 1);
+        if rests && store.refuse_entries().is_none() {
+            self.growth.advancing.push(shard);
+            store.touch(shard);
         }
     }
 }
@@ -104,7 +84,7 @@ mod tests {
     use replication::ids::{Incarnation, Index};
 
     use super::*;
-    use crate::checkpoint::files::Files;
+    use crate::storage::catalogue::Files;
 
     #[test]
     fn a_checkpoint_is_worth_its_size_or_what_the_setting_says() {

@@ -3,68 +3,61 @@
 
 use replication::ids::Lsn;
 
+use super::Checkpoints;
 use crate::config::Durability;
-use crate::core::Core;
+use crate::context::Context;
 use crate::limits::SEGMENT_RETRY_NS;
 use crate::runtime::disk::segment_path;
+use crate::store::Store;
 
-/// What a core has seen of its files.
-#[derive(Default)]
-pub struct Presence {
-    /// The segment being written and the file's number, as of the first look.
-    seen: Option<(u64, u64)>,
-    written_bytes: u64,
-    next_look_ns: u64,
-    /// The data directory says that the log has gone on in this start.
-    reach_told: bool,
-}
-
-impl Core {
+impl Checkpoints {
     /// At most once a second, before a write and while there are some, or none is taken: whether
     /// the segment being written is where it was. What is in memory goes into checkpoints where it
     /// is not.
     #[inline]
-    pub(crate) fn look_for_log(&mut self, writes: bool) {
-        if self.now.mono_ns >= self.checkpoints.presence.next_look_ns {
-            self.look_for_log_now(writes);
+    pub(crate) fn look_for_log(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
+        if context.now.mono_ns >= self.presence.next_look_ns {
+            self.look_for_log_now(context, store, writes);
         }
     }
 
     /// After each write of the log.
     #[inline]
-    pub(crate) fn tell_first_reach(&mut self, durable: Lsn) {
-        if !self.checkpoints.presence.reach_told {
-            self.tell_reach(durable);
+    pub(crate) fn tell_first_reach(&mut self, context: &Context, durable: Lsn) {
+        if !self.presence.reach_told {
+            self.tell_reach(context, durable);
         }
     }
 
     /// Says outside the log how far it goes: with the first write of a start, and at its end. What
     /// a server that is killed has written since is missed only where another record names it, or
     /// the next segment.
-    pub(crate) fn tell_reach(&mut self, durable: Lsn) {
-        self.checkpoints.presence.reach_told = true;
+    pub(crate) fn tell_reach(&mut self, context: &Context, durable: Lsn) {
+        self.presence.reach_told = true;
         // Otherwise a power cut may take what was written.
-        if self.config.durability != Durability::Sync {
+        if context.config.durability != Durability::Sync {
             return;
         }
-        if let Err(error) = self.host.note_reach(&self.config.dir, self.id, durable.0) {
-            tracing::debug!(core = self.id, "newest-*: {error}");
+        if let Err(error) = context.host.note_reach(&context.config.dir, context.id, durable.0) {
+            tracing::debug!(core = context.id, "newest-*: {error}");
         }
     }
 
-    fn look_for_log_now(&mut self, writes: bool) {
-        let presence = &mut self.checkpoints.presence;
-        let Some(log) = &mut self.log else {
+    fn look_for_log_now(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
+        let presence = &mut self.presence;
+        let Some(log) = &mut store.log else {
             // There never is one.
             presence.next_look_ns = u64::MAX;
             return;
         };
         let is_news = writes || log.written_bytes() != presence.written_bytes || log.is_gone();
         let Some(segment) = log.current_segment().filter(|_| is_news) else { return };
-        presence.next_look_ns = self.now.mono_ns + SEGMENT_RETRY_NS;
+        presence.next_look_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
         presence.written_bytes = log.written_bytes();
-        let directory = self.config.dir.join(format!("core-{}", self.id));
-        let Ok(found) = self.host.file_number(&segment_path(&directory, segment)) else { return };
+        let directory = context.config.dir.join(format!("core-{}", context.id));
+        let Ok(found) = context.host.file_number(&segment_path(&directory, segment)) else {
+            return;
+        };
         let seen = presence.seen.filter(|(number, _)| *number == segment);
         let is_there = found.is_some() && seen.is_none_or(|(_, file)| Some(file) == found);
         if seen.is_none() {
@@ -74,8 +67,8 @@ impl Core {
             return;
         }
         log.note_gone(!is_there);
-        self.host.note_removed(!is_there);
-        let (core, directory) = (self.id, directory.display());
+        context.host.note_removed(!is_there);
+        let (core, directory) = (context.id, directory.display());
         if is_there {
             tracing::info!(core, %directory, "the log's files are back: writes are taken again");
             return;
@@ -87,6 +80,6 @@ impl Core {
              Bring them back. If they are lost, wait for the checkpoints that are being made \
              (BGSAVE makes them again), stop the server, and say `quoring-ctl repair`"
         );
-        self.ask_checkpoints(None);
+        self.ask_checkpoints(context, store, None);
     }
 }

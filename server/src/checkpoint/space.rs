@@ -15,11 +15,13 @@ use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
 use replication::log::{Lack, LogWriter};
 
-use crate::core::Core;
+use super::Checkpoints;
+use crate::context::Context;
 use crate::limits::{
     LOG_LOOKS, LOG_PARTS, SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST, SEGMENT_RETRY_NS,
     SEGMENTS_LEAST, SEGMENTS_PER_VOLUME, SPACE_WAIT_NS_MAX,
 };
+use crate::store::Store;
 
 /// Of how writes are refused the log tells once that lasts, and no more often.
 const TOLD_NS_MIN: u64 = 1_000_000_000;
@@ -121,76 +123,81 @@ impl Space {
     }
 }
 
-impl Core {
+impl Checkpoints {
     /// Once a turn: whether much was written since the volume was looked at.
-    pub(super) fn look_at_space_if_due(&mut self, long_bytes: u64) {
-        if long_bytes >= self.checkpoints.space.look_at_bytes {
-            let step_bytes = self.log.as_ref().map_or(0, LogWriter::segment_bytes) / LOG_LOOKS;
-            self.checkpoints.space.look_at_bytes = long_bytes + step_bytes.max(1);
-            self.look_at_space();
+    pub(super) fn look_at_space_if_due(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        long_bytes: u64,
+    ) {
+        if long_bytes >= self.space.look_at_bytes {
+            let step_bytes = store.log.as_ref().map_or(0, LogWriter::segment_bytes) / LOG_LOOKS;
+            self.space.look_at_bytes = long_bytes + step_bytes.max(1);
+            self.look_at_space(context, store);
         }
     }
 
     /// Sees how much is left on the volume, and does what follows from that.
-    pub(crate) fn look_at_space(&mut self) {
+    pub(crate) fn look_at_space(&mut self, context: &mut Context, store: &mut Store) {
         if is_planted(Fault::VolumeIgnored) {
             return;
         }
-        let Ok(available_bytes) = self.host.available_bytes(&self.config.dir) else { return };
-        let holdings = self.holdings();
-        let Some(log) = &mut self.log else { return };
-        let space = &mut self.checkpoints.space;
+        let Ok(available_bytes) = context.host.available_bytes(&context.config.dir) else { return };
+        let holdings = self.holdings(context, store);
+        let Some(log) = &mut store.log else { return };
+        let space = &mut self.space;
         space.is_short = holdings.is_short(available_bytes);
         space.wanted_bytes_max = Some(holdings.wanted_bytes_max(available_bytes));
         log.spare_volume(space.is_short);
-        let now_ns = self.now.mono_ns;
+        let now_ns = context.now.mono_ns;
         let lacked = space.lacked_ns.filter(|at_ns| now_ns >= at_ns + SEGMENT_RETRY_NS);
         if lacked.is_some() && available_bytes > holdings.next_bytes {
             // What was deleted since, here or by others, has made room.
             space.lacked_ns = None;
-            self.checkpoints.not_before_ns = now_ns;
+            self.not_before_ns = now_ns;
         }
         log.refuse_growth(holdings.is_outgrown(available_bytes));
-        if !self.checkpoints.space.is_short {
+        if !self.space.is_short {
             return;
         }
-        if self.config.fits_segments {
+        if context.config.fits_segments {
             let room_bytes = holdings.room_bytes(available_bytes);
             let size = segment_bytes_for(room_bytes, holdings.cores).min(holdings.segment_bytes);
             let fitting = size.min(1 << (available_bytes / 2).max(1).ilog2());
             log.set_segment_bytes(fitting.max(SEGMENT_BYTES_LEAST));
         }
-        self.shorten_log();
-        self.read_newest();
-        self.release_segments();
+        self.shorten_log(context, store);
+        self.read_newest(context);
+        self.may_release = true;
     }
 
     /// Whether something is being done, or about to be, that makes room.
-    fn frees_space(&self) -> bool {
-        let checkpoints = &self.checkpoints;
+    fn frees_space(&self, context: &Context) -> bool {
+        let checkpoints = &self;
         checkpoints.round.is_some()
             || checkpoints.removing
             || checkpoints.space.is_reading()
-            || !checkpoints.due.is_empty() && checkpoints.not_before_ns <= self.now.mono_ns
+            || !checkpoints.due.is_empty() && checkpoints.not_before_ns <= context.now.mono_ns
     }
 
-    fn holdings(&self) -> Holdings {
-        let log = self.log.as_ref();
+    fn holdings(&self, context: &Context, store: &Store) -> Holdings {
+        let log = store.log.as_ref();
         let mut holdings = Holdings {
-            cores: self.config.cores as u64,
+            cores: context.config.cores as u64,
             segment_bytes: log.map_or(0, LogWriter::segment_bytes),
             log_bytes: log.map_or(0, LogWriter::segments_bytes),
-            written_bytes: self.checkpoints.round.as_ref().map_or(0, |round| round.file_bytes()),
+            written_bytes: self.round.as_ref().map_or(0, |round| round.file_bytes()),
             ..Holdings::default()
         };
-        for shard in (0..self.shards.count()).filter(|shard| self.is_home(*shard)) {
-            let files = &self.checkpoints.files[shard];
-            let round = self.checkpoints.round.as_ref();
+        for shard in (0..store.shards.count()).filter(|shard| context.is_home(*shard)) {
+            let files = &self.files[shard];
+            let round = self.round.as_ref();
             let is_under_way = round.is_some_and(|round| usize::from(round.shard()) == shard);
-            let taken = if is_under_way { self.checkpoints.logged_taken_bytes } else { 0 };
-            let most = files.newest_bytes() + self.checkpoints.logged_bytes[shard] + taken;
+            let taken = if is_under_way { self.logged_taken_bytes } else { 0 };
+            let most = files.newest_bytes() + self.logged_bytes[shard] + taken;
             // What is in memory takes less in a file.
-            let held = self.shards.get(shard);
+            let held = store.shards.get(shard);
             let in_memory = held.map(|held| held.data_bytes());
             let next = in_memory.map_or(most, |bytes| most.min(bytes as u64));
             holdings.shards += 1;
@@ -203,70 +210,72 @@ impl Core {
     }
 
     /// The shards that keep the oldest segment get checkpoints now.
-    fn shorten_log(&mut self) {
-        let Some(log) = &self.log else { return };
-        let files = &self.checkpoints.files;
+    fn shorten_log(&mut self, context: &Context, store: &Store) {
+        let Some(log) = &store.log else { return };
+        let files = &self.files;
         for shard in log.pinned_by(&|shard| files[usize::from(shard.0)].newest()) {
-            if self.is_home(usize::from(shard.0)) {
-                self.checkpoints.make_due(shard.0);
+            if context.is_home(usize::from(shard.0)) {
+                self.make_due(shard.0);
             }
         }
     }
 
     /// Reads a newest checkpoint, so that the one before is not needed.
-    fn read_newest(&mut self) {
-        if self.checkpoints.space.reading.is_some() {
+    fn read_newest(&mut self, context: &mut Context) {
+        if self.space.reading.is_some() {
             return;
         }
-        let mut files = self.checkpoints.files.iter().enumerate();
+        let mut files = self.files.iter().enumerate();
         let next = files.find_map(|(shard, files)| {
-            let index = files.to_read().filter(|_| self.homes[shard] == self.id)?;
+            let index = files.to_read().filter(|_| context.homes[shard] == context.id)?;
             Some((ShardId(shard as u16), index))
         });
-        self.checkpoints.space.reading = next;
+        self.space.reading = next;
         if let Some((shard, index)) = next {
-            self.verify_checkpoint(shard, index, false);
+            context.verify_checkpoint(shard, index, false);
         }
     }
 
     /// A checkpoint was read for that; false if it was for something else.
     pub(crate) fn on_newest_read(
         &mut self,
+        context: &mut Context,
+        store: &mut Store,
         at: (ShardId, Index),
         result: &Result<(), String>,
     ) -> bool {
-        if self.checkpoints.space.reading != Some(at) {
+        if self.space.reading != Some(at) {
             return false;
         }
-        self.checkpoints.space.reading = None;
+        self.space.reading = None;
         let (shard, index) = at;
         match result {
-            Ok(()) => self.checkpoints.files[usize::from(shard.0)].note_sound(index),
+            Ok(()) => self.files[usize::from(shard.0)].note_sound(index),
             Err(error) => {
-                let (core, shard_number) = (self.id, shard.0);
+                let (core, shard_number) = (context.id, shard.0);
                 tracing::error!(core, shard = shard_number, "a checkpoint is damaged: {error}");
-                self.checkpoints.distrust(shard, index);
+                self.distrust(shard, index);
             }
         }
-        self.look_at_space();
+        self.look_at_space(context, store);
         true
     }
 
     /// What may grow cannot be taken, and soon it can: clients wait for it instead of an error.
-    pub(crate) fn waits_for_space(&self) -> bool {
-        let Some(Lack::Space) = self.log.as_ref().and_then(LogWriter::full_for) else {
+    pub(crate) fn waits_for_space(&self, context: &Context, store: &Store) -> bool {
+        let Some(Lack::Space) = store.log.as_ref().and_then(LogWriter::full_for) else {
             return false;
         };
-        let now_ns = self.now.mono_ns;
-        let since_ns = self.checkpoints.space.full_since_ns.unwrap_or(now_ns);
-        self.frees_space() && now_ns < since_ns + SPACE_WAIT_NS_MAX
+        let now_ns = context.now.mono_ns;
+        let since_ns = self.space.full_since_ns.unwrap_or(now_ns);
+        self.frees_space(context) && now_ns < since_ns + SPACE_WAIT_NS_MAX
     }
 
     /// Once a turn.
-    pub(crate) fn note_fullness(&mut self) {
-        let lack = self.log.as_ref().and_then(LogWriter::full_for);
-        let (core, now_ns) = (self.id, self.now.mono_ns);
-        let space = &mut self.checkpoints.space;
+    pub(crate) fn note_fullness(&mut self, context: &Context, store: &Store) {
+        let lack = store.log.as_ref().and_then(LogWriter::full_for);
+        let (core, now_ns) = (context.id, context.now.mono_ns);
+        let space = &mut self.space;
         match lack {
             Some(_) => _ = space.full_since_ns.get_or_insert(now_ns),
             None => space.full_since_ns = None,
@@ -277,7 +286,7 @@ impl Core {
         }
         (space.told, space.told_ns) = (lack.is_some(), now_ns);
         match lack {
-            Some(lack) => tracing::warn!(core, "clients hear: {}", self.say_lack(lack)),
+            Some(lack) => tracing::warn!(core, "clients hear: {}", store.say_lack(lack)),
             None => tracing::info!(core, "writes are taken again"),
         }
     }

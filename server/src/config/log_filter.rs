@@ -1,4 +1,4 @@
-//! What is logged: the variable `QUORING_LOG`.
+//! The filter of the log: the variable `QUORING_LOG`.
 
 use super::flags::ConfigError;
 

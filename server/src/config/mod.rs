@@ -1,5 +1,5 @@
-//! What an operator sets: by flag, in the file, or while the server runs with CONFIG, under the
-//! same names.
+//! The configuration: by flag, in the file, or while the server runs with CONFIG, under the same
+//! names.
 //!
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`]: the nodes that this one is one of.

@@ -1,4 +1,4 @@
-//! Which known name a wrong one was probably meant to be.
+//! The known name that is nearest to a wrong one.
 
 /// More slips than this, and a name is taken for another word.
 const SLIPS_MAX: usize = 8;

@@ -1,31 +1,32 @@
 //! A client's connection: what it said that has not run yet, what it is to be told, and its state.
 //! Lives on one core.
 
+pub mod filter;
+pub mod patience;
+pub mod publication;
 pub mod query;
 pub mod replies;
-pub mod table;
+pub mod subscriptions;
+pub mod tunnel;
+pub mod waiting;
 pub mod watched;
 
 use std::net::SocketAddr;
 
 use engine::args::OwnedArgs;
-use engine::command::call::ServedBy;
 use engine::command::spec::CommandSpec;
-use engine::keyspace::waiters::Awaited;
-use engine::reply::Protocol;
+use engine::reply::{Protocol, Reply};
 use engine::table::alloc_size;
 use replication::group::NodeId;
 
-use crate::admin::wait::NodeWait;
-use crate::core::io::{ConnId, Now};
-use crate::limits::UNSENT_REPLY_BYTES_MAX;
-use crate::pubsub::Kind;
-use crate::pubsub::publish::Publication;
-use crate::pubsub::subscriptions::Subscriptions;
+use crate::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX};
+use crate::machine::io::{ConnId, Now};
 use crate::resp::parser::Parser;
-use crate::tunnel::{Tunnel, Until};
 use query::Query;
 use replies::Replies;
+use subscriptions::{Kind, Subscriptions};
+use tunnel::{Tunnel, Until};
+use waiting::Waiting;
 use watched::Watched;
 
 /// What CLIENT REPLY asked for.
@@ -38,45 +39,6 @@ pub enum ReplyMode {
     SkipNext,
     /// Off for the command that runs now.
     Skipping,
-}
-
-/// Why a connection's next command does not run yet.
-#[derive(Debug, Default)]
-pub enum Waiting {
-    #[default]
-    Nothing,
-    /// Its command waits for shards that are on their way.
-    Shards { command: OwnedArgs },
-    /// A blocking command waits for a key.
-    Key(BlockedCommand),
-    /// WAIT waits until nodes have what it wrote.
-    Nodes(NodeWait),
-    /// Its command waits until everything before it is released.
-    Release { command: OwnedArgs },
-    /// Its command waits until CLIENT PAUSE is over.
-    Pause { command: OwnedArgs },
-    /// What its transaction published is heard once everything before is released.
-    Publishing(Vec<Publication>),
-    /// Its command, if there is one, waits for something between this node and the primary.
-    Tunnel { command: Option<OwnedArgs>, until: Until },
-    /// An answer of another core must arrive before anything else may run.
-    Answer,
-}
-
-/// A command such as BLPOP that found nothing.
-#[derive(Debug)]
-pub struct BlockedCommand {
-    pub command: OwnedArgs,
-    /// Under which it is registered with the shards of its keys.
-    pub ticket: u64,
-    /// Positions of its keys in `command`.
-    pub keys: Vec<usize>,
-    pub awaited: Awaited,
-    pub served_by: ServedBy,
-    /// Monotonic nanoseconds; `None` waits for ever.
-    pub deadline_ns: Option<u64>,
-    /// It was woken and its command is on the way to the shards.
-    pub retrying: bool,
 }
 
 /// Commands between MULTI and EXEC.
@@ -164,6 +126,10 @@ pub struct Connection {
     pub dirty: bool,
     /// On the core's list of connections with commands to run.
     pub runnable: bool,
+    /// On the list of those whose reason to wait is looked at in each turn.
+    pub polled: bool,
+    /// A reply of [`Connection::reply`] was an error since this was last taken.
+    pub replied_error: bool,
     pub receive_paused: bool,
     /// Since when more is unread than the soft `client-output-buffer-limit` allows.
     pub soft_limit_since_ns: Option<u64>,
@@ -223,6 +189,8 @@ impl Connection {
             needs_bytes: false,
             dirty: false,
             runnable: false,
+            polled: false,
+            replied_error: false,
             receive_paused: false,
             soft_limit_since_ns: None,
             taken_ns: now.mono_ns,
@@ -266,7 +234,7 @@ impl Connection {
     pub fn awaits_shards(&self) -> bool {
         match self.replies.has_held() {
             true => self.replies.awaits_answer_soon(),
-            false => matches!(self.waiting, Waiting::Shards { .. }),
+            false => matches!(self.waiting, Waiting::Shard { .. } | Waiting::Trip { .. }),
         }
     }
 
@@ -337,5 +305,71 @@ impl Connection {
     pub fn query_bytes(&self) -> usize {
         let queued: usize = self.open_transactions().map(|open| open.bytes).sum();
         self.query.len() + queued
+    }
+
+    /// Writes a reply that tells nothing of the data.
+    pub fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
+        let (out, start) = self.replies.begin();
+        write(&mut Reply::new(out, self.protocol));
+        self.replied_error |= out.get(start) == Some(&b'-');
+        self.silence(start);
+    }
+
+    pub fn reply_ok(&mut self) {
+        self.reply(|reply| reply.ok());
+    }
+
+    pub fn reply_result(&mut self, result: Result<(), String>) {
+        self.reply(|reply| match &result {
+            Ok(()) => reply.ok(),
+            Err(text) => reply.error(text),
+        });
+    }
+
+    /// CLIENT REPLY OFF and SKIP: takes back the reply that begins there.
+    #[inline]
+    pub fn silence(&mut self, start: usize) {
+        if self.is_silent() {
+            self.replies.discard_from(start);
+        }
+    }
+
+    /// Does what is answered at once. The reply stands behind those that the leader still owes.
+    pub fn behind_tunnel(&mut self, act: impl FnOnce(&mut Connection)) {
+        let busy = self.tunnel.as_mut().is_some_and(|tunnel| {
+            tunnel.session_stale = true;
+            !tunnel.queue.is_empty()
+        });
+        if !busy {
+            return act(self);
+        }
+        let (_, start) = self.replies.begin();
+        act(self);
+        let said = self.replies.take_from(start);
+        if let Some(tunnel) = &mut self.tunnel {
+            tunnel.queue.push_said(said);
+        }
+    }
+
+    /// Whether it waits for its tunnel, and need not any more.
+    pub fn is_tunnel_ready(&self) -> bool {
+        let Waiting::Tunnel { until, .. } = self.waiting else { return false };
+        match (until, &self.tunnel) {
+            (Until::Local, _) => !self.replies.has_held(),
+            (_, None) => true,
+            (Until::Room, Some(tunnel)) if !tunnel.ended => {
+                tunnel.queue.bytes() <= TUNNEL_BYTES_MAX / 2
+                    && tunnel.queue.len() <= TUNNEL_COMMANDS_MAX / 2
+            }
+            (Until::Room | Until::Empty, Some(tunnel)) => tunnel.queue.is_empty(),
+        }
+    }
+
+    /// Whether something that it said before is not released. `released` is by shard.
+    pub fn has_unreleased(&mut self, released: &[u64]) -> bool {
+        let released = |shard: u16| released[usize::from(shard)];
+        self.replies.open(released);
+        self.unreleased.retain(|(shard, index)| released(*shard) < *index);
+        self.replies.has_held() || !self.unreleased.is_empty()
     }
 }

@@ -1,5 +1,5 @@
-//! What a client has said and that has not run. Whoever writes much before it reads is kept here
-//! until it reads, so taking from the front must not move the rest each time.
+//! The bytes of a client that have not run. Whoever writes much before it reads is kept here until
+//! it reads, so taking from the front must not move the rest each time.
 
 use crate::limits::{IDLE_BUFFER_BYTES_MAX, QUERY_GROWTH};
 

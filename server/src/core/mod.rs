@@ -1,159 +1,65 @@
-//! A core's logic: deterministic, no I/O, clock, thread or chance of its own.
+//! A core: its parts, and the flows of its turn. It has no I/O, clock, thread or chance of its own.
+//!
+//! A part owns its state and never names [`Core`]. Its methods take the lower parts that they need.
 //!
 //! # Layout
-//! - [`io`]: what goes in and comes out; [`message`]: what cores say to each other;
-//!   [`host`]: the few things that cannot wait for the end of the turn; [`account`]: the memory
-//!   that is used; [`budget`]: what a turn may do; [`outsiders`]: what the log says of strangers.
-//! - [`Core`]: the state, and [`turn`]: its turn, the second thing to read after README.
-//! - The rest of a core's work is in `dispatch`, `connection`, `commit` and `admin`.
+//! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
+//! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
+//! - [`seen`]: the view of a simulation.
+//!
+//! The flows of commands are in `dispatch`.
 
-pub mod account;
-pub mod budget;
-pub mod host;
-pub mod io;
-pub mod message;
-pub mod outsiders;
+pub mod lead;
+pub mod seen;
 pub mod storage;
 pub mod turn;
 
-use std::collections::{HashMap, VecDeque};
-
-use engine::command::call::Block;
 use engine::hash::Hasher64;
-use engine::keyspace::eviction::Evictor;
 use engine::keyspace::{Shard, Shards};
-use engine::rng::Rng;
-use engine::settings::Settings;
 use replication::group::{GroupStart, NodeId};
-use replication::ids::{Incarnation, Index, Lsn, ShardId};
+use replication::ids::{Incarnation, Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
-use replication::release::{Release, Report};
+use replication::release::Release;
 use replication::version::Version;
 
-use crate::admin::holders::Holders;
-use crate::admin::measure::Measures;
-use crate::admin::pause::Pause;
-use crate::admin::stats::CoreStats;
-use crate::admin::turns::TurnMeter;
 use crate::checkpoint::Checkpoints;
-use crate::checkpoint::files::Files;
-use crate::commit::gate::{Gate, Waiter};
-use crate::commit::transaction::Transactions;
+use crate::clients::Clients;
+use crate::clients::waiting_room::WaitingRoom;
 use crate::config::Config;
-use crate::connection::table::Connections;
-use crate::dispatch::away::Away;
-use crate::dispatch::eviction::EvictionState;
-use crate::dispatch::gathering::Gatherings;
-use crate::dispatch::parked::Parked;
-use crate::links::batch::Batches;
-use crate::links::{Links, Place};
+use crate::context::Context;
+use crate::crossing::forwards::Forwards;
+use crate::crossing::gatherings::Gatherings;
+use crate::crossing::inquiries::Inquiries;
+use crate::eviction::Memory;
+use crate::eviction::account::Account;
+use crate::links::Links;
+use crate::links::place::Place;
+use crate::machine::host::Host;
+use crate::mesh::lead::FailoverOrder;
+use crate::mesh::members::MembersOrder;
 use crate::pubsub::Pubsub;
-use crate::replica::Replicas;
-use crate::replica::catchup::CatchUp;
-use crate::replica::handover::Handover;
-use crate::replica::peers::Membership;
-use account::Account;
-use budget::Budget;
-use host::Host;
-use io::{ConnId, Now, Output};
-use message::Message;
-use storage::StorageOperation;
+use crate::replica::Replication;
+use crate::replica::replicas::Replicas;
+use crate::storage::catalogue::Files;
+use crate::store::Store;
+use crate::store::transaction::Transactions;
+use crate::tunnel::Tunnels;
+use seen::Inspection;
 
 /// One pinned thread's share of the server. Lives on its core from start to end.
 pub struct Core {
-    pub(crate) id: u16,
-    pub(crate) config: Config,
-    /// The engine's part of the configuration, in its own form.
-    pub(crate) settings: Settings,
-    pub(crate) shards: Shards,
-    /// The core that owns each shard.
-    pub(crate) homes: Vec<u16>,
-    /// Highest released index of each own shard. Kept here and not only in the shard, which may be
-    /// away with a gathering when its log write ends.
-    pub(crate) released: Vec<u64>,
-    pub(crate) connections: Connections,
-    pub(crate) gate: Gate,
-    /// Which open entries are one transaction.
-    pub(crate) transactions: Transactions,
-    /// Up to where each own shard is decided.
-    pub(crate) release: Release,
-    /// By core: what it has to hear of committed transactions.
-    pub(crate) reports: Vec<Vec<Report>>,
-    /// `None` with `--durability none`.
-    pub(crate) log: Option<LogWriter>,
-    pub(crate) now: Now,
-    pub(crate) rng: Rng,
-    pub(crate) outputs: Vec<Output<Message, StorageOperation>>,
-    /// Connections with something to send, and with commands to run.
-    pub(crate) dirty: Vec<ConnId>,
-    pub(crate) runnable: VecDeque<ConnId>,
-    pub(crate) budget: Budget,
-    /// Own shards whose entry has effects, in the order in which they were first touched.
-    pub(crate) touched: Vec<u16>,
-    pub(crate) gatherings: Gatherings,
-    /// Own shards that are away with other cores' operations.
-    pub(crate) away: Away,
-    /// Per shard: what waits for it while it is away.
-    pub(crate) parked: Vec<VecDeque<Parked>>,
-    /// Blocked connections by ticket.
-    pub(crate) blocked: HashMap<u64, ConnId>,
-    /// Own or gathered shards with keys that waiting clients may be served from.
-    pub(crate) to_serve: VecDeque<u16>,
-    /// They are being served.
-    pub(crate) serving: bool,
-    /// Server-wide questions under way.
-    pub(crate) asked: crate::admin::everywhere::Asked,
-    pub(crate) host: Box<dyn Host>,
-    pub(crate) measures: Measures,
-    pub(crate) turn_meter: TurnMeter,
-    pub(crate) pause: Pause,
-    /// Who waits until nodes have what is released here.
-    pub(crate) holders: Holders,
-    pub(crate) last_ticket: u64,
-    pub(crate) last_client: u64,
-    pub(crate) stats: CoreStats,
-    /// Set by a shutdown: no new commands, stop once everything acknowledged is out.
-    pub(crate) draining: bool,
+    pub(crate) context: Context,
+    pub(crate) store: Store,
+    pub(crate) memory: Memory,
     pub(crate) checkpoints: Checkpoints,
-    pub(crate) replicas: Replicas,
-    pub(crate) catch_up: CatchUp,
-    pub(crate) handover: Handover,
-    pub(crate) membership: Membership,
-    /// Shards that were thrown away, to be freed in slices.
-    pub(crate) graves: Vec<Box<Shard>>,
-    /// Whose files these are (its `core` is of no account).
-    pub(crate) node: LogIdentity,
-    /// The last record of the log that this start had to write before anything else.
-    pub(crate) start_lsn: Lsn,
-    /// The memory that is used, here and on all cores.
-    pub(crate) account: Account,
-    pub(crate) evictor: Evictor,
-    pub(crate) eviction: EvictionState,
-    pub(crate) stopped: bool,
-    /// The log has failed: nothing leaves this core any more but this.
-    pub(crate) failure: Option<String>,
-    pub(crate) next_housekeeping_ns: u64,
-    pub(crate) next_segment_retry_ns: u64,
-    /// Housekeeping stopped at its bound: it goes on in the next turn.
-    pub(crate) more_housekeeping: bool,
-    /// Blocked clients with a timeout, soonest first: (monotonic nanoseconds, ticket).
-    pub(crate) deadlines: std::collections::BTreeSet<(u64, u64)>,
-    /// Another core takes our messages too slowly: clients wait.
-    pub(crate) mesh_pressed: bool,
-    /// Some client was stopped because too much waits for the log or for another core.
-    pub(crate) was_pressed: bool,
-    pub(crate) told: Vec<Waiter>,
-    /// The commands of the client now served.
-    pub(crate) ahead: crate::dispatch::ahead::Ahead,
-    /// What is collected for other cores in this turn.
-    pub(crate) forwards: crate::dispatch::forward::Forwards,
-    /// Links with other nodes, and what they brought for other cores in this turn.
-    pub(crate) links: Links,
-    pub(crate) batches: Batches,
-    pub(crate) tunnels: crate::tunnel::Tunnels,
+    pub(crate) replication: Replication,
+    pub(crate) clients: Clients,
+    pub(crate) waiting: WaitingRoom,
     pub(crate) pubsub: Pubsub,
-    /// A blocking command's wish, passed from the engine to dispatch.
-    pub(crate) block: Option<Block>,
+    pub(crate) tunnels: Tunnels,
+    pub(crate) gatherings: Gatherings,
+    pub(crate) forwards: Forwards,
+    pub(crate) inquiries: Inquiries,
 }
 
 /// What a core starts with, after recovery.
@@ -179,141 +85,65 @@ pub struct CoreStart {
 
 impl Core {
     pub fn new(mut start: CoreStart) -> Core {
-        let (release, replicas, links, checkpoints) = parts_of(&mut start);
-        let shards = hold(start.shard_count, start.hasher, start.shards);
         let (cores, count) = (start.config.cores, start.shard_count);
+        let release = release_points(&start);
+        let transactions = Transactions::new(start.id, start.node.node, start.incarnation, count);
         Core {
-            id: start.id,
-            settings: start.config.engine_settings(),
-            homes: (0..start.shard_count).map(|s| home_of(s, start.shard_count, cores)).collect(),
-            measures: Measures::new(&start.config),
-            account: Account::new(count, cores, start.config.maxmemory_bytes),
-            config: start.config,
-            released: released_of(&shards),
-            connections: Connections::default(),
-            gate: Gate::default(),
-            transactions: Transactions::new(start.id, start.node.node, start.incarnation, count),
-            release,
-            reports: vec![Vec::new(); cores],
-            start_lsn: start.log.as_ref().map_or(Lsn(0), LogWriter::appended),
-            log: start.log,
-            now: Now::default(),
-            rng: Rng::new(start.seed),
-            outputs: Vec::new(),
-            dirty: Vec::new(),
-            runnable: VecDeque::new(),
-            budget: Budget::default(),
-            touched: Vec::new(),
-            gatherings: Gatherings::default(),
-            away: Away::default(),
-            parked: (0..start.shard_count).map(|_| VecDeque::new()).collect(),
-            blocked: HashMap::new(),
-            to_serve: VecDeque::new(),
-            serving: false,
-            asked: Default::default(),
-            host: start.host,
-            turn_meter: TurnMeter::default(),
-            pause: Pause::default(),
-            holders: Holders::default(),
-            last_ticket: 0,
-            last_client: 0,
-            stats: CoreStats::default(),
-            draining: false,
-            checkpoints,
-            replicas,
-            catch_up: CatchUp::default(),
-            handover: Handover::default(),
-            membership: Membership::default(),
-            graves: Vec::new(),
-            node: start.node,
-            evictor: Evictor::default(),
-            eviction: EvictionState::default(),
-            stopped: false,
-            failure: None,
-            next_housekeeping_ns: 0,
-            next_segment_retry_ns: 0,
-            more_housekeeping: false,
-            deadlines: std::collections::BTreeSet::new(),
-            mesh_pressed: false,
-            was_pressed: false,
-            told: Vec::new(),
-            ahead: Default::default(),
-            forwards: crate::dispatch::forward::Forwards::new(cores),
-            links,
-            batches: Batches::new(cores),
-            tunnels: Default::default(),
+            replication: Replication::new(replicas_of(&mut start), links_of(&start)),
+            checkpoints: checkpoints_of(&mut start),
+            memory: Memory::new(Account::new(count, cores, start.config.maxmemory_bytes)),
+            store: Store::new(
+                hold(count, start.hasher, start.shards),
+                start.log,
+                transactions,
+                release,
+            ),
+            context: Context::new(
+                start.id,
+                start.node,
+                start.config,
+                count,
+                start.seed,
+                start.host,
+            ),
+            clients: Clients::default(),
+            waiting: WaitingRoom::new(count),
             pubsub: Pubsub::new(cores),
-            block: None,
-            shards,
+            tunnels: Tunnels::default(),
+            gatherings: Gatherings::default(),
+            forwards: Forwards::default(),
+            inquiries: Inquiries::default(),
         }
         .begun()
     }
 
     fn begun(mut self) -> Core {
-        self.begin_membership();
+        self.replication.begin_membership(&mut self.context);
         self.refresh_serving();
-        self.note_logged_before();
+        self.checkpoints.note_logged_before(&self.context, &self.store);
         self
     }
 
-    pub(crate) fn next_ticket(&mut self) -> u64 {
-        self.last_ticket += 1;
-        self.last_ticket
+    /// As FAILOVER, without a client.
+    pub fn order_failover(&mut self, order: FailoverOrder) {
+        self.replication.obey_failover(&mut self.context, order);
     }
 
-    /// CLIENT ID: unique over all cores, as each counts on its own residue, and over all nodes,
-    /// which begin a million million apart: a client keeps it wherever its commands run.
-    pub(crate) fn next_client_id(&mut self) -> u64 {
-        self.last_client += 1;
-        let node = if self.replicas.is_grouped() { self.node.node & NODES_MASK } else { 0 };
-        (node << NODE_SHIFT)
-            + (self.last_client - 1) * self.config.cores as u64
-            + u64::from(self.id)
-            + 1
+    /// As NODES with a change, without a client.
+    pub fn order_members(&mut self, order: MembersOrder) -> Result<NodeId, String> {
+        self.replication.obey_members(&self.context, &mut self.store, order)
     }
 
-    pub(crate) fn is_home(&self, shard: usize) -> bool {
-        self.homes[shard] == self.id
-    }
-
-    pub(crate) fn mark_dirty(&mut self, id: ConnId) {
-        if let Some(connection) = self.connections.get_mut(id)
-            && !connection.dirty
-        {
-            connection.dirty = true;
-            self.dirty.push(id);
-        }
-    }
-
-    pub(crate) fn mark_runnable(&mut self, id: ConnId) {
-        if let Some(connection) = self.connections.get_mut(id)
-            && !connection.runnable
-        {
-            connection.runnable = true;
-            self.runnable.push_back(id);
-        }
-    }
-
-    pub(crate) fn send_message(&mut self, to: u16, message: Message) {
-        debug_assert_ne!(to, self.id);
-        self.flush_mesh();
-        self.outputs.push(Output::Mesh { to, message });
+    /// For simulations.
+    pub fn see(&self) -> Inspection<'_> {
+        Inspection(self)
     }
 }
-
-/// 2^53 is the first whole number that a double cannot tell from the next.
-const NODE_SHIFT: u32 = 40;
-const NODES_MASK: u64 = (1 << 13) - 1;
 
 fn hold(shard_count: usize, hasher: Hasher64, own: Vec<Box<Shard>>) -> Shards {
     let mut shards = Shards::new(shard_count, hasher);
     own.into_iter().for_each(|shard| shards.put(shard));
     shards
-}
-
-/// The links of a core with the other nodes that it starts knowing of.
-fn parts_of(start: &mut CoreStart) -> (Release, Replicas, Links, Checkpoints) {
-    (release_points(start), replicas_of(start), links_of(start), checkpoints_of(start))
 }
 
 fn links_of(start: &CoreStart) -> Links {
@@ -342,11 +172,6 @@ fn checkpoints_of(start: &mut CoreStart) -> Checkpoints {
     Checkpoints::new(start.config.cores, start.incarnation, files, logged, found_bytes)
 }
 
-fn released_of(shards: &Shards) -> Vec<u64> {
-    let released = |shard| shards.get(shard).map_or(0, Shard::released);
-    (0..shards.count()).map(released).collect()
-}
-
 fn replicas_of(start: &mut CoreStart) -> Replicas {
     if start.config.cluster.is_none() {
         return Replicas::default();
@@ -371,10 +196,4 @@ fn release_points(start: &CoreStart) -> Release {
         release.resume_ended(ShardId(*shard), group.base.ended);
     }
     release
-}
-
-/// Shards are dealt out in contiguous runs, so that ascending shards lie on ascending cores: the
-/// order in which gatherings travel.
-pub fn home_of(shard: usize, shard_count: usize, cores: usize) -> u16 {
-    (shard * cores / shard_count.max(cores).max(1)).min(cores - 1) as u16
 }

@@ -1,14 +1,15 @@
 //! One turn of a core: inputs are run as they come, then the turn is closed: one entry for each
 //! touched shard, one log write for all, then what is released is sent.
 
-use replication::buggify::{self, Point, is_taken};
+use replication::buggify::{Point, is_taken};
 
 use super::Core;
-use super::io::{ConnId, Input, Machine, Now, Output, Port};
-use super::message::Message;
-use super::storage::StorageOperation;
-use crate::dispatch::log_done::LogDone;
-use crate::limits::{COMMANDS_PER_TURN_MAX, MESH_WAITING_MAX};
+use crate::admin::transaction::on_unwatch;
+use crate::limits::MESH_WAITING_MAX;
+use crate::machine::io::{ConnId, Input, Machine, Now, Output, Port};
+use crate::mesh::message::Message;
+use crate::replica::members::hanging::awaits_disk;
+use crate::storage::orders::{LogDone, StorageOperation};
 
 impl Machine for Core {
     type Message = Message;
@@ -16,21 +17,22 @@ impl Machine for Core {
     type LogOperation = StorageOperation;
 
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
-        self.now = now;
-        if self.config.started_ns == 0 {
-            self.config.started_ns = now.mono_ns;
-            self.config.started_unix_s = now.unix_us / 1_000_000;
+        let Core { context, replication, .. } = self;
+        context.now = now;
+        if context.config.started_ns == 0 {
+            context.config.started_ns = now.mono_ns;
+            context.config.started_unix_s = now.unix_us / 1_000_000;
         }
         let is_full = mesh_waiting.iter().any(|waiting| *waiting > MESH_WAITING_MAX);
         // With groups there is always a next turn.
-        let rarely = self.replicas.is_grouped() && is_taken(Point::MeshFull);
-        self.mesh_pressed = is_full || rarely;
-        self.replicas.count_ticks(now.mono_ns);
-        self.links.begin_turn(now.mono_ns);
-        self.stats.turns += 1;
-        self.begin_turn_meter();
+        let rarely = replication.replicas.is_grouped() && is_taken(Point::MeshFull);
+        context.mesh_pressed = is_full || rarely;
+        replication.replicas.count_ticks(now.mono_ns);
+        replication.links.begin_turn(now.mono_ns);
+        context.stats.turns += 1;
+        context.begin_turn_meter();
+        context.budget.renew();
         self.refresh_serving();
-        self.budget.commands_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
         self.run_rest();
     }
 
@@ -41,129 +43,251 @@ impl Machine for Core {
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {
         match input {
             Input::Accepted { conn, port: Port::Client, peer, local } => {
-                self.on_accepted(conn, peer, local);
+                self.clients.on_accepted(&mut self.context, conn, peer, local);
             }
             Input::Accepted { conn, port: Port::Peer, peer, .. } => {
-                self.links.on_accepted(conn, peer);
+                self.replication.links.on_accepted(conn, peer);
             }
             Input::Connected { attempt, result } if attempt >= crate::tunnel::ATTEMPTS_FROM => {
                 self.on_tunnel_connected(attempt, result);
             }
-            Input::Connected { attempt, result } => self.links.on_connected(attempt, result),
-            Input::Received { conn, bytes } if self.links.has(conn) => {
+            Input::Connected { attempt, result } => {
+                self.replication.links.on_connected(attempt, result)
+            }
+            Input::Received { conn, bytes } if self.replication.links.has(conn) => {
                 self.on_link_received(conn, bytes);
             }
-            Input::Sent { conn, buffer } if self.links.has(conn) => {
-                self.links.on_sent(conn, buffer);
-                if self.links.has_deferred(conn) {
+            Input::Sent { conn, buffer } if self.replication.links.has(conn) => {
+                self.replication.links.on_sent(conn, buffer);
+                if self.replication.links.has_deferred(conn) {
                     self.on_link_received(conn, b"");
                 }
             }
             Input::ReceiveEnded { conn, .. } | Input::SendFailed { conn, .. }
-                if self.links.has(conn) =>
+                if self.replication.links.has(conn) =>
             {
-                self.links.on_ended(conn);
+                self.replication.links.on_ended(conn);
             }
             Input::Received { conn, bytes } => self.on_received(conn, bytes),
             Input::ReceiveEnded { conn, .. } => self.on_receive_ended(conn),
             Input::Sent { conn, buffer } => self.on_sent(conn, buffer),
-            Input::SentPart { conn } => self.on_sent_part(conn),
+            Input::SentPart { conn } => self.clients.on_sent_part(&self.context, conn),
             Input::SendFailed { conn, .. } => self.on_send_failed(conn),
             Input::Mesh { message, .. } => self.on_message(message),
             Input::Log(done) => self.on_log_done(done),
-            Input::Shutdown => self.begin_stop(false),
+            Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }
+        self.run_ready();
     }
 
     fn end_turn(&mut self, outputs: &mut Vec<Output<Message, StorageOperation>>) -> Option<u64> {
-        if let Some(message) = &self.failure {
+        if let Some(message) = &self.context.failure {
             outputs.push(Output::Fail(message.clone()));
             return None;
         }
-        self.resume_pressed();
-        self.run_runnable();
-        self.do_housekeeping();
-        self.close_entries();
-        self.drive_groups();
-        self.resume_behind();
-        self.deliver_publications();
-        self.flush_publications();
-        self.tell_holders();
-        self.do_checkpoints();
-        self.push_log_operations();
-        self.flush_reports();
-        self.report_memory();
-        self.flush_links();
-        self.drive_tunnels();
-        self.say_if_quiet();
-        // Before any reply: whoever reads one may act on it anywhere.
-        self.flush_mesh();
-        self.send_replies();
-        self.drive_handover();
-        self.stop_if_drained();
-        outputs.append(&mut self.outputs);
-        self.end_turn_meter();
-        self.plan_tick();
+        self.run_stage();
+        self.commit_stage();
+        self.storage_stage();
+        self.send_stage();
+        self.stop_stage();
+        outputs.append(&mut self.context.outputs);
+        self.context.end_turn_meter();
+        self.replication.plan_tick(&self.context, &self.store);
         self.next_wake_ns()
     }
 }
 
 impl Core {
-    pub(crate) fn push_log_operations(&mut self) {
-        let Some(log) = &mut self.log else { return };
-        while let Some(operation) = log.poll_operation() {
-            self.outputs.push(Output::Log(StorageOperation::Log(operation)));
+    /// Runs the commands that have waited for room, and a slice of housekeeping.
+    fn run_stage(&mut self) {
+        self.resume_pressed();
+        self.run_ready();
+        self.run_runnable();
+        self.do_housekeeping();
+    }
+
+    /// Makes entries of the turn's effects, and goes on with the clients that wait for a release.
+    fn commit_stage(&mut self) {
+        self.close_entries();
+        self.drive_groups();
+        self.waiting.wake_polled(&mut self.clients.connections);
+        self.run_ready();
+        self.pubsub.deliver_publications(&mut self.clients);
+        self.pubsub.confirm_deliveries(&mut self.context);
+        for (asker, answer) in self.replication.news_of_holders(&self.context, &self.store) {
+            self.tell_asker(asker, answer);
         }
     }
 
-    fn send_replies(&mut self) {
-        if self.withholds_replies() {
-            return;
-        }
-        let mut dirty = std::mem::take(&mut self.dirty);
-        for conn in dirty.drain(..) {
-            self.send_reply(conn);
-        }
-        // A connection that was closed may have let others go on: they send in the next turn.
-        dirty.append(&mut self.dirty);
-        self.dirty = dirty;
+    /// Hands the writes of checkpoint and log to the runtime.
+    fn storage_stage(&mut self) {
+        self.do_checkpoints();
+        self.store.push_log_operations(&mut self.context);
     }
 
-    fn send_reply(&mut self, conn: ConnId) {
-        if self.close_if_unread(conn) {
-            return;
+    /// Sends to other cores, then to other nodes and to clients: whoever reads a reply may act on it
+    /// at any core.
+    fn send_stage(&mut self) {
+        let mut released = std::mem::take(&mut self.store.released_clients);
+        released.drain(..).for_each(|conn| self.clients.mark_dirty(conn));
+        self.store.released_clients = released;
+        self.memory.report_memory(&mut self.context);
+        self.drive_tunnels();
+        self.say_if_quiet();
+        self.context.flush_outbox();
+        self.replication.links.end_turn(&mut self.context.outputs);
+        self.send_replies();
+    }
+
+    /// Goes on with a hand-over or a stop, which wait until replies are out.
+    fn stop_stage(&mut self) {
+        self.end_turn_of_handover();
+        self.stop_if_drained();
+        self.context.flush_outbox();
+    }
+
+    /// A message of another core. Those that want something of shards do not overtake commands.
+    pub(crate) fn on_message(&mut self, message: Message) {
+        if !self.forwards.has_run_all() && message.stays_behind_commands() {
+            return self.forwards.behind.push_back(message);
         }
-        let released = &self.released;
-        let Some(connection) = self.connections.get_mut(conn) else { return };
-        connection.dirty = false;
-        connection.replies.open(|shard| released[usize::from(shard)]);
-        if connection.awaits_shards() && !connection.replies.is_ready_plenty() {
-            // More comes in a moment: one send for all.
-            return;
-        }
-        if let Some(bytes) = connection.replies.take_ready() {
-            if connection.unheard {
-                return self.on_sent(conn, bytes);
+        self.act_on(message);
+        self.run_ready();
+    }
+
+    fn act_on(&mut self, message: Message) {
+        let Core {
+            context, store, memory, checkpoints, replication, clients, waiting, pubsub, ..
+        } = self;
+        match message {
+            Message::Parcel(messages) => messages.into_iter().for_each(|one| self.on_message(one)),
+            Message::Run(forwarded) => self.on_run(forwarded, 0),
+            Message::Answers(answers) => {
+                self.on_answers(&answers);
+                self.context.outbox.keep_answers(answers);
             }
-            // Whoever has more to say or to run must hear when this is out.
-            let await_sent = connection.closing
-                || connection.ended
-                || self.draining
-                || connection.replies.has_held()
-                || !connection.query.is_empty();
-            connection.bytes_out += bytes.len() as u64;
-            connection.taken_ns = self.now.mono_ns;
-            self.stats.bytes_out += bytes.len() as u64;
-            self.connections.note(conn);
-            self.outputs.push(Output::Send { conn, bytes, await_sent });
-        } else if connection.closing && connection.replies.is_empty() {
-            match connection.farewell.take() {
-                Some(text) => {
-                    connection.replies.begin().0.extend_from_slice(text);
-                    self.send_reply(conn);
-                }
-                None => self.close_connection(conn),
+            Message::Gather(gather) => self.on_gather(gather),
+            Message::Home { shards, origin, gathering, transaction } => {
+                self.on_home(shards, origin, gathering, transaction.as_ref());
             }
+            Message::GroupMessages(messages) => {
+                replication.on_group_messages(context, store, checkpoints, &messages)
+            }
+            Message::Started => checkpoints.on_core_started(),
+            Message::Stand(stand) => replication.on_stand(*stand),
+            Message::Word(word) => self.on_word_of_core(*word),
+            Message::GroupsHave(have) => replication.on_groups_have(context, *have),
+            Message::Followed(followed) => replication.on_followed(*followed),
+            Message::Full { from, full } => replication.on_core_full(from, full),
+            Message::Drained(drained) => replication.note_drained(*drained),
+            Message::Silent { node } => self.let_go_of(node),
+            Message::Quiet { from, quiet } => replication.on_quiet(context, from, quiet),
+            Message::Reports(reports) => replication.on_reports(context, store, &reports),
+            Message::Released { gathering } => self.on_gathering_released(gathering),
+            Message::Lend(loan) => self.on_loan(*loan),
+            Message::Forget { db, keys, waiter } => {
+                waiting.on_forget(context, store, db, &keys, waiter)
+            }
+            Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
+            Message::Slow { conn, slow } => clients.on_slow(context, conn, *slow),
+            Message::Memory { from, report } => memory.account.note_other(from, report),
+            Message::Ask { from, ticket, question } => self.on_ask(from, ticket, question),
+            Message::Told { ticket, answer } => self.on_told(ticket, answer),
+            Message::Published { from, publications } => pubsub.on_published(from, publications),
+            Message::Delivered { bytes } => pubsub.on_delivered(bytes),
+            Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
+    }
+
+    pub(crate) fn on_link_received(&mut self, conn: ConnId, bytes: &[u8]) {
+        let incoming = self.replication.links.on_received(conn, bytes);
+        if let Some((conn, question)) = self.replication.links.take_question() {
+            let answer = self.replication.answer_meeting(&self.context, &mut self.store, &question);
+            self.replication.links.answer(conn, answer.encode());
+        }
+        let Some(mut incoming) = incoming else { return self.admit_tunnelled() };
+        while let Some((from, shard, message)) = incoming.next_frame() {
+            self.replication.route_group_message(
+                &mut self.context,
+                &mut self.store,
+                &self.checkpoints,
+                from,
+                shard,
+                message,
+            );
+        }
+        self.replication.links.on_read(incoming);
+    }
+
+    /// When this core wants its next turn although nothing may happen.
+    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
+        if self.work_left().is_some() {
+            return Some(self.context.now.mono_ns);
+        }
+        let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
+        Some(self.wake_times_ns().iter().fold(u64::MAX, sooner)).filter(|at_ns| *at_ns != u64::MAX)
+    }
+
+    /// Work that came up after its stage of this turn. The next turn follows at once then.
+    pub(super) fn work_left(&self) -> Option<&'static str> {
+        let Core {
+            context,
+            store,
+            checkpoints,
+            replication,
+            clients,
+            waiting,
+            pubsub,
+            tunnels,
+            gatherings,
+            forwards,
+            ..
+        } = self;
+        Some(match () {
+            () if !clients.runnable.is_empty() && !replication.holds_commands() => "commands",
+            () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
+            () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
+            () if !store.touched.is_empty() => "changes",
+            () if !forwards.has_run_all() => "commands of other cores",
+            () if pubsub.has_rest() => "messages",
+            () if tunnels.has_rest() => "tunnels",
+            () if !waiting.for_trip.is_empty() && gatherings.can_start(context.now.mono_ns) => {
+                "gatherings"
+            }
+            () if checkpoints.space.holds_clients && !self.is_core_pressed() => "space",
+            () if context.more_housekeeping => "housekeeping",
+            () if replication.handover.wants_turn => "hand-over",
+            () => return None,
+        })
+    }
+
+    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 8] {
+        let Core { context, store, checkpoints, replication, waiting, .. } = self;
+        let next_deadline = waiting.next_deadline_ns();
+        let idle = store.shards.held().all(|shard| !shard.has_volatile())
+            && context.config.timeout_s == 0
+            && !self.watches_unread()
+            && store
+                .log
+                .as_ref()
+                .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
+            && !context.draining;
+        let housekeeping = (!idle).then_some(context.next_housekeeping_ns);
+        let (pause, checkpoint) = (
+            context.pause.ends_ns(),
+            checkpoints.checkpoint_wake_ns(
+                context,
+                store,
+                replication.replicas.receiving.is_some(),
+            ),
+        );
+        let (links, groups) =
+            (replication.links.next_wake_ns(), replication.replicas.next_wake_ns());
+        let (tunnels, catch_up) =
+            (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
+        [next_deadline, housekeeping, pause, checkpoint, links, groups, tunnels, catch_up]
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,71 +1,42 @@
 //! Connections come, send bytes, read replies and go.
 
-use std::net::SocketAddr;
-
 use engine::args::Args;
 use engine::reply::Reply;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::log::LogWriter;
 
-use super::ahead::{Ahead, Next};
+use crate::clients::ahead::{Ahead, Next, read_ahead};
+use crate::clients::unread::{UNAUTHENTICATED, is_over};
+use crate::config::output_limits::ClientClass;
+use crate::connection::filter::ClientFilter;
 use crate::connection::query::Query;
-use crate::connection::{Connection, ReplyMode, Waiting};
+use crate::connection::tunnel::Until;
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::core::io::{ConnId, Output};
 use crate::limits::{
-    COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX, TURN_COMMANDS_NS,
-    UNSENT_REPLY_BYTES_MAX, WAITING_QUERY_BYTES_MAX,
+    COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX, UNSENT_REPLY_BYTES_MAX,
+    WAITING_QUERY_BYTES_MAX,
 };
-use crate::resp::parser::{ParseLimits, ProtocolError};
-use crate::tunnel::Until;
-
-/// What Redis says begins with the same word.
-const PROTECTED: &[u8] =
-    b"-DENIED No password is set, and protected-mode is on: clients are taken \
-    from this machine only. From there say CONFIG SET requirepass, or start the server again with \
-    --protected-mode no if the network itself is closed.\r\n";
+use crate::machine::io::{ConnId, Output};
+use crate::placement::ShardSet;
+use crate::resp::parser::ProtocolError;
+use crate::tunnel::upstream::end_upstream;
 
 impl Core {
-    pub(crate) fn on_accepted(&mut self, conn: ConnId, peer: SocketAddr, local: SocketAddr) {
-        self.stats.connections_received += 1;
-        let client_id = self.next_client_id();
-        let open = self.config.requirepass.is_none();
-        let mut connection = Connection::new(conn, client_id, peer, local, open, self.now);
-        let clients_max = self.config.maxclients.div_ceil(self.config.cores);
-        let full = self.connections.served() >= clients_max;
-        let closed = self.config.is_closed_to(peer.ip());
-        let refused = full || closed || self.draining;
-        if refused {
-            self.stats.connections_refused += 1;
-            connection.closing = true;
-        }
-        // A server that stops closes without a word, as one that does not listen any more: to say
-        // that there are too many clients would send an operator the wrong way.
-        if full && !self.draining {
-            let (out, _) = connection.replies.begin();
-            out.extend_from_slice(b"-ERR max number of clients reached\r\n");
-        } else if closed && !self.draining {
-            connection.replies.begin().0.extend_from_slice(PROTECTED);
-        }
-        self.connections.insert(connection);
-        if refused {
-            self.mark_dirty(conn);
-        }
-    }
-
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8]) {
-        let Some(mut connection) = self.connections.take(conn) else {
+        let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_received(conn, bytes);
         };
-        self.stats.bytes_in += bytes.len() as u64;
+        self.context.stats.bytes_in += bytes.len() as u64;
         connection.bytes_in += bytes.len() as u64;
-        connection.last_active_ns = self.now.mono_ns;
+        connection.last_active_ns = self.context.now.mono_ns;
         connection.needs_bytes = false;
         if connection.closing {
-            return self.connections.put_back(connection);
+            return self.clients.connections.put_back(connection);
         }
-        let first = connection.query.is_empty() && !self.budget.crowded;
+        let first = connection.query.is_empty() && !self.context.budget.crowded;
         if first && connection.may_run() && !self.is_pressed(&connection) {
             let used = self.run_commands(&mut connection, bytes);
             if used < bytes.len() {
@@ -74,8 +45,12 @@ impl Core {
         } else {
             connection.keep(bytes);
         }
-        if connection.query_bytes() > self.config.query_bytes_max() {
-            self.tell_of_closed(connection.peer, "client-query-buffer-limit reached");
+        if connection.query_bytes() > self.context.config.query_bytes_max() {
+            self.clients.tell_of_closed(
+                &self.context,
+                connection.peer,
+                "client-query-buffer-limit reached",
+            );
             connection.closing = true;
             connection.query = Query::default();
         }
@@ -84,7 +59,7 @@ impl Core {
 
     /// Runs what a connection has already sent, as far as it may now.
     pub(crate) fn run_query(&mut self, conn: ConnId) {
-        let Some(mut connection) = self.connections.take(conn) else { return };
+        let Some(mut connection) = self.clients.connections.take(conn) else { return };
         connection.runnable = false;
         if connection.may_run() && !self.is_pressed(&connection) {
             let mut query = std::mem::take(&mut connection.query);
@@ -114,12 +89,12 @@ impl Core {
         if run {
             connection.runnable = true;
         }
-        self.connections.put_back(connection);
+        self.clients.connections.put_back(connection);
         if send {
-            self.dirty.push(conn);
+            self.clients.dirty.push(conn);
         }
         if run {
-            self.runnable.push_back(conn);
+            self.clients.runnable.push_back(conn);
         }
     }
 
@@ -133,7 +108,7 @@ impl Core {
         let pressed = self.is_pressed(connection) || !connection.may_run();
         // Whole commands wait for a turn with room: more of them would only take memory.
         let behind = more && connection.query.len() > WAITING_QUERY_BYTES_MAX;
-        let kept_bytes_max = match self.is_unauthenticated(connection) {
+        let kept_bytes_max = match self.context.is_unauthenticated(connection) {
             true => WAITING_QUERY_BYTES_MAX,
             false => UNSENT_REPLY_BYTES_MAX,
         };
@@ -141,14 +116,14 @@ impl Core {
         let goes_on_by_itself = !connection.must_read() && !connection.waits_for_others();
         if full && goes_on_by_itself {
             if !std::mem::replace(&mut connection.receive_paused, true) {
-                self.outputs.push(Output::PauseReceive { conn });
+                self.context.outputs.push(Output::PauseReceive { conn });
             }
         } else if connection.receive_paused
             && (!goes_on_by_itself || !pressed || connection.query.is_empty())
         {
             // Whoever has nothing left to run is not among those that are resumed later.
             connection.receive_paused = false;
-            self.outputs.push(Output::ResumeReceive { conn });
+            self.context.outputs.push(Output::ResumeReceive { conn });
         }
     }
 
@@ -156,30 +131,32 @@ impl Core {
     fn end_session(&mut self, connection: &mut Connection, more: bool) {
         if connection.may_run() && (!more || is_planted(Fault::DropsAtEnd)) {
             match connection.is_tunnel_busy() {
-                true => self.wait_beside_tunnel(connection, None, Until::Empty),
+                true => self.waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty)),
                 false => connection.closing = true,
             }
         }
-        self.end_upstream(connection);
+        end_upstream(&mut self.context, connection);
     }
 
     pub(crate) fn run_runnable(&mut self) {
-        for _ in 0..self.runnable.len() {
-            if self.budget.is_spent() {
+        for _ in 0..self.clients.runnable.len() {
+            if self.context.budget.is_spent() {
                 break;
             }
-            let Some(conn) = self.runnable.pop_front() else { break };
+            let Some(conn) = self.clients.runnable.pop_front() else { break };
             self.run_query(conn);
         }
-        self.budget.crowded = self.budget.is_spent() && !self.runnable.is_empty();
+        self.context.budget.crowded =
+            self.context.budget.is_spent() && !self.clients.runnable.is_empty();
     }
 
     /// Back-pressure: this client must read first, or the log must catch up.
     fn is_pressed(&mut self, connection: &Connection) -> bool {
         let core = self.is_core_pressed();
-        self.was_pressed |= core;
-        self.checkpoints.space.holds_clients |= core && self.waits_for_space();
-        core || self.draining
+        self.context.was_pressed |= core;
+        self.checkpoints.space.holds_clients |=
+            core && self.checkpoints.waits_for_space(&self.context, &self.store);
+        core || self.context.draining
             || connection.replies.expects_many()
             || connection.replies.is_owed_plenty()
             || connection.must_read()
@@ -187,30 +164,31 @@ impl Core {
     }
 
     pub(crate) fn is_core_pressed(&self) -> bool {
-        let queued_bytes = self.log.as_ref().map_or(0, LogWriter::queued_bytes);
-        self.mesh_pressed
-            || self.eviction.pressed
+        let Core { context, store, memory, checkpoints, replication, .. } = self;
+        let queued_bytes = store.log.as_ref().map_or(0, LogWriter::queued_bytes);
+        context.mesh_pressed
+            || memory.pressed
             || queued_bytes > LOG_QUEUED_BYTES_MAX
-            || self.waits_for_space()
-            || self.waits_for_group()
-            || self.handover.holds_commands()
+            || checkpoints.waits_for_space(context, store)
+            || replication.holds_commands()
     }
 
     /// Runs the whole commands at the start of `bytes`; returns the bytes used.
     fn run_commands(&mut self, connection: &mut Connection, bytes: &[u8]) -> usize {
-        let mut ahead = std::mem::take(&mut self.ahead);
+        let mut ahead = std::mem::take(&mut self.clients.ahead);
         let mut used = 0;
         let mut commands = 0;
         while used < bytes.len() && connection.may_run() {
-            let enough = commands >= COMMANDS_PER_CLIENT_AND_TURN_MAX || self.budget.is_spent();
+            let enough =
+                commands >= COMMANDS_PER_CLIENT_AND_TURN_MAX || self.context.budget.is_spent();
             if enough || self.is_pressed(connection) {
                 break;
             }
             let rest = &bytes[used..];
-            let (read, next) = self.read_ahead(connection, &mut ahead, rest);
+            let (read, next) = read_ahead(&self.context, &self.store, connection, &mut ahead, rest);
             let run = self.run_ahead(connection, &ahead, rest);
             commands += run + 1;
-            self.spend_commands(run + 1);
+            self.context.spend_commands(run + 1);
             if run < ahead.count() {
                 used += ahead.start_of(run);
                 connection.parser.reset();
@@ -227,7 +205,7 @@ impl Core {
                 _ if !self.may_go_on(connection) => connection.parser.reset(),
                 Next::Broken(_) if connection.is_tunnel_busy() => {
                     connection.parser.reset();
-                    self.wait_beside_tunnel(connection, None, Until::Empty);
+                    self.waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
                 }
                 Next::Inline { consumed } => {
                     self.run_inline(connection);
@@ -242,7 +220,7 @@ impl Core {
                 }
             }
         }
-        self.ahead = ahead;
+        self.clients.ahead = ahead;
         // A command that still waits has yet to be silent.
         if connection.reply_mode == ReplyMode::Skipping && connection.may_run() {
             connection.reply_mode = ReplyMode::On;
@@ -250,34 +228,19 @@ impl Core {
         used
     }
 
-    fn read_ahead(
-        &mut self,
-        connection: &mut Connection,
-        ahead: &mut Ahead,
-        bytes: &[u8],
-    ) -> (usize, Next) {
-        let authenticated = !self.is_unauthenticated(connection);
-        let limits =
-            ParseLimits { authenticated, bulk_bytes_max: self.settings.string_bytes_max as i64 };
-        // AUTH changes how what follows it may look.
-        let commands_max = if authenticated { COMMANDS_AHEAD_MAX } else { 1 };
-        let read = ahead.read(&mut connection.parser, bytes, limits, commands_max);
-        self.prefetch_ahead(ahead, bytes, connection.db);
-        read
-    }
-
     /// Runs the commands read ahead, as long as the client's next may run; returns how many.
     fn run_ahead(&mut self, connection: &mut Connection, ahead: &Ahead, bytes: &[u8]) -> usize {
         for place in 0..ahead.count() {
-            if self.budget.is_spent() || !self.may_go_on(connection) {
+            if self.context.budget.is_spent() || !self.may_go_on(connection) {
                 return place;
             }
             let (args, _) = ahead.get(place, bytes);
             if let (Some(key), Some(place)) = (args.get(1), ahead.key_place(place)) {
-                self.shards.know(key, place);
+                self.store.shards.know(key, place);
             }
             self.run_command(connection, args);
-            self.shards.forget_known();
+            self.store.shards.forget_known();
+            self.run_ready();
         }
         ahead.count()
     }
@@ -289,16 +252,7 @@ impl Core {
         connection.parser.inline_words = words;
         connection.parser.ranges = ranges;
         connection.parser.reset();
-    }
-
-    pub(crate) fn spend_commands(&mut self, commands: usize) {
-        self.budget.spend(commands);
-        if self.budget.wants_clock(commands) {
-            let turn_ns = self.host.monotonic_ns().saturating_sub(self.now.mono_ns);
-            if turn_ns > TURN_COMMANDS_NS {
-                self.budget.commands_left = 0;
-            }
-        }
+        self.run_ready();
     }
 
     fn may_go_on(&mut self, connection: &Connection) -> bool {
@@ -306,7 +260,7 @@ impl Core {
     }
 
     pub(crate) fn on_receive_ended(&mut self, conn: ConnId) {
-        let Some(mut connection) = self.connections.take(conn) else {
+        let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_ended(conn);
         };
         connection.ended = true;
@@ -328,14 +282,14 @@ impl Core {
         let waits = |connection: &mut Connection| {
             matches!(connection.waiting, Waiting::Key(_) | Waiting::Pause { .. })
         };
-        if self.connections.get_mut(conn).is_some_and(waits) {
+        if self.clients.connections.get_mut(conn).is_some_and(waits) {
             self.on_receive_ended(conn);
         }
     }
 
     /// Nobody reads any more: what has come whole is run, as for a client that only says no more.
     pub(crate) fn on_send_failed(&mut self, conn: ConnId) {
-        match self.connections.get_mut(conn) {
+        match self.clients.connections.get_mut(conn) {
             Some(connection) if !connection.is_tunnelled() => {
                 connection.unheard = true;
                 self.on_sent(conn, Vec::new());
@@ -346,34 +300,216 @@ impl Core {
     }
 
     pub(crate) fn on_sent(&mut self, conn: ConnId, buffer: Vec<u8>) {
-        let Some(connection) = self.connections.get_mut(conn) else {
-            return self.on_upstream_sent(conn);
+        let Some(connection) = self.clients.connections.get_mut(conn) else {
+            return self.tunnels.on_upstream_sent(&mut self.clients, conn);
         };
         connection.replies.on_sent(buffer);
         let waits = !connection.query.is_empty();
-        self.connections.note(conn);
-        self.mark_dirty(conn);
+        self.clients.connections.note(conn);
+        self.clients.mark_dirty(conn);
         if waits {
-            self.mark_runnable(conn);
-        }
-    }
-
-    /// The client reads. Links and connections to the primary are not looked at for that.
-    pub(crate) fn on_sent_part(&mut self, conn: ConnId) {
-        if let Some(connection) = self.connections.get_mut(conn) {
-            connection.taken_ns = self.now.mono_ns;
+            self.clients.mark_runnable(conn);
         }
     }
 
     pub(crate) fn close_connection(&mut self, conn: ConnId) {
-        let Some(mut connection) = self.connections.take(conn) else {
+        let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_ended(conn);
         };
-        self.end_tunnel(&mut connection);
+        self.tunnels.end_tunnel(&mut self.context, &mut connection);
         self.stop_waiting(&mut connection);
         self.unwatch_all(&mut connection);
-        self.unsubscribe_all(&mut connection);
-        self.connections.on_closed(&connection);
-        self.outputs.push(Output::Close { conn });
+        self.pubsub.unsubscribe_all(&mut self.context, &mut connection);
+        self.clients.connections.on_closed(&connection);
+        self.context.outputs.push(Output::Close { conn });
+    }
+
+    /// Clients that waited for the log or for another core may go on, once neither presses.
+    pub(crate) fn resume_pressed(&mut self) {
+        if self.is_core_pressed() || !std::mem::take(&mut self.context.was_pressed) {
+            return;
+        }
+        self.checkpoints.space.holds_clients = false;
+        let waiting: Vec<_> = self
+            .clients
+            .connections
+            .iter()
+            .filter(|connection| !connection.query.is_empty())
+            .map(|connection| connection.id)
+            .collect();
+        for conn in waiting {
+            self.clients.mark_runnable(conn);
+        }
+        // Clients of other cores that keys here have something for.
+        let own = (0..self.store.shards.count() as u16)
+            .filter(|shard| self.context.is_home((*shard).into()));
+        let own: ShardSet = own.collect();
+        self.waiting.wake_keys(&self.store.shards, &own);
+    }
+
+    pub(crate) fn send_replies(&mut self) {
+        if self.replication.withholds_replies(&self.context) {
+            return;
+        }
+        let mut dirty = std::mem::take(&mut self.clients.dirty);
+        for conn in dirty.drain(..) {
+            self.send_reply(conn);
+        }
+        // A connection that was closed may have let others go on: they send in the next turn.
+        dirty.append(&mut self.clients.dirty);
+        self.clients.dirty = dirty;
+    }
+
+    fn send_reply(&mut self, conn: ConnId) {
+        if self.close_if_unread(conn) {
+            return;
+        }
+        let released = &self.store.released;
+        let Some(connection) = self.clients.connections.get_mut(conn) else { return };
+        connection.dirty = false;
+        connection.replies.open(|shard| released[usize::from(shard)]);
+        if connection.awaits_shards() && !connection.replies.is_ready_plenty() {
+            // More comes in a moment: one send for all.
+            return;
+        }
+        if let Some(bytes) = connection.replies.take_ready() {
+            if connection.unheard {
+                return self.on_sent(conn, bytes);
+            }
+            // Whoever has more to say or to run must hear when this is out.
+            let await_sent = connection.closing
+                || connection.ended
+                || self.context.draining
+                || connection.replies.has_held()
+                || !connection.query.is_empty();
+            connection.bytes_out += bytes.len() as u64;
+            connection.taken_ns = self.context.now.mono_ns;
+            self.context.stats.bytes_out += bytes.len() as u64;
+            self.clients.connections.note(conn);
+            self.context.outputs.push(Output::Send { conn, bytes, await_sent });
+        } else if connection.closing && connection.replies.is_empty() {
+            match connection.farewell.take() {
+                Some(text) => {
+                    connection.replies.begin().0.extend_from_slice(text);
+                    self.send_reply(conn);
+                }
+                None => self.close_connection(conn),
+            }
+        }
+    }
+
+    /// Closes the clients that fit; the asking one is closed once it has its reply.
+    pub(crate) fn kill_clients(
+        &mut self,
+        filter: &ClientFilter,
+        asking: Option<&mut Connection>,
+    ) -> u64 {
+        let fitting: Vec<_> = self
+            .clients
+            .connections
+            .iter()
+            .filter(|c| filter.fits(c, self.context.now))
+            .map(|c| c.id)
+            .collect();
+        let mut count = fitting.len() as u64;
+        for conn in fitting {
+            self.kill_connection(conn);
+        }
+        if let Some(asking) = asking.filter(|asking| filter.fits(asking, self.context.now)) {
+            asking.closing = true;
+            count += 1;
+        }
+        count
+    }
+
+    /// CLIENT KILL. Another node hears that it is the client that is to go, unless something is on
+    /// its way to it: then its connection ends in the middle of that, and so does the client.
+    pub(crate) fn kill_connection(&mut self, conn: ConnId) {
+        let told = |c: &Connection| c.is_tunnelled() && c.replies.is_empty();
+        match self.clients.connections.take(conn) {
+            Some(mut connection) if told(&connection) => {
+                self.stop_waiting(&mut connection);
+
+                connection.closing = true;
+                self.settle(connection);
+            }
+            Some(connection) => {
+                self.clients.connections.put_back(connection);
+                self.close_connection(conn);
+            }
+            None => {}
+        }
+    }
+
+    /// `timeout`: closes clients that have said nothing for so long.
+    pub(crate) fn close_idle_clients(&mut self) {
+        if self.context.config.timeout_s == 0 {
+            return;
+        }
+        let limit_ns = self.context.config.timeout_s.saturating_mul(1_000_000_000);
+        let now_ns = self.context.now.mono_ns;
+        let idle: Vec<_> = self
+            .clients
+            .connections
+            .iter()
+            // Of other nodes' clients that is up to those.
+            .filter(|c| {
+                let waits = !matches!(c.waiting, Waiting::Nothing) || c.is_subscribed();
+                !waits && !c.is_tunnelled() && !c.is_tunnel_busy()
+            })
+            .filter(|c| now_ns.saturating_sub(c.last_active_ns) > limit_ns)
+            .map(|c| c.id)
+            .collect();
+        for conn in idle {
+            self.close_connection(conn);
+        }
+    }
+
+    /// Whether somebody has left more unread than he may for long.
+    pub(crate) fn watches_unread(&self) -> bool {
+        let soft = |class| self.context.config.output_limits.of(class).soft_bytes > 0;
+        soft(ClientClass::Normal) || soft(ClientClass::Pubsub) && self.pubsub.has_subscribers()
+    }
+
+    /// Closes a client that leaves too much unread. Returns whether it was closed.
+    #[inline]
+    pub(crate) fn close_if_unread(&mut self, conn: ConnId) -> bool {
+        let Some(connection) = self.clients.connections.get_mut(conn) else { return false };
+        let class = match connection.subscriptions {
+            None => ClientClass::Normal,
+            Some(_) => ClientClass::Pubsub,
+        };
+        let (limit, why) = match connection.authenticated
+            || self.context.config.requirepass.is_none()
+        {
+            true => {
+                (self.context.config.output_limits.of(class), "client-output-buffer-limit reached")
+            }
+            false => (UNAUTHENTICATED, "too much unread for a client without the password"),
+        };
+        if !limit.is_set() || !is_over(connection, limit, self.context.now.mono_ns) {
+            return false;
+        }
+        let client = connection.peer;
+        self.clients.tell_of_closed(&self.context, client, why);
+        self.close_connection(conn);
+        true
+    }
+
+    /// Looks for clients that have been over the soft limit for too long.
+    pub(crate) fn close_unread_clients(&mut self) {
+        if !self.watches_unread() {
+            return;
+        }
+        let clients: Vec<ConnId> = self
+            .clients
+            .connections
+            .iter()
+            .filter(|connection| connection.soft_limit_since_ns.is_some())
+            .map(|connection| connection.id)
+            .collect();
+        for conn in clients {
+            self.close_if_unread(conn);
+        }
     }
 }

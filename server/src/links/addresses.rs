@@ -1,6 +1,6 @@
-//! Where another node is. The cluster, or an operator at this start, has an address for it; it may
-//! have moved since. Then it is looked for where it connected from last, where others have it, and
-//! where `--join` says that nodes are.
+//! The addresses of another node. The cluster, or an operator at this start, has an address for it;
+//! it may have moved since. Then it is looked for where it connected from last, where others have
+//! it, and where `--join` says that nodes are.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -14,7 +14,7 @@ use replication::link::outbox::Outbox;
 use replication::link::proof::{Caller, Exchange, Key, PROOF_BYTES};
 use replication::link::start::Start;
 
-use crate::core::io::ConnId;
+use crate::machine::io::ConnId;
 
 pub struct Connection {
     id: ConnId,

@@ -1,5 +1,5 @@
-//! Who connects to whom, and where. The node with the lower id connects; the other one does so only
-//! to ask why nobody comes, and is looked for where it asked from.
+//! Connection attempts between nodes. The node with the lower id connects; the other one does so
+//! only to ask why nobody comes, and is looked for where it asked from.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,8 @@ use replication::group::NodeId;
 use super::Links;
 use super::connection::Connection;
 use super::peer::{self, Peer, Route};
-use crate::core::io::{ConnId, OsError, Output};
 use crate::limits::LINK_HELLO_NS_MAX;
+use crate::machine::io::{ConnId, OsError, Output};
 
 /// A connect under way.
 pub struct Dial {

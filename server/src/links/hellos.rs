@@ -1,13 +1,14 @@
-//! What this node says of itself where a link, or a client's connection, begins.
+//! This node's hello, where a link, or a client's connection, begins.
 
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::hello::{FIRST_BYTES, Hello, Notice, Purpose};
 use replication::link::meeting::{Answer, Question};
 
-use super::{Links, Place, peer};
-use crate::core::io::ConnId;
-use crate::replica::peers::Out;
+use super::place::Place;
+use super::{Links, peer};
+use crate::machine::io::ConnId;
+use crate::mesh::members::Out;
 
 impl Links {
     /// What this core says to a core of another node.

@@ -20,13 +20,11 @@
 //! - [`stats`]: what is counted, and what is said in the log.
 
 mod addresses;
-pub mod batch;
 mod connection;
 mod dials;
 mod hellos;
-pub mod identity;
 mod peer;
-mod place;
+pub(crate) mod place;
 mod proofs;
 mod starts;
 pub mod stats;
@@ -39,6 +37,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use engine::rng::Rng;
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::ids::{Incarnation, ShardId};
 use replication::link::LinkError;
@@ -48,17 +48,16 @@ use replication::link::meeting::{Answer, Question};
 use replication::link::proof::{Key, ONLY_ASKS};
 use replication::version::Version;
 
-use crate::core::io::{ConnId, Output};
 use crate::limits::{LINK_HELLOS_MAX, LINK_SILENCE_NS_MAX};
-use crate::replica::peers::Out;
+use crate::machine::acquaintances::Acquaintances;
+use crate::machine::io::{ConnId, Output};
+use crate::mesh::members::Out;
 use connection::{Connection, Flush, Stage, Table};
 use dials::Dial;
-use identity::Acquaintances;
 use peer::{Peer, Route};
-pub use place::Place;
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
 use stats::LinkStats;
+
+pub use place::Place;
 
 pub struct Links {
     place: Place,

@@ -8,11 +8,11 @@ use replication::link::hello::CORE_UNKNOWN;
 use replication::link::start::Start;
 use replication::version::Versions;
 
-use super::Place;
 use super::addresses::Addresses;
-use crate::core::home_of;
-use crate::core::io::ConnId;
+use super::place::Place;
 use crate::limits::GOSSIP_NS;
+use crate::machine::io::ConnId;
+use crate::placement::home_of;
 
 pub struct Peer {
     pub addresses: Addresses,

@@ -1,4 +1,4 @@
-//! Where links begin: what every hello of a core says of it.
+//! The own end of links: what every hello of a core says of it.
 
 use replication::group::NodeId;
 use replication::link::proof::Keys;

@@ -1,7 +1,8 @@
-//! Who connects proves that it has the cluster's token before it is heard, and so does this side
-//! before it answers (`docs/adr/0025`). Nodes of clusters whose id is a hash of the token know
-//! each other by that, as programs before did; machines that ask there prove it all the same. While
-//! a token is replaced, node by node, the one before holds too: until all nodes have the newest.
+//! Proofs of the token. The connecting side proves that it has the cluster's token before it is
+//! heard, and so does this side before it answers (`docs/adr/0025`). Nodes of clusters whose id is
+//! a hash of the token know each other by that, as programs before did; machines that ask there
+//! prove it all the same. While a token is replaced, node by node, the one before holds too: until
+//! all nodes have the newest.
 
 use replication::link::LinkError;
 use replication::link::hello::{FIRST_BYTES, Hello};
@@ -13,7 +14,7 @@ use replication::link::proof::{
 
 use super::Links;
 use super::connection::{Stage, Trust};
-use crate::core::io::ConnId;
+use crate::machine::io::ConnId;
 
 /// A connection begins with it that another core of this process has handed over: then the seal,
 /// and the proof that this side owes.

@@ -1,6 +1,6 @@
-//! Whether a node comes with its directory as it was last. A copy of a directory, or an old state
-//! of it, lacks what its node has voted for and acknowledged since; and two processes with one must
-//! not both be taken for the node (`docs/adr/0024`).
+//! The check whether a node comes with its directory as it was last. A copy of a directory, or an
+//! old state of it, lacks what its node has voted for and acknowledged since; and two processes
+//! with one must not both be taken for the node (`docs/adr/0024`).
 
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -11,8 +11,8 @@ use replication::link::start::Start;
 use super::Links;
 use super::connection::Stage;
 use super::peer::Route;
-use crate::core::io::ConnId;
 use crate::limits::LINK_SILENCE_NS_MAX;
+use crate::machine::io::ConnId;
 
 impl Links {
     /// A node has this directory, by what the cluster says of it.

@@ -1,4 +1,4 @@
-//! What a core counts of its links, and the lines that it writes to the log about them: few, and
+//! A core's counters of its links, and the lines that it writes to the log about them: few, and
 //! none over and over.
 
 use std::net::{IpAddr, SocketAddr};
@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use replication::group::NodeId;
 use replication::link::LinkError;
 
-use crate::core::io::OsError;
-use crate::core::outsiders::LineRate;
+use crate::machine::io::OsError;
+use crate::machine::line_rate::LineRate;
 
 #[derive(Clone, Debug, Default)]
 pub struct LinkStats {

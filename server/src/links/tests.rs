@@ -11,10 +11,10 @@ use replication::link::meeting::Answer;
 use replication::link::start::Start;
 use replication::version::{NotApplied, Version, Versions};
 
-use super::identity::Remembered;
 use super::*;
-use crate::core::io::OsError;
 use crate::limits::{GOSSIP_NS, LINK_HELLO_NS_MAX, LINK_SILENCE_NS_MAX};
+use crate::machine::acquaintances::Remembered;
+use crate::machine::io::OsError;
 use net::{Net, address_of};
 
 const CLUSTER: [u8; 16] = [9; 16];
@@ -466,7 +466,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
         links.told_out = None;
         let known_start = Start { count, chance: 9 }.into();
         greeted(&mut links, index, &Hello { known_start, ..of_start(6, 2) });
-        assert_eq!(links.told_out, Some(crate::replica::peers::Out::Outdated));
+        assert_eq!(links.told_out, Some(crate::mesh::members::Out::Outdated));
         assert!(links.acquaintances.is_outdated());
     }
 }

@@ -1,6 +1,6 @@
-//! Which versions of the cluster the other nodes' programs apply, and that nobody gets what its own
-//! does not (`docs/adr/0018`). What a core's groups have said is what its links require: before a
-//! message leaves that may bring a version to a node, no link stands with one that lacks it.
+//! The versions of the cluster that the other nodes' programs apply, and that nobody gets what its
+//! own does not (`docs/adr/0018`). What a core's groups have said is what its links require: before
+//! a message leaves that may bring a version to a node, no link stands with one that lacks it.
 
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;

@@ -8,16 +8,17 @@ use engine::reply::{Protocol, Reply};
 use replication::buggify::{self, Point};
 use smallvec::SmallVec;
 
-use super::publish::Publication;
-use super::{Kind, Name, Pubsub};
+use super::Pubsub;
+use crate::clients::Clients;
 use crate::connection::Connection;
-use crate::core::Core;
-use crate::core::io::ConnId;
+use crate::connection::publication::Publication;
+use crate::connection::subscriptions::{Kind, Name};
+use crate::connection::tunnel::words::PUSH;
 use crate::limits::{
     DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX, DELIVERY_BYTES_MIN,
     IDLE_BUFFER_BYTES_MAX,
 };
-use crate::tunnel::words::PUSH;
+use crate::machine::io::ConnId;
 
 /// One message on its way to this core's subscribers.
 #[derive(Debug)]
@@ -68,33 +69,38 @@ impl Allowance {
     }
 }
 
-impl Core {
+impl Pubsub {
     /// Gives subscribers what there is for them, as much as a turn may.
-    pub(crate) fn deliver_publications(&mut self) {
+    pub(crate) fn deliver_publications(&mut self, clients: &mut Clients) {
         let mut allowance = Allowance::of_a_turn();
         while !allowance.is_spent()
-            && let Some(mut delivery) = self.pubsub.deliveries.pop_front()
+            && let Some(mut delivery) = self.deliveries.pop_front()
         {
-            self.deliver(&mut delivery, &mut allowance);
+            self.deliver(clients, &mut delivery, &mut allowance);
             if delivery.done < delivery.topics.len() {
-                self.pubsub.deliveries.push_front(delivery);
+                self.deliveries.push_front(delivery);
                 break;
             }
             let from = usize::from(delivery.from);
-            self.pubsub.delivered_bytes[from] += delivery.publication.bytes();
+            self.delivered_bytes[from] += delivery.publication.bytes();
         }
-        self.pubsub.encoded.iter_mut().for_each(|encoded| {
+        self.encoded.iter_mut().for_each(|encoded| {
             encoded.clear();
             encoded.shrink_to(IDLE_BUFFER_BYTES_MAX);
         });
     }
 
     /// Goes on with a message until all have it, or the turn may give no more.
-    fn deliver(&mut self, delivery: &mut Delivery, allowance: &mut Allowance) {
+    fn deliver(
+        &mut self,
+        clients: &mut Clients,
+        delivery: &mut Delivery,
+        allowance: &mut Allowance,
+    ) {
         while let Some((kind, name)) = delivery.topics.get(delivery.done) {
-            self.pubsub.encoded.iter_mut().for_each(Vec::clear);
+            self.encoded.iter_mut().for_each(Vec::clear);
             // Whoever was there may be gone.
-            let topic = self.pubsub.directory.topic(*kind, name);
+            let topic = self.directory.topic(*kind, name);
             let begin = delivery.after.map_or(Bound::Unbounded, Bound::Excluded);
             let own =
                 topic.into_iter().flat_map(|topic| topic.own.range((begin, Bound::Unbounded)));
@@ -103,21 +109,21 @@ impl Core {
                     return;
                 }
                 delivery.after = Some(*conn);
-                let Some(connection) = self.connections.get_mut(*conn) else { continue };
+                let Some(connection) = clients.connections.get_mut(*conn) else { continue };
                 if *since >= delivery.number || connection.closing {
                     continue;
                 }
                 let place = usize::from(connection.protocol == Protocol::Resp3);
-                let encoded = &mut self.pubsub.encoded[place];
+                let encoded = &mut self.encoded[place];
                 if encoded.is_empty() {
                     encode(encoded, connection.protocol, (*kind, name), &delivery.publication);
                 }
                 push(connection, encoded);
                 let alone = !std::mem::replace(&mut connection.dirty, true);
                 if alone {
-                    self.dirty.push(*conn);
+                    clients.dirty.push(*conn);
                 }
-                self.connections.note(*conn);
+                clients.connections.note(*conn);
                 allowance.spend(encoded.len(), alone);
             }
             delivery.done += 1;

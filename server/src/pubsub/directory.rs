@@ -1,4 +1,4 @@
-//! Who listens to what on this node, as one of its cores knows it.
+//! The subscriptions on this node, as one of its cores knows it.
 //!
 //! Invariant: what nobody listens to is not in it.
 
@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 use engine::command::glob;
 use smallvec::SmallVec;
 
-use super::{Kind, Name};
-use crate::core::io::ConnId;
+use crate::connection::subscriptions::{Kind, Name};
+use crate::machine::io::ConnId;
 
 /// Who comes or goes.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@
 //! knows at once how many it reaches. Who subscribes is answered once all cores know.
 //!
 //! # Layout
-//! - [`subscriptions`]: what a client listens to. [`directory`]: who listens, as a core knows it.
+//! - [`directory`]: the subscriptions, as a core knows them.
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their kin; clients that go.
 //! - [`publish`]: PUBLISH, and what waits until it may be heard. [`command`]: PUBSUB.
 //! - [`deliver`]: messages become bytes of clients, a bounded part in each turn.
@@ -16,32 +16,13 @@ pub mod deliver;
 pub mod directory;
 pub mod publish;
 pub mod subscribe;
-pub mod subscriptions;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
+use crate::connection::publication::Publication;
+use crate::limits::PUBLISHED_BYTES_MAX;
 use deliver::Delivery;
 use directory::Directory;
-use publish::Publication;
-
-use crate::limits::PUBLISHED_BYTES_MAX;
-
-/// A channel or a pattern.
-pub type Name = Arc<[u8]>;
-
-/// What clients subscribe to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    Channel,
-    Pattern,
-    /// A channel with a slot. It is another than the plain one of that name.
-    Shard,
-}
-
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
-}
 
 /// A core's part of it.
 pub struct Pubsub {
@@ -56,8 +37,7 @@ pub struct Pubsub {
     has_room_again: bool,
     /// What the transaction that runs has published so far.
     in_transaction: Vec<Publication>,
-    /// By core: what it is to deliver, and bytes of its that were delivered here, in this turn.
-    outgoing: Vec<Vec<Arc<Publication>>>,
+    /// By core: bytes of its publications that this turn has delivered here.
     delivered_bytes: Vec<usize>,
     /// Push messages of the subscription at hand, as each protocol has them; kept for their room.
     encoded: [Vec<u8>; 2],
@@ -72,7 +52,7 @@ impl Pubsub {
             undelivered_bytes: 0,
             has_room_again: false,
             in_transaction: Vec::new(),
-            outgoing: vec![Vec::new(); cores],
+
             delivered_bytes: vec![0; cores],
             encoded: Default::default(),
         }

@@ -7,59 +7,31 @@ use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use replication::fault::{Fault, is_planted};
 
-use super::Kind;
-use crate::connection::{Connection, Waiting};
-use crate::core::Core;
-use crate::core::message::Message;
+use super::Pubsub;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::Connection;
+use crate::connection::publication::Publication;
+use crate::connection::waiting::Waiting;
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::store::Store;
 
-/// A message and its channel.
-#[derive(Debug)]
-pub struct Publication {
-    pub kind: Kind,
-    channel_len: usize,
-    /// The channel's name, then the message.
-    bytes: Vec<u8>,
-}
-
-/// What a message takes on its way, beside its bytes.
-const OVERHEAD_BYTES: usize = 256;
-
-impl Publication {
-    fn of(spec: &CommandSpec, args: Args<'_>) -> Publication {
-        let kind = if spec.name == "spublish" { Kind::Shard } else { Kind::Channel };
-        let (channel, payload) = (args.at(1), args.at(2));
-        Publication { kind, channel_len: channel.len(), bytes: [channel, payload].concat() }
-    }
-
-    pub fn channel(&self) -> &[u8] {
-        &self.bytes[..self.channel_len]
-    }
-
-    pub fn payload(&self) -> &[u8] {
-        &self.bytes[self.channel_len..]
-    }
-
-    /// As bounds count it.
-    pub fn bytes(&self) -> usize {
-        self.bytes.len() + OVERHEAD_BYTES
-    }
-}
-
-impl Core {
+impl Pubsub {
     pub(crate) fn publish(
         &mut self,
+        context: &mut Context,
+        store: &Store,
+        waiting: &mut WaitingRoom,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        if self.is_heard_too_early(connection) || self.pubsub.is_full() {
-            // It counts as run once it runs.
-            self.stats.commands -= 1;
-            self.measures.calls.take_back(spec);
-            return self.wait_behind(connection, args);
+        if is_heard_too_early(store, connection) || self.is_full() {
+            context.uncount(spec);
+            return waiting.enter(connection, Waiting::for_release(args));
         }
-        let count = self.send_publication(Publication::of(spec, args));
-        self.reply_with(connection, |reply| reply.integer(count as i64));
+        let count = self.send_publication(context, Publication::of(spec, args));
+        connection.reply(|reply| reply.integer(count as i64));
     }
 
     /// Within EXEC: it is heard once the transaction is released.
@@ -70,51 +42,56 @@ impl Core {
         args: Args<'_>,
     ) {
         let publication = Publication::of(spec, args);
-        let reach = self.pubsub.directory.reach(publication.kind, publication.channel());
-        self.pubsub.in_transaction.push(publication);
-        self.reply_with(connection, |reply| reply.integer(reach.count as i64));
+        let reach = self.directory.reach(publication.kind, publication.channel());
+        self.in_transaction.push(publication);
+        connection.reply(|reply| reply.integer(reach.count as i64));
     }
 
     /// A transaction has run: what it published is heard, and its client goes on, once that may be
     /// and there is room.
-    pub(crate) fn publish_behind(&mut self, connection: &mut Connection) {
-        let publications = std::mem::take(&mut self.pubsub.in_transaction);
+    pub(crate) fn publish_behind(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let publications = std::mem::take(&mut self.in_transaction);
         if publications.is_empty() {
             return;
         }
-        if self.is_heard_too_early(connection) || self.pubsub.is_full() {
-            connection.waiting = Waiting::Publishing(publications);
-            self.holders.behind.push(connection.id);
+        if is_heard_too_early(store, connection) || self.is_full() {
+            waiting.enter(connection, Waiting::Publishing(publications));
         } else {
-            self.send_publications(publications);
+            self.send_publications(context, publications);
         }
     }
 
-    pub(crate) fn send_publications(&mut self, publications: Vec<Publication>) {
+    pub(crate) fn send_publications(
+        &mut self,
+        context: &mut Context,
+        publications: Vec<Publication>,
+    ) {
         for publication in publications {
-            self.send_publication(publication);
+            self.send_publication(context, publication);
         }
-    }
-
-    fn is_heard_too_early(&self, connection: &mut Connection) -> bool {
-        self.is_behind(connection) && !is_planted(Fault::HeardUnreleased)
     }
 
     /// Sends a message to all cores that have somebody for it. Returns how many subscriptions it
     /// meets.
-    fn send_publication(&mut self, publication: Publication) -> u64 {
-        let reach = self.pubsub.directory.reach(publication.kind, publication.channel());
+    fn send_publication(&mut self, context: &mut Context, publication: Publication) -> u64 {
+        let reach = self.directory.reach(publication.kind, publication.channel());
         if reach.count == 0 {
             return 0;
         }
         let publication = Arc::new(publication);
         for core in &reach.cores {
-            self.pubsub.undelivered_bytes += publication.bytes();
-            self.pubsub.outgoing[usize::from(*core)].push(Arc::clone(&publication));
+            self.undelivered_bytes += publication.bytes();
+            context.outbox.add_publication(*core, Arc::clone(&publication));
         }
         if reach.own {
-            self.pubsub.undelivered_bytes += publication.bytes();
-            self.pubsub.begin_delivery(self.id, publication);
+            self.undelivered_bytes += publication.bytes();
+            self.begin_delivery(context.id, publication);
         }
         reach.count
     }
@@ -122,31 +99,31 @@ impl Core {
     /// Another core's clients have published something that clients here listen to.
     pub(crate) fn on_published(&mut self, from: u16, publications: Vec<Arc<Publication>>) {
         for publication in publications {
-            self.pubsub.begin_delivery(from, publication);
+            self.begin_delivery(from, publication);
         }
     }
 
     /// Another core has delivered so much of what was published here.
     pub(crate) fn on_delivered(&mut self, bytes: usize) {
-        self.pubsub.undelivered_bytes -= bytes;
+        self.undelivered_bytes -= bytes;
     }
 
-    /// Sends what this turn has for other cores.
-    pub(crate) fn flush_publications(&mut self) {
-        let was_full = self.pubsub.is_full();
-        for core in 0..self.config.cores as u16 {
+    /// Tells the cores of publishers how much this turn has delivered.
+    pub(crate) fn confirm_deliveries(&mut self, context: &mut Context) {
+        let was_full = self.is_full();
+        for core in 0..context.config.cores as u16 {
             let place = usize::from(core);
-            let delivered_bytes = std::mem::take(&mut self.pubsub.delivered_bytes[place]);
-            if core == self.id {
+            let delivered_bytes = std::mem::take(&mut self.delivered_bytes[place]);
+            if core == context.id {
                 self.on_delivered(delivered_bytes);
             } else if delivered_bytes > 0 {
-                self.send_message(core, Message::Delivered { bytes: delivered_bytes });
-            }
-            if !self.pubsub.outgoing[place].is_empty() {
-                let publications = std::mem::take(&mut self.pubsub.outgoing[place]);
-                self.send_message(core, Message::Published { from: self.id, publications });
+                context.outbox.send(core, Message::Delivered { bytes: delivered_bytes });
             }
         }
-        self.pubsub.has_room_again = was_full && !self.pubsub.is_full();
+        self.has_room_again = was_full && !self.is_full();
     }
+}
+
+fn is_heard_too_early(store: &Store, connection: &mut Connection) -> bool {
+    connection.has_unreleased(&store.released) && !is_planted(Fault::HeardUnreleased)
 }

@@ -1,30 +1,19 @@
 //! SUBSCRIBE, UNSUBSCRIBE and their kin. A client's subscriptions lie on its core; the other cores
 //! know how many each core has.
 
-use std::sync::Arc;
-
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::reply::Reply;
 
+use super::Pubsub;
 use super::directory::Who;
-use super::subscriptions::Subscriptions;
-use super::{Kind, Name};
-use crate::admin::everywhere::Question;
 use crate::connection::Connection;
-use crate::core::Core;
-use crate::core::io::ConnId;
-use crate::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
-
-/// Subscriptions of a core's clients that have come or gone.
-#[derive(Clone, Debug)]
-pub struct Change {
-    pub core: u16,
-    pub kind: Kind,
-    pub comes: bool,
-    pub names: Arc<[Name]>,
-}
+use crate::connection::subscriptions::{Kind, Name, Subscriptions};
+use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
+use crate::context::Context;
+use crate::machine::io::ConnId;
+use crate::mesh::question::{Change, Question};
 
 pub fn refused_while_subscribed(full_name: &str) -> CommandError {
     CommandError::from_text(format!(
@@ -33,14 +22,16 @@ pub fn refused_while_subscribed(full_name: &str) -> CommandError {
     ))
 }
 
-impl Core {
+impl Pubsub {
     /// Any of the six. Each name has a confirmation of its own; they come once every core knows.
+    /// Returns the news for the other cores, and the confirmations.
     pub(crate) fn subscribe(
         &mut self,
+        context: &Context,
         connection: &mut Connection,
         spec: &CommandSpec,
         args: Args<'_>,
-    ) {
+    ) -> (Option<Question>, Vec<u8>) {
         let (kind, comes) = meaning_of(spec.name);
         let mut own = connection.subscriptions.take().unwrap_or_default();
         let mut saying = Confirmations { connection, verb: spec.name, kind, text: Vec::new() };
@@ -54,16 +45,18 @@ impl Core {
             text.extend_from_slice(if own.is_empty() { UNSUBSCRIBED } else { SUBSCRIBED });
         }
         connection.subscriptions = (!own.is_empty()).then_some(own);
-        let change = self.change_own(connection.id, kind, comes, changed);
-        self.say_once_told(connection, change.map(Question::Subscriptions), text);
+        let change = self.change_own(context, connection.id, kind, comes, changed);
+        (change.map(Question::Subscriptions), text)
     }
 
     /// A client goes, or is as new.
-    pub(crate) fn unsubscribe_all(&mut self, connection: &mut Connection) {
+    pub(crate) fn unsubscribe_all(&mut self, context: &mut Context, connection: &mut Connection) {
         let Some(mut own) = connection.subscriptions.take() else { return };
         for kind in Kind::ALL {
-            if let Some(change) = self.change_own(connection.id, kind, false, own.take(kind)) {
-                self.tell_others_of(&Question::Subscriptions(change));
+            if let Some(change) =
+                self.change_own(context, connection.id, kind, false, own.take(kind))
+            {
+                context.tell_others_of(&Question::Subscriptions(change));
             }
         }
     }
@@ -71,20 +64,21 @@ impl Core {
     /// Changes this core's directory; returns what the others have to hear, if anything.
     fn change_own(
         &mut self,
+        context: &Context,
         conn: ConnId,
         kind: Kind,
         comes: bool,
         names: Vec<Name>,
     ) -> Option<Change> {
-        let who = Who::Own(conn, self.pubsub.last_number);
+        let who = Who::Own(conn, self.last_number);
         for name in &names {
             match comes {
-                true => self.pubsub.directory.add(kind, name, who),
-                false => self.pubsub.directory.remove(kind, name, who),
+                true => self.directory.add(kind, name, who),
+                false => self.directory.remove(kind, name, who),
             }
         }
-        let told = self.config.cores > 1 && !names.is_empty();
-        told.then(|| Change { core: self.id, kind, comes, names: names.into() })
+        let told = context.config.cores > 1 && !names.is_empty();
+        told.then(|| Change { core: context.id, kind, comes, names: names.into() })
     }
 
     /// Another core's clients have changed what they listen to.
@@ -92,8 +86,8 @@ impl Core {
         let who = Who::Core(change.core);
         for name in change.names.iter() {
             match change.comes {
-                true => self.pubsub.directory.add(change.kind, name, who),
-                false => self.pubsub.directory.remove(change.kind, name, who),
+                true => self.directory.add(change.kind, name, who),
+                false => self.directory.remove(change.kind, name, who),
             }
         }
     }

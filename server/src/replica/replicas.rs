@@ -5,16 +5,18 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
-use replication::ids::ShardId;
 
+use super::catchup::Receiving;
+use super::catchup::patience::Patience;
 use super::clock::Clock;
-use super::patience::Patience;
-use super::receiving::Receiving;
-use super::standing::Standing;
+use super::lead::{Coordinator, Serving, Told};
+use super::shard::{Replica, Standing};
 use super::telling::Telling;
-use super::{CONFIG, Replica, coordinator, period, primary, serving};
-use crate::core::Core;
-use crate::limits::GROUP_ELECTION_TICKS;
+use crate::limits::{
+    GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS, GROUP_MESSAGE_BYTES_MAX,
+    GROUP_MESSAGES_IN_FLIGHT_MAX,
+};
+use crate::mesh::lead::{Lead, Period};
 
 /// The replicas of a core.
 #[derive(Default)]
@@ -22,50 +24,50 @@ pub struct Replicas {
     /// The node has peers. A core of it may have no shard.
     is_grouped: bool,
     /// By shard; of other cores' none.
-    by_shard: Vec<Option<Box<Replica>>>,
+    pub(crate) by_shard: Vec<Option<Box<Replica>>>,
     /// By shard: whether its replica may have changed since its group was driven, or waits for what
     /// no change of its own brings.
-    pub(super) stirred: Vec<bool>,
+    pub(crate) stirred: Vec<bool>,
     /// The groups' clock.
-    pub(super) clock: Clock,
-    pub(super) telling: Telling,
+    pub(crate) clock: Clock,
+    pub(crate) telling: Telling,
     /// By shard: whether its group has written what is not known to be durable.
-    writing: Vec<bool>,
+    pub(crate) writing: Vec<bool>,
     /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
     /// which is taken out while its group is driven.
     executing: Vec<bool>,
     /// What all replicas together allow, unless one may have changed since that was looked at.
     overall: Cell<Option<Overall>>,
     /// Whether the node is the primary, and whether all its cores are.
-    pub(crate) period: period::Period,
-    pub(super) is_open: bool,
+    pub(crate) period: Period,
+    pub(crate) is_open: bool,
     /// The leads were handed over in this period: what was said of leases is void.
-    pub(super) handed_over: bool,
+    pub(crate) handed_over: bool,
     /// A core has told that this one, or what was before it, is over.
-    pub(super) ended: period::Period,
+    pub(crate) ended: Period,
     /// All cores hold their leases until then, as the first one says.
-    pub(super) others_leased_until_ns: u64,
+    pub(crate) others_leased_until_ns: u64,
     /// Which node leads, as the first core says.
-    pub(crate) lead: period::Lead,
+    pub(crate) lead: Lead,
     /// What the first one was told.
-    pub(super) told: primary::Told,
+    pub(crate) told: Told,
     /// What the first one knows of all.
-    pub(crate) coordinator: coordinator::Coordinator,
+    pub(crate) coordinator: Coordinator,
     /// Bytes of entries that this turn has applied, of all shards.
-    pub(super) applied_bytes: usize,
+    pub(crate) applied_bytes: usize,
     /// Shards whose memory was thrown away in this turn.
-    pub(super) thrown_away: Vec<u16>,
+    pub(crate) thrown_away: Vec<u16>,
     /// A checkpoint that comes from another node.
     pub(crate) receiving: Option<Receiving>,
     /// Before none is taken, as the last one failed here.
-    pub(super) patience: Patience,
+    pub(crate) patience: Patience,
     /// What clients may do in this turn.
-    pub(crate) serving: serving::Serving,
+    pub(crate) serving: Serving,
 }
 
 /// What matters of all replicas together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Overall {
+pub(crate) struct Overall {
     /// All execute, and their groups are led from here.
     pub serves: bool,
     /// One has lost what it needs for that.
@@ -120,7 +122,7 @@ impl Replicas {
             telling: Telling::new(shard_count),
             writing: vec![false; shard_count],
             executing: vec![false; shard_count],
-            coordinator: coordinator::Coordinator::new(cores),
+            coordinator: Coordinator::new(cores),
             ..Replicas::default()
         })
     }
@@ -143,7 +145,7 @@ impl Replicas {
         }
     }
 
-    pub(super) fn set_executing(&mut self, shard: u16, executing: bool) {
+    pub(crate) fn set_executing(&mut self, shard: u16, executing: bool) {
         self.executing[usize::from(shard)] = executing;
         self.stir(shard);
     }
@@ -162,20 +164,34 @@ impl Replicas {
     }
 
     /// Takes a replica out, to be put back at once.
-    pub(super) fn take(&mut self, shard: u16) -> Option<Box<Replica>> {
+    pub(crate) fn take(&mut self, shard: u16) -> Option<Box<Replica>> {
         self.overall.set(None);
         self.lift(usize::from(shard))
     }
 
-    fn lift(&mut self, shard: usize) -> Option<Box<Replica>> {
+    pub(super) fn lift(&mut self, shard: usize) -> Option<Box<Replica>> {
         let mut replica = self.by_shard.get_mut(shard)?.take()?;
         replica.group.pass(self.clock.hear(shard));
         Some(replica)
     }
 
-    pub(super) fn put(&mut self, shard: u16, replica: Box<Replica>) {
+    pub(crate) fn put(&mut self, shard: u16, replica: Box<Replica>) {
         self.by_shard[usize::from(shard)] = Some(replica);
         self.stir(shard);
+    }
+
+    /// As [`Replicas::take`], if the replica may have something to do.
+    pub(crate) fn take_stirred(&mut self, shard: u16) -> Option<Box<Replica>> {
+        std::mem::take(&mut self.stirred[usize::from(shard)]).then(|| self.take(shard))?
+    }
+
+    /// Puts a replica back whose group was driven, and only counts for so many ticks.
+    pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64) {
+        let shard = usize::from(shard);
+        self.stirred[shard] |= replica.waits();
+        self.clock.set_due(shard, ticks);
+        self.by_shard[shard] = Some(replica);
+        self.overall.set(None);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (u16, &Replica)> {
@@ -211,17 +227,17 @@ impl Replicas {
     }
 
     /// A shard's group is to be driven in this turn, or in the next one.
-    pub(super) fn stir(&mut self, shard: u16) {
+    pub(crate) fn stir(&mut self, shard: u16) {
         self.stirred[usize::from(shard)] = true;
         self.overall.set(None);
     }
 
     /// A shard's group has written what will be durable later.
-    pub(super) fn note_write(&mut self, shard: u16) {
+    pub(crate) fn note_write(&mut self, shard: u16) {
         self.writing[usize::from(shard)] = true;
     }
 
-    pub(super) fn overall(&self) -> Overall {
+    pub(crate) fn overall(&self) -> Overall {
         self.overall.get().unwrap_or_else(|| {
             let overall = self.look_at_all();
             self.overall.set(Some(overall));
@@ -257,54 +273,15 @@ impl Replica {
     }
 }
 
-impl Core {
-    pub(super) fn with_replica(&mut self, shard: u16, act: impl FnOnce(&mut Core, &mut Replica)) {
-        let Some(mut replica) = self.replicas.take(shard) else { return };
-        act(self, &mut replica);
-        self.replicas.put(shard, replica);
-    }
-
-    /// Each replica in turn, taken out meanwhile.
-    pub(super) fn for_each_replica(
-        &mut self,
-        mut act: impl FnMut(&mut Core, ShardId, &mut Replica),
-    ) {
-        for shard in 0..self.replicas.by_shard.len() as u16 {
-            self.with_replica(shard, |core, replica| act(core, ShardId(shard), replica));
-        }
-    }
-
-    /// As [`Core::for_each_replica`], of those that may have something to do.
-    pub(super) fn for_each_stirred(
-        &mut self,
-        mut act: impl FnMut(&mut Core, ShardId, &mut Replica),
-    ) {
-        for shard in 0..self.replicas.by_shard.len() {
-            if !std::mem::take(&mut self.replicas.stirred[shard]) {
-                continue;
-            }
-            let Some(mut replica) = self.replicas.take(shard as u16) else { continue };
-            act(self, ShardId(shard as u16), &mut replica);
-            self.replicas.stirred[shard] |= replica.waits();
-            self.replicas.clock.set_due(shard, self.counting_ticks(&replica));
-            self.replicas.by_shard[shard] = Some(replica);
-            self.replicas.overall.set(None);
-        }
-    }
-
-    /// Those whose groups have written what is not known to be durable, taken out meanwhile; false
-    /// says of one that it has no more of that. Whoever changes one says so.
-    pub(super) fn for_each_writing(
-        &mut self,
-        mut act: impl FnMut(&mut Core, ShardId, &mut Replica) -> bool,
-    ) {
-        for shard in 0..self.replicas.by_shard.len() {
-            if !self.replicas.writing[shard] {
-                continue;
-            }
-            let Some(mut replica) = self.replicas.lift(shard) else { continue };
-            self.replicas.writing[shard] = act(self, ShardId(shard as u16), &mut replica);
-            self.replicas.by_shard[shard] = Some(replica);
-        }
-    }
-}
+const CONFIG: GroupConfig = GroupConfig {
+    // As an operator has it.
+    tick_ns: 0,
+    heartbeat_ticks: GROUP_HEARTBEAT_TICKS,
+    election_ticks: GROUP_ELECTION_TICKS,
+    patience_ticks: 0,
+    message_bytes_max: GROUP_MESSAGE_BYTES_MAX,
+    messages_in_flight_max: GROUP_MESSAGES_IN_FLIGHT_MAX,
+    // What is executed must be appended; commands wait before there is too much (`serving`). With
+    // the largest number it would not be counted.
+    uncommitted_bytes_max: u64::MAX - 1,
+};

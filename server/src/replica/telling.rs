@@ -1,14 +1,14 @@
-//! When a leader tells the others by messages of their own what is committed: if for so long no
-//! entries have gone to them that would have said it ([`Group::has_untold`]).
+//! Commit notices. A leader tells the others by messages of their own what is committed: if for so
+//! long no entries have gone to them that would have said it ([`Group::has_untold`]).
 
 use std::collections::VecDeque;
 
 use replication::buggify::{Point, is_taken};
+
+use crate::limits::COMMITTED_UNTOLD_NS_MAX;
+
 #[cfg(doc)]
 use replication::group::Group;
-
-use crate::core::Core;
-use crate::limits::COMMITTED_UNTOLD_NS_MAX;
 
 #[derive(Debug, Default)]
 pub struct Telling {
@@ -25,7 +25,7 @@ impl Telling {
     }
 
     /// Whether a shard's group has something untold.
-    fn note(&mut self, shard: u16, is_untold: bool, now_ns: u64) {
+    pub(super) fn note(&mut self, shard: u16, is_untold: bool, now_ns: u64) {
         let since_ns = &mut self.since_ns[usize::from(shard)];
         match is_untold && !is_taken(Point::CommittedToldLate) {
             false => *since_ns = None,
@@ -48,7 +48,7 @@ impl Telling {
     }
 
     /// A shard whose others wait for too long.
-    fn take_due(&mut self, now_ns: u64) -> Option<u16> {
+    pub(super) fn take_due(&mut self, now_ns: u64) -> Option<u16> {
         self.wake_ns().filter(|wake_ns| now_ns >= *wake_ns)?;
         let (_, shard) = self.waiting.pop_front()?;
         self.since_ns[usize::from(shard)] = None;
@@ -58,18 +58,6 @@ impl Telling {
 
     pub fn wake_ns(&self) -> Option<u64> {
         self.waiting.front().map(|(since_ns, _)| since_ns + COMMITTED_UNTOLD_NS_MAX)
-    }
-}
-
-impl Core {
-    pub(super) fn note_untold(&mut self, shard: u16, is_untold: bool) {
-        self.replicas.telling.note(shard, is_untold, self.now.mono_ns);
-    }
-
-    pub(super) fn tell_committed(&mut self) {
-        while let Some(shard) = self.replicas.telling.take_due(self.now.mono_ns) {
-            self.with_replica(shard, |_, replica| replica.group.tell_committed());
-        }
     }
 }
 

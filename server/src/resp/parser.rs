@@ -75,6 +75,12 @@ impl Parser {
 
     /// Reads the command at the start of `buffer`.
     pub fn parse(&mut self, buffer: &[u8], limits: ParseLimits) -> Result<Parsed, ProtocolError> {
+        if self.words_left.is_none()
+            && limits.authenticated
+            && let Some(count) = self.parse_usual(buffer, limits)
+        {
+            self.words_left = Some(count);
+        }
         if self.words_left.is_none() {
             match buffer.first() {
                 None => return Ok(Parsed::Incomplete),
@@ -105,6 +111,24 @@ impl Parser {
             self.words_left = Some(left - 1);
         }
         Ok(Parsed::Command { consumed: self.position, inline: false })
+    }
+
+    /// Reads the beginning of a command as far as it is whole and has short, plain lengths. Returns
+    /// how many words are left for the general way, which knows all errors.
+    #[inline]
+    fn parse_usual(&mut self, buffer: &[u8], limits: ParseLimits) -> Option<i64> {
+        let (mut left, mut rest) = short_length(buffer, b'*')?;
+        while left > 0
+            && let Some((len, word)) = short_length(rest, b'$')
+            && len as i64 <= limits.bulk_bytes_max
+            && let Some(behind) = word.get(len + 2..)
+        {
+            self.ranges
+                .push(ArgRange { start: (buffer.len() - word.len()) as u32, len: len as u32 });
+            (left, rest) = (left - 1, behind);
+        }
+        self.position = buffer.len() - rest.len();
+        Some(left as i64)
     }
 
     /// Reads one word; false if it has not fully arrived.
@@ -180,6 +204,22 @@ impl Parser {
 
 fn error(text: &str) -> ProtocolError {
     ProtocolError(text.to_owned())
+}
+
+/// A line of this kind with a length from 1 to 999, and the bytes behind it.
+#[inline]
+fn short_length(bytes: &[u8], kind: u8) -> Option<(usize, &[u8])> {
+    let digit = |byte: &u8| usize::from(byte - b'0');
+    match bytes.strip_prefix(&[kind])? {
+        [a @ b'1'..=b'9', b'\r', _, rest @ ..] => Some((digit(a), rest)),
+        [a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', _, rest @ ..] => {
+            Some((digit(a) * 10 + digit(b), rest))
+        }
+        [a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', _, rest @ ..] => {
+            Some((digit(a) * 100 + digit(b) * 10 + digit(c), rest))
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
-//! What a start of the runtime can ask for. Plain values, read by `threads` and by each core.
+//! The options of the runtime. Plain values, read by `threads` and by each core.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::limits;
+use super::shared::CoreId;
 use super::signals::Signals;
 use super::socket::Listening;
 
@@ -33,10 +34,6 @@ impl Io {
         }
     }
 }
-
-/// A core of this process: 0 up to one less than the number of cores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct CoreId(pub u16);
 
 #[derive(Clone, Debug)]
 pub struct Config {

@@ -15,10 +15,10 @@ use super::buffers::Buffers;
 use super::error::RuntimeError;
 use super::limits::SEND_PART_BYTES;
 use super::mesh::Handover;
-use super::ring::{Completion, Ring};
+use super::ring::Ring;
 use super::socket;
-use super::token::{GENERATION_MASK, Kind, Token};
-use crate::core::io::{ConnId, Input, Machine, OsError, Port};
+use super::token::{Completion, GENERATION_MASK, Kind, Token};
+use crate::machine::io::{ConnId, Input, Machine, OsError, Port};
 
 #[derive(Default)]
 pub struct Connections {

@@ -10,10 +10,10 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use super::error::RuntimeError;
 use super::limits::CONNECT_NS_MAX;
-use super::ring::{Completion, Ring, Target};
+use super::ring::Ring;
 use super::socket;
-use super::token::{GENERATION_MASK, Kind, Token};
-use crate::core::io::OsError;
+use super::token::{Completion, GENERATION_MASK, Kind, Target, Token};
+use crate::machine::io::OsError;
 
 /// What became of a connect.
 pub struct Dialed {

@@ -5,43 +5,26 @@
 #![allow(unsafe_code)]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 
 use super::buffers::Buffers;
-use super::config::{Config, CoreId};
+use super::config::Config;
 use super::connections::Connections;
 use super::dials::{Dialed, Dials};
 use super::error::RuntimeError;
+use super::file::call::LogBuffer;
 use super::file::{Done, LogFiles, Operation};
 use super::jobs::Jobs;
 use super::limits::{DRAIN_NS_MAX, OUTBOX_RETRY_NS, TURN_COMPLETIONS_MAX};
 use super::listeners::Listeners;
 use super::mesh::{Handover, Mesh, Packet};
-use super::ring::{Completion, Ring};
+use super::ring::Ring;
+use super::shared::{CoreId, Shared};
 use super::socket::{self, CoreListeners};
-use super::threads::Drives;
 use super::timer::{self, Wait};
-use super::token::{Kind, Token};
+use super::token::{Completion, Kind, Token};
 use super::wake::Bell;
-use crate::core::io::{Input, Output, Port};
-
-/// What all cores and the starting thread see.
-#[derive(Debug)]
-pub struct Shared {
-    pub bells: Vec<Bell>,
-    /// The cores shall drain and stop.
-    pub shutdown: AtomicBool,
-    /// A core failed: all threads end now.
-    pub abort: AtomicBool,
-    /// Cores whose machine has said `Output::Stop`.
-    pub stopped_count: AtomicU32,
-}
-
-impl Shared {
-    pub fn ring_all(&self) {
-        self.bells.iter().for_each(Bell::ring_event);
-    }
-}
+use crate::machine::io::{Input, Machine, Output, Port};
 
 /// Fields are dropped in this order: the ring before whatever memory it may know.
 pub struct Driver<M: Drives> {
@@ -561,5 +544,24 @@ impl<M: Drives> Driver<M> {
 
     fn is_alone(&self) -> bool {
         self.shared.bells.len() == 1
+    }
+}
+
+/// A machine that the runtime can drive: says how its log operations map to the runtime's.
+pub trait Drives: Machine {
+    type Buffer: LogBuffer;
+    fn into_operation(operation: Self::LogOperation) -> Operation<Self::Buffer>;
+    fn from_done(done: Done<Self::Buffer>) -> Self::LogDone;
+
+    /// Memory of log buffers to register with the ring, asked once, before the first turn; the
+    /// place in the list is the buffer's `registered_id`.
+    fn log_buffers(&self) -> Vec<&[u8]> {
+        Vec::new()
+    }
+
+    /// The segment of the first log write, if it is there already: opened before anyone is
+    /// accepted, who may take the last descriptor.
+    fn log_segment(&self) -> Option<u64> {
+        None
     }
 }

@@ -22,9 +22,8 @@ use super::buffers::Buffers;
 use super::error::RuntimeError;
 use super::file::call::FileCall;
 use super::limits::{EVENTS_MAX, TAKES_ENTER};
-use super::ring::{Completion, Target};
 use super::timer::{self, Wait};
-use super::token::{Kind, Token};
+use super::token::{Completion, Kind, Target, Token};
 use files::FileThreads;
 
 /// What epoll calls the eventfd of `files`, instead of a socket's descriptor.

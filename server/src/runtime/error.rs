@@ -1,11 +1,10 @@
 //! Every way the runtime can fail, with what an operator can do about it.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::{fmt, io};
 
-use super::config::CoreId;
+use super::shared::CoreId;
 
 /// Why a machine could not be made: its maker knows, the runtime only passes it on.
 pub type MachineError = Box<dyn std::error::Error + Send + Sync>;

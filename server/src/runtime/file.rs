@@ -11,39 +11,28 @@
 use std::collections::VecDeque;
 use std::ffi::CString;
 use std::fs::{self, File};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
-use super::config::{CoreId, LogConfig, LogSync};
+use super::config::{LogConfig, LogSync};
 use super::disk;
 use super::error::RuntimeError;
 use super::jobs::{Job, JobDone};
 use super::limits::{BLOCK_BYTES, FILE_OPERATIONS_MAX, OPEN_SEGMENTS_MAX};
 use super::newest::NewestFile;
-use super::ring::{Completion, Ring};
-use super::token::{Kind, Token};
-use crate::core::io::OsError;
-
-pub mod call;
-mod prepare;
-mod side;
-
-use call::FileCall;
-use prepare::{Pace, Prepare, Step};
+use super::ring::Ring;
+use super::shared::CoreId;
+use super::token::{Completion, Kind, Token};
+use crate::machine::io::OsError;
+use call::{FileCall, LogBuffer, path_for_kernel};
+use prepare::{Pace, Prepare, PrepareSegment, Step};
 use side::{SideFile, SidePending};
 
-pub use side::SideOperation;
+pub mod call;
+pub mod prepare;
+mod side;
 
-/// A buffer of a log write.
-///
-/// # Safety
-/// `as_ref` gives the same address and length however often it is called and wherever the value is
-/// moved, until it is dropped; nothing changes those bytes meanwhile.
-pub unsafe trait LogBuffer: AsRef<[u8]> + 'static {
-    /// Its index in `Drives::log_buffers`, if it was listed there.
-    fn registered_id(&self) -> Option<u16>;
-}
+pub use side::SideOperation;
 
 /// The first `len` bytes of `buffer` to `offset` of a segment. Offset, length and, with O_DIRECT,
 /// the buffer's address are multiples of 4 KiB.
@@ -53,21 +42,6 @@ pub struct Write<B> {
     pub offset: u64,
     pub buffer: B,
     pub len: u32,
-}
-
-/// A segment ready to be written in place: preallocated, every block written once, `header` at its
-/// beginning, durable under its name.
-pub struct PrepareSegment {
-    pub number: u64,
-    pub header: Vec<u8>,
-    /// A multiple of 4 KiB.
-    pub size_bytes: u64,
-    /// A segment of the same size that is not needed any more: becomes the new one, header apart
-    /// with its old contents, which the log's chain and incarnation tell from live ones.
-    pub recycle: Option<u64>,
-    /// Zeros go on in step with the log's writes, so that those have the disk: all are there once
-    /// so many bytes of them have been asked for. 0: at once.
-    pub within_bytes: u64,
 }
 
 /// What a machine asks of its log files.
@@ -517,25 +491,4 @@ fn open_directory(directory: &Path, direct: bool) -> Result<(OwnedFd, bool), Run
         );
     }
     Ok((fd.into(), takes))
-}
-
-/// A name within a directory, and in no other.
-fn name_for_kernel(name: &str) -> Result<CString, OsError> {
-    if matches!(name, "" | "." | "..") || name.contains('/') {
-        return Err(OsError(libc::EINVAL));
-    }
-    CString::new(name).map_err(|_| OsError(libc::EINVAL))
-}
-
-fn path_for_kernel(path: &Path) -> Result<CString, OsError> {
-    CString::new(path.as_os_str().as_bytes()).map_err(|_| OsError(libc::EINVAL))
-}
-
-/// A descriptor the ring just opened.
-///
-/// # Safety
-/// `fd` is the result of an open operation and nothing else owns it.
-unsafe fn own(fd: u32) -> OwnedFd {
-    // SAFETY: the caller's promise.
-    unsafe { OwnedFd::from_raw_fd(fd as RawFd) }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::newest::note_reach;
 use super::{disk, timer};
-use crate::core::host::Host;
-use crate::links::identity::Acquaintances;
+use crate::machine::acquaintances::Acquaintances;
+use crate::machine::host::Host;
 
 pub struct Machine {
     acquaintances: Arc<dyn Acquaintances>,
@@ -107,7 +107,7 @@ mod tests {
     use replication::link::hello::DirectoryId;
 
     use super::*;
-    use crate::links::identity::Remembered;
+    use crate::machine::acquaintances::Remembered;
 
     #[test]
     fn a_file_is_replaced_whole_or_not_at_all() {

@@ -9,9 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 use std::time::Duration;
 
-use super::config::CoreId;
-use super::driver::Shared;
 use super::limits::THREAD_RETRY_NS;
+use super::shared::{CoreId, Shared};
 
 /// What is done and what it gives, as the machine knows it.
 pub type Job = Box<dyn FnOnce() -> JobDone + Send>;

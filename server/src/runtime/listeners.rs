@@ -6,14 +6,14 @@
 
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 
-use super::config::CoreId;
 use super::error::RuntimeError;
 use super::limits::ACCEPT_BACKOFF_NS;
-use super::ring::{Completion, Ring};
+use super::ring::Ring;
+use super::shared::CoreId;
 use super::socket::{self, AcceptFailure, CoreListeners};
 use super::timer;
-use super::token::{Kind, Token};
-use crate::core::io::Port;
+use super::token::{Completion, Kind, Token};
+use crate::machine::io::Port;
 
 pub struct Listeners {
     core: CoreId,

@@ -1,4 +1,4 @@
-//! Where log lines go: stderr, as far as it takes them. On whichever thread logs.
+//! The destination of log lines: stderr, as far as it takes them. On whichever thread logs.
 //!
 //! Invariant: a line that cannot be written is lost and counted, and nothing else happens. The disk
 //! of the log may be full, or its reader gone, while the database is well.

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::limits::MESH_SNAPSHOT_TRIES;
-use crate::core::io::Port;
+use crate::machine::io::Port;
 
 /// What travels between cores.
 pub enum Packet<M> {

@@ -32,9 +32,10 @@
 //! before any buffer it may know is freed.
 //! Absent on purpose: commands, replies, Redis, limits on clients. Those are the machine's.
 //!
-//! [`Machine`]: crate::core::io::Machine
+//! [`Machine`]: crate::machine::io::Machine
 
 mod buffers;
+pub mod choice;
 pub mod config;
 mod connections;
 mod dials;
@@ -54,6 +55,7 @@ pub mod newest;
 pub mod probe;
 pub mod processors;
 mod ring;
+pub mod shared;
 pub mod signals;
 pub mod socket;
 pub mod supervisor;
@@ -66,6 +68,8 @@ mod wake;
 #[cfg(test)]
 mod tests;
 
-pub use config::{Config, CoreId, Io, LogConfig};
+pub use config::{Config, Io, LogConfig};
+pub use driver::Drives;
 pub use error::RuntimeError;
-pub use threads::{Drives, Running, run, start};
+pub use shared::CoreId;
+pub use threads::{Running, run, start};

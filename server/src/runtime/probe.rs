@@ -1,55 +1,14 @@
-//! Whether there is io_uring here, with all that the kernel must be able to do, asked at start. A
-//! refusal names the feature, the kernel that has it and what to do.
-//!
-//! JUSTIFICATION: the buffers of a ring must outlive it.
-#![allow(unsafe_code)]
+//! The check of the kernel's io_uring, at the start. A refusal names the feature, the kernel that
+//! has it and what to do.
 
 use std::io;
 
 use io_uring::{IoUring, Probe, opcode};
 
-use super::buffers::Buffers;
-use super::config::{Io, Sizes};
 use super::error::RuntimeError;
-use super::ring::Ring;
-use super::timer::Wait;
 
 /// The oldest kernel that has every flag the rings are made with.
 const DEFER_TASKRUN_SINCE: &str = "6.1";
-
-/// By what so many cores use sockets and files: as asked or, where nothing was, by io_uring if
-/// there is enough of it. Lets main refuse before it touches anything else.
-pub fn settle_io(asked: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
-    if asked == Some(Io::Epoll) {
-        return Ok(Io::Epoll);
-    }
-    match try_rings(cores) {
-        Ok(()) => Ok(Io::Uring),
-        Err(error) if asked.is_none() && error.is_lack_of_io_uring() => {
-            tracing::warn!(
-                "epoll and threads do the work of io_uring: every promise holds, a write costs \
-                 about a quarter more processor time. {error}"
-            );
-            Ok(Io::Epoll)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Makes the rings of all cores and throws them away: the memory that they may lock is that of all.
-fn try_rings(cores: usize) -> Result<(), RuntimeError> {
-    let sizes = Sizes::default();
-    let mut rings = Vec::new();
-    for _ in 0..cores {
-        let mut ring = Ring::new(Io::Uring, &sizes)?;
-        // SAFETY: both are dropped in this order.
-        let mut buffers = unsafe { Buffers::new(&ring, sizes.receive_buffers, 1)? };
-        // Filters may refuse any of the three system calls.
-        ring.enter(Wait::No, &mut buffers)?;
-        rings.push((ring, buffers));
-    }
-    Ok(())
-}
 
 /// Required features and operations of a ring that could be made.
 pub fn check(ring: &IoUring) -> Result<(), RuntimeError> {

@@ -13,13 +13,9 @@
 //! JUSTIFICATION: passes on what lends memory to the kernel.
 #![allow(unsafe_code)]
 
-use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, RawFd};
 
-use io_uring::cqueue;
-use io_uring::types::{BufRingEntry, Timespec};
-use rustix::net::SocketAddrAny;
-use rustix::net::addr::SocketAddrArg;
+use io_uring::types::BufRingEntry;
 
 use super::buffers::Buffers;
 use super::config::{Io, Sizes};
@@ -27,64 +23,9 @@ use super::epoll::Epoll;
 use super::error::RuntimeError;
 use super::file::call::FileCall;
 use super::timer::Wait;
-use super::token::Token;
+use super::token::{Completion, Target, Token};
 use super::uring::Uring;
 use super::wake::Bell;
-
-/// Of an operation that goes on: `IORING_CQE_F_MORE`.
-const MORE: u32 = 1 << 1;
-/// The upper half names a buffer: `IORING_CQE_F_BUFFER`.
-const BUFFER: u32 = 1;
-
-/// A completion as collected.
-#[derive(Clone, Copy, Debug)]
-pub struct Completion {
-    pub user_data: u64,
-    pub result: i32,
-    pub flags: u32,
-}
-
-impl Completion {
-    /// The last one of an operation.
-    pub fn last(token: Token, result: i32) -> Completion {
-        Completion { user_data: token.pack(), result, flags: 0 }
-    }
-
-    /// One of an operation that goes on, with the buffer that it has filled.
-    pub fn one(token: Token, result: i32, buffer: Option<u16>) -> Completion {
-        let buffer = buffer.map_or(0, |id| u32::from(id) << 16 | BUFFER);
-        Completion { user_data: token.pack(), result, flags: MORE | buffer }
-    }
-
-    /// The operation goes on and will complete again.
-    pub fn more(&self) -> bool {
-        cqueue::more(self.flags)
-    }
-
-    pub fn buffer(&self) -> Option<u16> {
-        cqueue::buffer_select(self.flags)
-    }
-}
-
-/// Where to connect to, and how long that may take.
-pub struct Target {
-    address: SocketAddrAny,
-    pub limit: Timespec,
-    pub limit_ns: u64,
-}
-
-impl Target {
-    pub fn new(address: SocketAddr, limit_ns: u64) -> Target {
-        let (s, ns) = (limit_ns / 1_000_000_000, (limit_ns % 1_000_000_000) as u32);
-        let limit = Timespec::new().sec(s).nsec(ns);
-        Target { address: address.as_any(), limit, limit_ns }
-    }
-
-    /// As `connect` takes it.
-    pub fn address(&self) -> (*const libc::sockaddr, libc::socklen_t) {
-        (self.address.as_ptr().cast(), self.address.addr_len() as libc::socklen_t)
-    }
-}
 
 #[allow(clippy::large_enum_variant)] // There is one a core, and the large one is the usual one.
 pub enum Ring {

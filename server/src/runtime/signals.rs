@@ -13,8 +13,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::driver::Shared;
 use super::error::RuntimeError;
+use super::shared::Shared;
 use super::supervisor;
 
 /// `timeout`, npm and other wrappers signal their child and then its group: a further signal within

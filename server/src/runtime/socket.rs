@@ -16,7 +16,7 @@ use super::limits::{
     BIND_PAUSE_MS, BIND_TRIES, LISTEN_BACKLOG, PEER_KEEPALIVE_INTERVAL_S, PEER_KEEPALIVE_S,
     PEER_SILENCE_MS_MAX,
 };
-use crate::core::io::Port;
+use crate::machine::io::Port;
 
 /// All listeners of one core: those of `Config::listen`, then those of `Config::peer_listen`.
 pub type CoreListeners = Vec<(Port, OwnedFd)>;

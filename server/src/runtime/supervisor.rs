@@ -1,4 +1,4 @@
-//! What systemd hears of a unit with `Type=notify`: that the server is ready, and that it stops.
+//! Notifications for systemd's `Type=notify`: the server is ready, and it stops.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;

@@ -10,37 +10,17 @@ use std::thread::JoinHandle;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::config::{Config, CoreId};
-use super::driver::{Driver, Shared};
+use super::config::Config;
+use super::driver::{Driver, Drives};
 use super::error::{MachineError, RuntimeError};
-use super::file::{Done, LogBuffer, Operation};
 use super::limits::{
     CORE_STACK_BYTES, CORES_MAX, DESCRIPTORS_CORE, DESCRIPTORS_LINKS_CORE, DESCRIPTORS_PROCESS,
 };
 use super::mesh::{self, Mesh};
 use super::processors;
+use super::shared::{CoreId, Shared};
 use super::socket::{self, Addresses, CoreListeners};
 use super::wake::Bell;
-use crate::core::io::Machine;
-
-/// A machine that the runtime can drive: says how its log operations map to the runtime's.
-pub trait Drives: Machine {
-    type Buffer: LogBuffer;
-    fn into_operation(operation: Self::LogOperation) -> Operation<Self::Buffer>;
-    fn from_done(done: Done<Self::Buffer>) -> Self::LogDone;
-
-    /// Memory of log buffers to register with the ring, asked once, before the first turn; the
-    /// place in the list is the buffer's `registered_id`.
-    fn log_buffers(&self) -> Vec<&[u8]> {
-        Vec::new()
-    }
-
-    /// The segment of the first log write, if it is there already: opened before anyone is
-    /// accepted, who may take the last descriptor.
-    fn log_segment(&self) -> Option<u64> {
-        None
-    }
-}
 
 /// Starts the cores and stays until they have ended: by a signal if `config.signals`, by
 /// themselves, or because one failed. `on_ready` is called once every core accepts clients.

@@ -2,7 +2,7 @@
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::core::io::Now;
+use crate::machine::io::Now;
 
 const NS_PER_S: u64 = 1_000_000_000;
 

@@ -1,5 +1,12 @@
-//! What a completion belongs to, packed into the 64 bits that io_uring carries along.
-//! Every core; must never hold a pointer.
+//! Completions, and the token of each, packed into the 64 bits that io_uring carries along. Every
+//! core; must never hold a pointer.
+
+use std::net::SocketAddr;
+
+use io_uring::cqueue;
+use io_uring::types::Timespec;
+use rustix::net::SocketAddrAny;
+use rustix::net::addr::SocketAddrArg;
 
 /// Kinds of operations. The discriminants only have to differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,5 +69,61 @@ impl Token {
         };
         let generation = (value >> 32) as u32 & GENERATION_MASK;
         Some(Self { kind, generation, index: value as u32 })
+    }
+}
+
+/// Of an operation that goes on: `IORING_CQE_F_MORE`.
+const MORE: u32 = 1 << 1;
+
+/// The upper half names a buffer: `IORING_CQE_F_BUFFER`.
+const BUFFER: u32 = 1;
+
+/// A completion as collected.
+#[derive(Clone, Copy, Debug)]
+pub struct Completion {
+    pub user_data: u64,
+    pub result: i32,
+    pub flags: u32,
+}
+
+impl Completion {
+    /// The last one of an operation.
+    pub fn last(token: Token, result: i32) -> Completion {
+        Completion { user_data: token.pack(), result, flags: 0 }
+    }
+
+    /// One of an operation that goes on, with the buffer that it has filled.
+    pub fn one(token: Token, result: i32, buffer: Option<u16>) -> Completion {
+        let buffer = buffer.map_or(0, |id| u32::from(id) << 16 | BUFFER);
+        Completion { user_data: token.pack(), result, flags: MORE | buffer }
+    }
+
+    /// The operation goes on and will complete again.
+    pub fn more(&self) -> bool {
+        cqueue::more(self.flags)
+    }
+
+    pub fn buffer(&self) -> Option<u16> {
+        cqueue::buffer_select(self.flags)
+    }
+}
+
+/// Where to connect to, and how long that may take.
+pub struct Target {
+    address: SocketAddrAny,
+    pub limit: Timespec,
+    pub limit_ns: u64,
+}
+
+impl Target {
+    pub fn new(address: SocketAddr, limit_ns: u64) -> Target {
+        let (s, ns) = (limit_ns / 1_000_000_000, (limit_ns % 1_000_000_000) as u32);
+        let limit = Timespec::new().sec(s).nsec(ns);
+        Target { address: address.as_any(), limit, limit_ns }
+    }
+
+    /// As `connect` takes it.
+    pub fn address(&self) -> (*const libc::sockaddr, libc::socklen_t) {
+        (self.address.as_ptr().cast(), self.address.addr_len() as libc::socklen_t)
     }
 }

@@ -10,15 +10,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
-use io_uring::types::BufRingEntry;
-use io_uring::{IoUring, opcode, squeue, types};
+use io_uring::types::{self, BufRingEntry};
+use io_uring::{IoUring, opcode, squeue};
 
 use super::error::RuntimeError;
 use super::file::call::FileCall;
 use super::probe;
-use super::ring::{Completion, Target};
 use super::timer::Wait;
-use super::token::{Kind, Token};
+use super::token::{Completion, Kind, Target, Token};
 use super::wake::Bell;
 
 const ENTER_GETEVENTS: u32 = 1;

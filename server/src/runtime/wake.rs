@@ -1,4 +1,4 @@
-//! How a sleeping core is woken, and a busy one left alone. Shared by all cores.
+//! Wake-ups of sleeping cores; a busy one is left alone. Shared by all cores.
 //!
 //! The rule, on both sides a store, a full fence, a load (Dekker's): a sender pushes its messages,
 //! fences, then reads `sleeping`; a core sets `sleeping`, fences, then looks at its rings once

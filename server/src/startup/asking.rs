@@ -1,5 +1,5 @@
-//! How a machine that is no node yet talks at the ports for nodes, and answers there: both sides
-//! prove that they have the cluster's token first. It blocks, and says nothing of the token itself.
+//! The talk of a machine that is no node yet, at the ports for nodes: both sides prove that they
+//! have the cluster's token first. It blocks, and says nothing of the token itself.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -11,10 +11,10 @@ use replication::link::proof::{
     Exchange, Greeting, Key, Kind, ONLY_ASKS, PROOFS_BYTES, REFUSAL, Side, take,
 };
 
-use super::identity::random;
 use super::talks::Talk;
 use crate::config::cluster::Token;
 use crate::links::{FOR_NODES, is_of_client};
+use crate::storage::identity::random;
 
 /// Between two rounds of questions, and of looks at who has come.
 pub const ASK_PERIOD: Duration = Duration::from_millis(300);

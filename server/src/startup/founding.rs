@@ -11,14 +11,14 @@ use std::time::Instant;
 use replication::group::NodeId;
 use replication::link::meeting::Answer;
 
-use super::StartError;
 use super::asking::{ASK_PERIOD, AskError, Asked, Found, LOOK_PERIOD, ask_cluster, hear};
-use super::identity::{Identity, random};
 use super::reception::Reception;
 use super::talks::{Talk, Talks};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, address_of};
 use crate::runtime::supervisor;
+use crate::storage::error::StartError;
+use crate::storage::identity::{Identity, random};
 
 type Answers = Vec<(String, Result<Option<Found>, AskError>)>;
 

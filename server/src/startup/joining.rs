@@ -16,15 +16,15 @@ use replication::link::meeting::{Answer, Question, Welcome};
 use replication::link::proof::{Keys, id_of_founders};
 use replication::version::{Version, Versions};
 
-use super::StartError;
 use super::asking::{ASK_PERIOD, AskError, Asked, Found, LOOK_PERIOD, Reply, ask, hear};
-use super::identity::Identity;
 use super::own_address::{OwnAddress, found, is_own};
 use super::reception::Reception;
 use super::talks::{Talk, Talks};
 use crate::config::Config;
 use crate::config::join::Join;
 use crate::runtime::supervisor;
+use crate::storage::error::StartError;
+use crate::storage::identity::Identity;
 
 /// Who has not asked for so long is not there.
 const MET_MAX: Duration = Duration::from_secs(5);

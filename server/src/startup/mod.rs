@@ -3,39 +3,14 @@
 //! - [`reception`]: clients that come before it is ready.
 //! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
 //!   id. [`asking`]: whom they ask, and [`talks`]: with whoever connects.
-//! - [`identity`]: whose directory this is; [`origin`]: whether it is a copy; [`acquaintances`]:
-//!   whom it has met.
-//! - [`checkpoints`]: shards from checkpoints; [`checkpoint_files`]: where those lie.
-//! - [`recovery`]: shards from logs. [`segments`]: where those lie; [`readers`] read them;
-//!   [`newest`]: whether all are there; [`replay`]: which entries take effect; [`appliers`] apply
-//!   them. [`progress`]: how far it is.
-//! - [`rebuild`]: one shard again, while the server runs; [`rebuild_files`]: from what.
-//! - [`alone`]: a survivor goes on without a majority; a copy becomes a server of its own.
-//! - [`repair`]: a directory whose logs lack their ends serves again.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores.
 
-pub mod acquaintances;
-pub mod alone;
-pub mod appliers;
 pub mod asking;
-pub mod checkpoint_files;
-pub mod checkpoints;
 pub mod founding;
-pub mod identity;
 pub mod joining;
-pub mod newest;
-pub mod origin;
 pub mod own_address;
-pub mod progress;
-pub mod readers;
-pub mod rebuild;
-pub mod rebuild_files;
 pub mod reception;
-pub mod recovery;
-pub mod repair;
-pub mod replay;
-pub mod segments;
 pub mod space;
 pub mod starts;
 pub mod talks;
@@ -52,25 +27,25 @@ use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
 use replication::log::{LogIdentity, Tail};
 
-use crate::checkpoint::files::Files;
 use crate::config::{Config, Durability};
-use crate::core::host::Host;
 use crate::core::{Core, CoreStart};
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
+use crate::machine::host::Host;
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, list_segments, remove_file};
 use crate::runtime::signals::Signals;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
-use acquaintances::Noted;
-use identity::Identity;
-use newest::Newest;
+use crate::storage::acquaintances::Noted;
+use crate::storage::catalogue::Files;
+use crate::storage::error::StartError;
+use crate::storage::identity::{self, Identity, random_seeds};
+use crate::storage::newest::{Newest, next_incarnation};
+use crate::storage::recovery::{self, Recovered};
+use crate::storage::replay::{self, Replayed};
+use crate::storage::segments::{core_directories, create_first_segment};
+use crate::storage::{checkpoint_files, origin};
 use reception::{Hearing, Reception};
-use recovery::Recovered;
-use replay::Replayed;
-use segments::{core_directories, create_first_segment};
-
-pub type StartError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Result<(), StartError> {
@@ -151,7 +126,7 @@ fn open_directory(config: &mut Config, chance: [u64; 4]) -> Result<Opened, Start
     let mut prepared = Prepared::from_directory(config, chance)?;
     settle_election_timeout(config, prepared.identity.as_mut(), alone_since)?;
     if let Some(identity) = &mut prepared.identity {
-        let incarnation = starts::next_incarnation(&prepared.recovered.tails);
+        let incarnation = next_incarnation(&prepared.recovered.tails);
         let begun = identity.begin_start(&config.dir, incarnation, chance[1] as u32);
         begun.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()))?;
     }
@@ -178,7 +153,7 @@ fn adopt_copy(lock: &mut DataLock, directory: &Path, tails: &[Tail]) -> Result<(
 fn settle_io(config: &mut Config) -> Result<Io, StartError> {
     // The ring of each core takes one.
     provide_descriptors(config.cores, false)?;
-    let io = runtime::probe::settle_io(config.io, config.cores)?;
+    let io = runtime::choice::settle_io(config.io, config.cores)?;
     config.io = Some(io);
     Ok(io)
 }
@@ -216,7 +191,7 @@ fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
 
 /// A process that reaches the limit of its container is killed, whatever it was doing.
 fn tell_memory_limit(config: &Config) {
-    let Some(limit_bytes) = crate::memory::limit_bytes() else { return };
+    let Some(limit_bytes) = crate::process::limit_bytes() else { return };
     let mb = |bytes: u64| bytes / 1_000_000;
     if config.maxmemory_bytes == 0 || config.maxmemory_bytes > limit_bytes / 4 * 3 {
         tracing::warn!(
@@ -445,18 +420,4 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
         signals: Some(signals),
         ..runtime::Config::default()
     }
-}
-
-/// Keys of the hash function and of chance: clients must not be able to guess them.
-fn random_seeds() -> Result<[u64; 4], StartError> {
-    use std::io::Read;
-    let mut bytes = [0u8; 32];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut bytes))
-        .map_err(|e| format!("cannot read /dev/urandom: {e}"))?;
-    let mut seeds = [0u64; 4];
-    for (seed, chunk) in seeds.iter_mut().zip(bytes.chunks_exact(8)) {
-        *seed = chunk.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
-    }
-    Ok(seeds)
 }

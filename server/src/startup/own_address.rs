@@ -1,4 +1,4 @@
-//! Where others reach a machine that wants to become a node. Many systems have its own name at a
+//! The address of a machine that wants to become a node. Many systems have its own name at a
 //! loopback address, where only the machine itself is.
 
 use std::io::{Error, ErrorKind, Result};

@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use super::asking::LOOK_PERIOD;
-use super::identity::Identity;
-use super::progress;
 use super::talks::{Talk, Talks};
 use crate::admin::hello::{Hello, hello_early};
 use crate::admin::session::REDIS_VERSION;
@@ -17,6 +15,8 @@ use crate::config::Config;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::signals;
 use crate::runtime::socket::{Listening, listen_early};
+use crate::storage::identity::Identity;
+use crate::storage::progress;
 
 pub struct Reception {
     talks: Talks,

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use super::StartError;
-use super::checkpoint_files::DIRECTORY;
-use super::segments::core_directories;
 use crate::checkpoint::space::segment_bytes_for;
 use crate::config::Config;
 use crate::limits::{LOG_PARTS, SEGMENTS_LEAST};
 use crate::runtime::disk::{list_files, volume_of};
+use crate::storage::checkpoint_files::DIRECTORY;
+use crate::storage::error::StartError;
+use crate::storage::segments::core_directories;
 
 /// What a directory may need, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

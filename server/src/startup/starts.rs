@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use replication::fault::{Fault, is_planted};
 use replication::group::{GroupStart, Vote};
-use replication::ids::{Incarnation, Index, ShardId, Term};
+use replication::ids::{Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
 use replication::log::{LogIdentity, LogWriter, Tail};
 use replication::release::resolve::Ending;
 
 use crate::config::Config;
-use crate::core::host::Host;
-use crate::core::{CoreStart, home_of};
-
-use super::recovery::Recovered;
+use crate::core::CoreStart;
+use crate::machine::host::Host;
+use crate::placement::home_of;
+use crate::storage::newest::next_incarnation;
+use crate::storage::recovery::Recovered;
 
 /// The votes of the groups, in whichever logs they lie.
 pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
@@ -25,13 +26,6 @@ pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
         }
     }
     votes
-}
-
-/// Of a start behind these logs.
-pub fn next_incarnation(tails: &[Tail]) -> Incarnation {
-    let highest = tails.iter().map(|tail| tail.incarnation).max().unwrap_or_default();
-    let kept = highest.0 > 0 && is_planted(Fault::IncarnationKept);
-    Incarnation(highest.0 + u64::from(!kept))
 }
 
 /// What each core starts with. `log_identity` names the node whose logs these are (its `core` is of

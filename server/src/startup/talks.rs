@@ -14,7 +14,7 @@ use replication::link::proof::Exchange;
 use crate::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
 use crate::admin::session::check_password;
 use crate::config::Config;
-use crate::dispatch::local::is_of_a_browser;
+use crate::resp::is_of_a_browser;
 use crate::resp::parser::{ParseLimits, Parsed, Parser};
 use crate::runtime::socket::{Listening, listen_early};
 

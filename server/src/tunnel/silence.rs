@@ -9,10 +9,7 @@ use std::collections::BTreeMap;
 
 use replication::group::NodeId;
 
-use crate::core::Core;
-use crate::core::message::Message;
 use crate::limits::TUNNEL_SILENCE_NS_MAX;
-use crate::replica::serving::Serving;
 
 /// When other nodes were heard, as long as this one leads.
 #[derive(Default)]
@@ -29,41 +26,12 @@ struct Heard {
 
 impl Silences {
     /// Notes when a node was heard last. Returns whether its clients are to be let go of now.
-    fn note(&mut self, node: NodeId, heard_ns: Option<u64>, now_ns: u64) -> bool {
+    pub(crate) fn note(&mut self, node: NodeId, heard_ns: Option<u64>, now_ns: u64) -> bool {
         let heard = self.nodes.entry(node).or_insert(Heard { at_ns: now_ns, let_go: false });
         if let Some(at_ns) = heard_ns.filter(|at_ns| *at_ns > heard.at_ns) {
             *heard = Heard { at_ns, let_go: false };
         }
         let silent = now_ns.saturating_sub(heard.at_ns) > TUNNEL_SILENCE_NS_MAX;
         silent && !std::mem::replace(&mut heard.let_go, true)
-    }
-}
-
-impl Core {
-    /// Looks for nodes that have fallen silent.
-    pub(crate) fn watch_silences(&mut self) {
-        if !self.is_coordinator() || !self.replicas.is_grouped() {
-            return;
-        }
-        if !matches!(self.replicas.serving, Serving::Everything) {
-            return self.tunnels.silences.nodes.clear();
-        }
-        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
-            let heard_ns = self.links.heard_ns(node);
-            if !self.tunnels.silences.note(node, heard_ns, self.now.mono_ns) {
-                continue;
-            }
-            for core in self.other_cores() {
-                self.send_message(core, Message::Silent { node });
-            }
-            self.let_go_of(node);
-        }
-    }
-
-    pub(crate) fn let_go_of(&mut self, node: NodeId) {
-        let clients = self.dismiss_tunnelled(|speaker| speaker == node);
-        if clients > 0 {
-            tracing::warn!(node = node.0, clients, "silent: its clients are let go of");
-        }
     }
 }

@@ -1,10 +1,10 @@
 //! The server as a program of the release before: of what members of a cluster say to each other it
 //! applies the first version only. For tests of upgrades with real processes.
 
-use server::config::flags::Flags;
-use server::startup::{self, StartError};
-
 use replication::version::Versions;
+use server::config::flags::Flags;
+use server::startup;
+use server::storage::error::StartError;
 
 fn main() -> Result<(), StartError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();

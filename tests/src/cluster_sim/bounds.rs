@@ -96,8 +96,8 @@ fn pass(world: &mut World, ns: u64) {
     world.run_for(ns).unwrap();
 }
 
-pub fn seen(machine: &Machine) -> server::replica::seen::Seen {
-    machine.node().and_then(|node| node.core(0).see_replica(0)).expect("it runs")
+pub fn seen(machine: &Machine) -> server::core::seen::Seen {
+    machine.node().and_then(|node| node.core(0).see().replica(0)).expect("it runs")
 }
 
 /// What client 0 of a follower has at the primary at most, commands and bytes, while that does not
@@ -119,7 +119,7 @@ fn fill_tunnel(value_bytes: usize, commands: usize) -> (usize, usize) {
     for _ in 0..100 {
         pass(&mut world, MS);
         let core = world.machines[follower].node().expect("it runs").core(0);
-        for (count, bytes) in core.see_passed_on() {
+        for (count, bytes) in core.see().passed_on() {
             (most, most_bytes) = (most.max(count), most_bytes.max(bytes));
         }
     }
@@ -229,9 +229,9 @@ fn a_leader_keeps_so_many_bytes_in_memory_for_who_is_away() {
     };
     world.run_until(PATIENCE_NS, "all that it lacked", has_all).unwrap();
     let core = world.machines[leader].node().expect("it runs").core(0);
-    let from_log = core.see_bytes_from_log() as usize;
+    let from_log = core.see().bytes_from_log() as usize;
     assert!(from_log > VALUES * VALUE_BYTES / 4, "{from_log} bytes");
-    assert_eq!(core.see_checkpoints_received(), 0);
+    assert_eq!(core.see().checkpoints_received(), 0);
 }
 
 /// The leader hears late, and all at once, that much is on the others' disks.

@@ -66,11 +66,11 @@ impl World {
         self.audit()?;
         for machine in &self.machines {
             let Some(node) = machine.node() else { continue };
-            let seen = (0..node.cores()).map(|core| node.core(core).see_checkpoints_received());
+            let seen = (0..node.cores()).map(|core| node.core(core).see().checkpoints_received());
             self.outcome.received += seen.sum::<u64>();
-            let read = (0..node.cores()).map(|core| node.core(core).see_bytes_from_log());
+            let read = (0..node.cores()).map(|core| node.core(core).see().bytes_from_log());
             self.outcome.log_bytes += read.sum::<u64>();
-            let gone = (0..node.cores()).map(|core| node.core(core).see_keys_gone().0);
+            let gone = (0..node.cores()).map(|core| node.core(core).see().keys_gone().0);
             self.outcome.expired += gone.sum::<u64>();
         }
         self.history.note(self.now_ns, || "all start again".into());
@@ -117,10 +117,10 @@ impl World {
     /// only once their logs are: it takes long.
     fn are_equal(&self) -> bool {
         self.is_same_of_all(|node, core, shard| {
-            let seen = node.core(core).see_replica(shard)?;
+            let seen = node.core(core).see().replica(shard)?;
             let settled = seen.applied == seen.last && seen.committed == seen.last;
             settled.then_some((seen.term, seen.last))
-        }) && self.is_same_of_all(|node, core, shard| node.core(core).see_memory(shard))
+        }) && self.is_same_of_all(|node, core, shard| node.core(core).see().memory(shard))
     }
 
     /// Whether there is such a thing of each shard, and all members' are the same.

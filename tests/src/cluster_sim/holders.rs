@@ -7,8 +7,8 @@
 //! ahead of that: they apply what a majority has, and the primary releases it once its own disk has
 //! it too. What the same pipeline wrote before must be there as well, and is not looked at.
 
-use server::replica::seen::Seen;
-use server::replica::standing::Standing;
+use server::core::seen::Seen;
+use server::replica::shard::Standing;
 
 use super::client::Asked;
 use super::operation::Operation;
@@ -36,7 +36,7 @@ impl World {
         let released = |shard| {
             let seen = self.machines.iter().filter_map(|machine| {
                 let core = machine.node()?.core(machine.home_of(shard));
-                core.see_replica(shard)
+                core.see().replica(shard)
             });
             let serves = |seen: &Seen| matches!(seen.standing, Standing::Serving { .. });
             // Who serves comes first.
@@ -50,7 +50,7 @@ impl World {
         let mut serving = self.machines.iter().filter_map(|machine| {
             let node = machine.node()?;
             let terms = self.shards().map(|shard| {
-                let seen = node.core(machine.home_of(shard)).see_replica(shard)?;
+                let seen = node.core(machine.home_of(shard)).see().replica(shard)?;
                 match seen.standing {
                     Standing::Serving { term } => Some(term.0),
                     _ => None,

@@ -14,10 +14,10 @@ use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::version::Version;
 use server::config::Config;
 use server::config::cluster::Cluster;
-use server::core::home_of;
-use server::core::io::ConnId;
-use server::links::identity::{Acquaintances, Remembered};
-use server::startup::identity::owed_ms;
+use server::machine::acquaintances::{Acquaintances, Remembered};
+use server::machine::io::ConnId;
+use server::placement::home_of;
+use server::storage::identity::owed_ms;
 
 use super::plan::Plan;
 use super::spoiling::Spoiling;

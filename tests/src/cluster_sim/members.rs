@@ -4,7 +4,7 @@
 use replication::group::roster::{Duty, Known, Roster};
 use replication::group::{NodeId, Role};
 use server::config::cluster::{Cluster, NODES_MAX};
-use server::replica::members::MembersOrder;
+use server::mesh::members::MembersOrder;
 
 use super::machine::Machine;
 use super::world::{Event, World};
@@ -19,13 +19,13 @@ impl World {
     pub fn members(&self) -> Vec<usize> {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
         let Some(node) = newest else { return Vec::new() };
-        let nodes = node.core(0).roster().nodes.iter();
+        let nodes = node.core(0).see().roster().nodes.iter();
         nodes.map(|known| known.node.0 as usize - 1).collect()
     }
 
     fn newest_leader(&self) -> Option<usize> {
         let term = |machine: &Machine| {
-            let seen = machine.node()?.core(0).see_replica(0)?;
+            let seen = machine.node()?.core(0).see().replica(0)?;
             (seen.role == Role::Leader).then_some((seen.term, machine.number))
         };
         self.machines.iter().filter_map(term).max().map(|(_, number)| number)
@@ -54,7 +54,7 @@ impl World {
         let Some(number) = self.joining else { return Ok(()) };
         let directory = self.machines[number].directory();
         let welcomes = self.machines.iter().filter_map(|machine| machine.node());
-        let welcome = welcomes.filter_map(|node| node.core(0).welcome(directory)).next();
+        let welcome = welcomes.filter_map(|node| node.core(0).see().welcome(directory)).next();
         if let Some(cluster) = welcome {
             if cluster.node != NodeId(number as u64 + 1) {
                 return Err(format!("machine {number} got the number {:?}", cluster.node));
@@ -104,7 +104,7 @@ impl World {
     /// Whether the newest leader has each node where it is.
     fn are_addresses_known(&self) -> bool {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
-        newest.is_some_and(|node| self.are_there(node.core(0).roster()))
+        newest.is_some_and(|node| self.are_there(node.core(0).see().roster()))
     }
 
     fn are_there(&self, roster: &Roster) -> bool {
@@ -138,7 +138,7 @@ impl World {
         let Some(first) = members.first().and_then(|machine| self.machines[*machine].node()) else {
             return false;
         };
-        let Some(goal) = first.core(0).see_members(0) else { return false };
+        let Some(goal) = first.core(0).see().members(0) else { return false };
         let full = members.len() >= NODES_MAX;
         let settled = (self.joining.is_none() || full)
             && self.to_replace == 0
@@ -149,7 +149,7 @@ impl World {
             && members.iter().all(|machine| {
                 let Some(node) = self.machines[*machine].node() else { return false };
                 let home = &self.machines[*machine];
-                let of_group = |shard| node.core(home.home_of(shard)).see_members(shard);
+                let of_group = |shard| node.core(home.home_of(shard)).see().members(shard);
                 self.shards().all(|shard| of_group(shard).is_some_and(|own| own.is_as(goal)))
             })
     }

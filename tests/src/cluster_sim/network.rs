@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use server::core::io::{ConnId, OsError};
+use server::machine::io::{ConnId, OsError};
 
 use super::machine::Machine;
 use super::wires::{End, Parcel};

@@ -3,9 +3,9 @@
 
 use engine::rng::Rng;
 use replication::group::Role;
-use server::core::io::ConnId;
-use server::replica::seen::Seen;
-use server::replica::standing::Standing;
+use server::core::seen::Seen;
+use server::machine::io::ConnId;
+use server::replica::shard::Standing;
 
 use super::machine::State;
 use super::wires::Parcel;
@@ -156,12 +156,12 @@ impl World {
         let Some(node) = own.node_mut() else { return Ok(()) };
         node.disk.set_full(full);
         let rebuilding = |node: &Node| {
-            (0..shards).filter(|shard| is_rebuilding(node.core(core).see_replica(*shard))).count()
+            (0..shards).filter(|shard| is_rebuilding(node.core(core).see().replica(*shard))).count()
         };
         let rebuilding_before = rebuilding(node);
-        let before = node.core(core).see_handover();
+        let before = node.core(core).see().handover();
         let effects = node.turn(core, began_ns);
-        let after = node.core(core).see_handover();
+        let after = node.core(core).see().handover();
         self.outcome.rebuilds += rebuilding(node).saturating_sub(rebuilding_before);
         if core == 0 {
             self.outcome.hand_overs += after.done - before.done;
@@ -170,7 +170,7 @@ impl World {
         let spins = matches!(effects[..], [Effect::Wake(at_ns)] if at_ns <= began_ns);
         own.spins = if spins { own.spins + 1 } else { 0 };
         if own.spins > SPINS_MAX {
-            let why = self.machines[machine].node().map(|node| node.core(core).see_wakes());
+            let why = self.machines[machine].node().map(|node| node.core(core).see().wakes());
             let node = machine + 1;
             return Err(format!("node {node} wants turn after turn, and does nothing: {why:?}"));
         }
@@ -298,7 +298,7 @@ impl World {
         let own = &mut self.machines[machine];
         let State::Up(node) = &own.state else { return Ok(()) };
         let core = node.core(own.home_of(shard));
-        let Some(seen) = core.see_replica(shard) else {
+        let Some(seen) = core.see().replica(shard) else {
             return Err("a node of a cluster without a replica".into());
         };
         self.outcome.terms = self.outcome.terms.max(seen.term.0);
@@ -313,7 +313,7 @@ impl World {
         }
         let now_at = (own.start, seen.applied.0);
         if own.compared[place] != now_at
-            && let Some((index, digest)) = core.see_memory(shard)
+            && let Some((index, digest)) = core.see().memory(shard)
         {
             own.compared[place] = now_at;
             let known = *self.digests.entry((shard, index.0)).or_insert(digest);

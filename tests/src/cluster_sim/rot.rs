@@ -3,7 +3,7 @@
 //! operator takes it out, and another machine joins. It never has what the others have not.
 
 use replication::group::NodeId;
-use server::replica::members::MembersOrder;
+use server::mesh::members::MembersOrder;
 
 use super::machine::State;
 use super::world::{Event, World};

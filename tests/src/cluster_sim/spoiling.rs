@@ -72,7 +72,7 @@ impl World {
         let failed = |machine: &Machine| {
             let node = machine.node();
             node.is_some_and(|node| {
-                (0..node.cores()).any(|core| node.core(core).see_checkpoint_failed())
+                (0..node.cores()).any(|core| node.core(core).see().checkpoint_failed())
             })
         };
         let members = self.members();
@@ -115,7 +115,7 @@ mod tests {
         }
         let last = |machine: usize| {
             let node = world.machines[machine].node()?;
-            node.core(0).see_replica(0).map(|seen| seen.last)
+            node.core(0).see().replica(0).map(|seen| seen.last)
         };
         if last(2) >= last(0).min(last(1)) {
             return Ok(None);
@@ -147,6 +147,6 @@ mod tests {
     }
 
     fn received_by(node: &Node) -> u64 {
-        (0..node.cores()).map(|core| node.core(core).see_checkpoints_received()).sum()
+        (0..node.cores()).map(|core| node.core(core).see().checkpoints_received()).sum()
     }
 }

@@ -5,7 +5,7 @@
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::version::{Version, Versions};
-use server::replica::members::MembersOrder;
+use server::mesh::members::MembersOrder;
 
 use super::plan::Plan;
 use super::world::{Event, World};
@@ -143,7 +143,7 @@ impl World {
     pub fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
         let own = &mut self.machines[machine];
         let core = own.home_of(shard);
-        let seen = own.node().and_then(|node| node.core(core).see_version(shard));
+        let seen = own.node().and_then(|node| node.core(core).see().version(shard));
         let Some(version) = seen else { return Ok(()) };
         let applied = own.config.applied;
         if !applied.contains(version) {
@@ -169,7 +169,7 @@ impl World {
             let Some(node) = self.machines[machine].node() else { continue };
             for shard in self.shards() {
                 let core = node.core(self.machines[machine].home_of(shard));
-                let version = core.see_version(shard);
+                let version = core.see().version(shard);
                 let raised = self.upgrades.raised;
                 if self.plan.upgrades && version != Some(raised) {
                     let node = NodeId(machine as u64 + 1);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use server::core::io::ConnId;
+use server::machine::io::ConnId;
 
 /// Who is at an end of a wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -338,9 +338,9 @@ impl World {
             Some(node) => {
                 let home = |shard| node.core(machine.home_of(shard));
                 let seen = self.shards().filter_map(|shard| {
-                    let members = home(shard).see_members(shard)?;
+                    let members = home(shard).see().members(shard)?;
                     let (voters, learners) = (&members.voters, &members.learners);
-                    let seen = home(shard).see_replica(shard)?;
+                    let seen = home(shard).see().replica(shard)?;
                     let duties =
                         members.roster.nodes.iter().map(|known| (known.node.0, known.duty));
                     let duties: Vec<_> = duties.collect();

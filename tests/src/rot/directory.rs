@@ -6,9 +6,9 @@ use std::path::Path;
 use replication::link::hello::DirectoryId;
 use replication::log::segment::file_name;
 use server::runtime::disk::DataLock;
-use server::startup::checkpoint_files;
-use server::startup::identity::Identity;
-use server::startup::recovery::recover_directory;
+use server::storage::checkpoint_files;
+use server::storage::identity::Identity;
+use server::storage::recovery::recover_directory;
 
 use super::image::{Ending, Image, SHARDS, State, hasher, state};
 use super::map::{Kind, flips_thinned};

@@ -338,7 +338,7 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     hand.settle();
     assert_eq!(hand.replies(0), KEYS + 1);
     hand.send(0, words(&format!("CONFIG SET maxmemory {LIMIT_BYTES}")));
-    let evicted = |hand: &Hand| hand.node.core(0).see_keys_gone().1 as usize;
+    let evicted = |hand: &Hand| hand.node.core(0).see().keys_gone().1 as usize;
     let (mut before, mut waited, mut turns) = (evicted(&hand), 0, 0);
     loop {
         hand.turn(0);
@@ -393,7 +393,7 @@ fn commands_that_need_memory_evict_beside_the_turns_own() {
     assert_eq!(hand.replies(0), keys + 1);
     hand.send(0, words("CONFIG SET maxmemory 200000"));
     hand.turn(0);
-    let evicted = |hand: &Hand| hand.node.core(0).see_keys_gone().1 as usize;
+    let evicted = |hand: &Hand| hand.node.core(0).see().keys_gone().1 as usize;
     assert_eq!(evicted(&hand), EVICTED_PER_TURN_MAX);
     let commands = 100;
     (0..commands).for_each(|n| hand.send(0, words(&format!("SET new:{n} x"))));

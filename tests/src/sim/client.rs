@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use server::core::io::ConnId;
+use server::machine::io::ConnId;
 
 use super::workload::Operation;
 

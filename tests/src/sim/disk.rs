@@ -13,13 +13,10 @@ use replication::log::record::HEADER_BYTES;
 use replication::log::segment::SegmentHeader;
 use replication::log::walk::walk_segment;
 use replication::log::{BlockBuffer, LogOperation, SegmentSource};
-use server::core::storage::StorageOperation;
-use server::replica::catchup::LogPieceOrder;
-use server::replica::names::LookUpOrder;
-use server::replica::rebuild::RebuildOrder;
-use server::replica::receiving::VerifyOrder;
-use server::replica::transfer::PieceOrder;
-use server::startup::newest::Newest;
+use server::storage::newest::Newest;
+use server::storage::orders::{
+    LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation, VerifyOrder,
+};
 
 use super::files::Files;
 

@@ -1,12 +1,12 @@
 //! The virtual directory of checkpoints: what is in each file, and what of it a power cut may take.
 
-use replication::checkpoint::file::{PAGE_BYTES, STAMP_AT};
-use server::replica::transfer::Piece;
 use std::collections::BTreeMap;
 
 use engine::rng::Rng;
+use replication::checkpoint::file::{PAGE_BYTES, STAMP_AT};
 use replication::checkpoint::{CheckpointSource, FileOperation};
-use server::startup::checkpoints::CheckpointDirectory;
+use server::storage::checkpoints::CheckpointDirectory;
+use server::storage::orders::Piece;
 
 /// Bytes of a piece: some blocks, so that even small files go in several.
 pub const PIECE_BYTES: usize = 8192;

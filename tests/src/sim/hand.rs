@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine::rng::Rng;
 use engine::slot::{shard_of_slot, slot_of};
 use server::config::Config;
-use server::core::io::ConnId;
+use server::machine::io::ConnId;
 
 use super::client::{Reply, parse};
 use super::disk::Disk;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use server::dispatch::log_done::LogDone;
-use server::replica::names::LookUpOrder;
+use server::storage::orders::{LogDone, LookUpOrder};
 
 #[derive(Clone, Debug, Default)]
 pub struct Hosts(Arc<Mutex<BTreeMap<String, SocketAddr>>>);

@@ -16,26 +16,24 @@ use replication::link::hello::DirectoryId;
 use replication::log::recovery::read_chain;
 use replication::log::{LogIdentity, Tail, recover};
 use replication::release::resolve::Placed;
-use server::checkpoint::files::Files;
 use server::config::Config;
 use server::config::cluster::Cluster;
 use server::core::Core;
-use server::core::host::Host;
-use server::core::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
-use server::core::message::Message;
-use server::core::storage::StorageOperation;
-use server::dispatch::log_done::LogDone;
-use server::links::identity::{Acquaintances, Remembered};
-use server::replica::handover::FailoverOrder;
-use server::replica::members::MembersOrder;
-use server::replica::rebuild::{RebuildOrder, Rebuilt};
-use server::startup::checkpoints::{CheckpointDirectory, LoadPlan};
-use server::startup::identity::Identity;
-use server::startup::newest::Newest;
-use server::startup::rebuild::{apply_logs, load_checkpoint};
-use server::startup::recovery::{Recovered, check_released};
-use server::startup::replay::{Bases, EntryStream, apply_in_order, place};
+use server::machine::acquaintances::{Acquaintances, Remembered};
+use server::machine::host::Host;
+use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use server::mesh::lead::FailoverOrder;
+use server::mesh::members::MembersOrder;
+use server::mesh::message::Message;
 use server::startup::starts::deal_out;
+use server::storage::catalogue::Files;
+use server::storage::checkpoints::{CheckpointDirectory, LoadPlan};
+use server::storage::identity::Identity;
+use server::storage::newest::Newest;
+use server::storage::orders::{LogDone, RebuildOrder, Rebuilt, StorageOperation};
+use server::storage::rebuild::{apply_logs, load_checkpoint};
+use server::storage::recovery::{Recovered, check_released};
+use server::storage::replay::{Bases, EntryStream, apply_in_order, place};
 
 use super::disk::{Available, Disk, LogSource, Reach, UnderWay};
 use super::hosts::Hosts;
@@ -307,7 +305,7 @@ impl Node {
         let mut outputs = Vec::new();
         let wake = seat.core.end_turn(&mut outputs);
         let goes_on = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
-        let forgotten = seat.core.see_forgotten_changes().filter(|_| goes_on);
+        let forgotten = seat.core.see().forgotten_changes().filter(|_| goes_on);
         assert!(forgotten.is_none(), "what changed in shard {forgotten:?} is in no entry");
         let mut effects: Vec<Effect> =
             outputs.into_iter().filter_map(|output| self.carry_out(core, output)).collect();
@@ -493,11 +491,11 @@ fn log_done(
 fn deliver(core: &mut Core, input: Waiting) {
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
     if let Waiting::Failover = input {
-        return core.obey_failover(FailoverOrder::Begin { to: None, sync_ns_max: None });
+        return core.order_failover(FailoverOrder::Begin { to: None, sync_ns_max: None });
     }
     if let Waiting::Members(order) = input {
         // It may be refused: the world looks at what comes of it.
-        let _ = core.obey_members(order);
+        let _ = core.order_members(order);
         return;
     }
     core.on_input(match &input {

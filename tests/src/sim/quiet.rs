@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use engine::rng::Rng;
 use server::config::Config;
-use server::core::io::ConnId;
+use server::machine::io::ConnId;
 
 use super::client::{Reply, parse};
 use super::disk::Disk;

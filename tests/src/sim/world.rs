@@ -8,7 +8,7 @@ use engine::settings::Policy;
 use replication::buggify;
 use replication::log::limits::SEGMENT_BYTES_MIN;
 use server::config::Config;
-use server::core::io::ConnId;
+use server::machine::io::ConnId;
 
 use super::checker::{Checker, is_refused};
 use super::client::{Asked, Client};
@@ -125,7 +125,7 @@ fn live(plan: Plan) -> Result<Outcome, String> {
     world.outcome.checkpoints = world.node.disk.files.named();
     world.outcome.popped = world.checker.popped;
     for core in 0..world.node.cores() {
-        let (expired, evicted) = world.node.core(core).see_keys_gone();
+        let (expired, evicted) = world.node.core(core).see().keys_gone();
         world.outcome.expired += expired;
         world.outcome.evicted += evicted;
     }

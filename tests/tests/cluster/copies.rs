@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use server::config::cluster::id_of_token;
-use server::startup::alone::{adopt_moved, detach};
+use server::storage::alone::{adopt_moved, detach};
 use tests::harness::cluster::TOKEN;
 use tests::harness::files::copy;
 use tests::harness::ports::Port;

@@ -239,7 +239,7 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     for place in 0..3 {
         cluster.kill(place).unwrap();
     }
-    server::startup::alone::force_quorum(cluster.directory(leader)).unwrap();
+    server::storage::alone::force_quorum(cluster.directory(leader)).unwrap();
     cluster.start_node(leader).unwrap();
     assert_eq!(cluster.leader().unwrap(), leader);
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
@@ -296,8 +296,8 @@ fn a_node_that_joined_goes_on_alone_and_takes_in_others() {
     let mut survivor = vec![machines.pop().unwrap()];
     let copy = tempfile::tempdir().unwrap();
     copy_files(survivor[0].directory.path(), copy.path());
-    server::startup::alone::force_quorum(survivor[0].directory.path()).unwrap();
-    server::startup::alone::detach(copy.path()).unwrap();
+    server::storage::alone::force_quorum(survivor[0].directory.path()).unwrap();
+    server::storage::alone::detach(copy.path()).unwrap();
     let own = Server::start(copy.path(), &["--cores", "1"]).unwrap();
     assert_eq!(own.client().unwrap().run("GET a").unwrap(), Value::bulk("1"));
     survivor[0].start_again();

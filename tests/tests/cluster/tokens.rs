@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use server::startup::alone::replace_token;
-use server::startup::identity::Identity;
+use server::storage::alone::replace_token;
+use server::storage::identity::Identity;
 use tests::harness::cluster::TOKEN;
 use tests::harness::ports::Port;
 use tests::harness::{Cluster, Server, Value};

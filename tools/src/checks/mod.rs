@@ -2,6 +2,9 @@
 //!
 //! What was over a bound when the rule came stands in [`OVER_LENGTH`]; it may only shrink.
 
+mod imports;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -24,7 +27,7 @@ const UNSAFE_FILES: &[&str] = &[
     "engine/src/value/zset/member.rs",
     "engine/tests/allocator/mod.rs",
     "server/src/glue.rs",
-    "server/src/memory.rs",
+    "server/src/process.rs",
     "tests/src/harness/server.rs",
 ];
 const UNSAFE_FOLDERS: &[&str] = &["server/src/runtime/", "benches/"];
@@ -39,11 +42,17 @@ pub fn run(root: &Path) -> Result<Vec<String>> {
     for (krate, allowed) in ARROWS {
         check_arrows(root, krate, allowed, &mut findings)?;
     }
+    let mut of_server = BTreeMap::new();
     for path in rust_files(root)? {
         let text = std::fs::read_to_string(root.join(&path))
             .with_context(|| format!("reading {}", path.display()))?;
-        check_file(&path.to_string_lossy(), &text, &mut findings);
+        let path = path.to_string_lossy();
+        check_file(&path, &text, &mut findings);
+        if let Some(file) = path.strip_prefix("server/src/").filter(|_| !path.contains("tests")) {
+            of_server.insert(file.to_owned(), text);
+        }
     }
+    imports::check(&of_server, &mut findings);
     Ok(findings)
 }
 

@@ -13,7 +13,7 @@ use replication::log::recovery::{Beyond, Verdict, decide};
 use replication::log::segment::{HeaderError, SegmentHeader, number_of};
 use replication::log::walk::{Stored, walk_segment};
 use server::runtime::disk::{SegmentFile, list_segments};
-use server::startup::segments::SegmentFiles;
+use server::storage::segments::SegmentFiles;
 
 use super::effects::describe_content;
 

@@ -6,8 +6,8 @@ use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use server::startup::alone::replace_token;
-use server::startup::identity::Identity;
+use server::storage::alone::replace_token;
+use server::storage::identity::Identity;
 
 use super::owner::write_as_owner_of;
 

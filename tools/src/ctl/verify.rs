@@ -13,14 +13,14 @@ use replication::log::{LogIdentity, Tail, recover};
 use replication::release::resolve::Content;
 use replication::version::Versions;
 use server::runtime::disk::is_copied;
-use server::startup::checkpoint_files::{DIRECTORY, inspect_checkpoints};
-use server::startup::checkpoints::LoadedShard;
-use server::startup::identity::Identity;
 use server::startup::may_be_torn;
-use server::startup::recovery::check_transactions;
-use server::startup::repair::Repaired;
-use server::startup::replay::Bases;
-use server::startup::segments::{SegmentFiles, core_directories};
+use server::storage::checkpoint_files::{DIRECTORY, inspect_checkpoints};
+use server::storage::checkpoints::LoadedShard;
+use server::storage::identity::Identity;
+use server::storage::recovery::check_transactions;
+use server::storage::repair::Repaired;
+use server::storage::replay::Bases;
+use server::storage::segments::{SegmentFiles, core_directories};
 
 use super::owner::write_as_owner_of;
 
@@ -79,7 +79,7 @@ pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<bool> {
 pub fn repair(directory: &Path, accepts_loss: bool, out: &mut dyn Write) -> Result<bool> {
     let shown = directory.display();
     write_as_owner_of(directory)?;
-    let repaired = server::startup::repair::repair(directory, accepts_loss)
+    let repaired = server::storage::repair::repair(directory, accepts_loss)
         .map_err(|error| anyhow!("{shown}: {error}"))?;
     for file in &repaired.lengthened {
         writeln!(out, "{} has its full length again", file.display())?;

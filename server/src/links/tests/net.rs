@@ -11,13 +11,14 @@ use replication::ids::{Incarnation, ShardId};
 use replication::link::proof::{Key, Keys};
 use replication::version::{Version, Versions};
 
-use super::super::connection::Stage;
-use super::super::identity::Remembered;
-use super::super::stats::LinkStats;
-use super::super::{Links, Place};
 use super::{CLUSTER, Out, directory_of};
-use crate::core::home_of;
-use crate::core::io::{ConnId, OsError, Output};
+use crate::links::Links;
+use crate::links::connection::Stage;
+use crate::links::place::Place;
+use crate::links::stats::LinkStats;
+use crate::machine::acquaintances::Remembered;
+use crate::machine::io::{ConnId, OsError, Output};
+use crate::placement::home_of;
 
 const SHARDS: usize = 7;
 /// What nodes of a cluster without a token prove to have.

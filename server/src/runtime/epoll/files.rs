@@ -15,12 +15,11 @@ use std::thread::{Builder, JoinHandle};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 
-use crate::core::io::OsError;
+use crate::machine::io::OsError;
 use crate::runtime::file::call::FileCall;
 use crate::runtime::limits::FILE_STACK_BYTES;
 use crate::runtime::processors;
-use crate::runtime::ring::Completion;
-use crate::runtime::token::Token;
+use crate::runtime::token::{Completion, Token};
 
 pub struct FileThreads {
     shared: Arc<Shared>,

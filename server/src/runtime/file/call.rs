@@ -4,15 +4,16 @@
 //! JUSTIFICATION: hands memory and names to the kernel by address.
 #![allow(unsafe_code)]
 
-use std::ffi::c_char;
+use std::ffi::{CString, c_char};
 use std::io;
-use std::os::fd::RawFd;
+use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::ptr::null;
 
 use io_uring::{opcode, squeue, types};
 
-use super::LogBuffer;
-use crate::core::io::OsError;
+use crate::machine::io::OsError;
 
 const MODE: libc::mode_t = 0o640;
 
@@ -140,4 +141,35 @@ impl FileCall {
         u32::try_from(result)
             .map_err(|_| OsError(io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)))
     }
+}
+
+/// A name within a directory, and in no other.
+pub(super) fn name_for_kernel(name: &str) -> Result<CString, OsError> {
+    if matches!(name, "" | "." | "..") || name.contains('/') {
+        return Err(OsError(libc::EINVAL));
+    }
+    CString::new(name).map_err(|_| OsError(libc::EINVAL))
+}
+
+pub(crate) fn path_for_kernel(path: &Path) -> Result<CString, OsError> {
+    CString::new(path.as_os_str().as_bytes()).map_err(|_| OsError(libc::EINVAL))
+}
+
+/// A buffer of a log write.
+///
+/// # Safety
+/// `as_ref` gives the same address and length however often it is called and wherever the value is
+/// moved, until it is dropped; nothing changes those bytes meanwhile.
+pub unsafe trait LogBuffer: AsRef<[u8]> + 'static {
+    /// Its index in `Drives::log_buffers`, if it was listed there.
+    fn registered_id(&self) -> Option<u16>;
+}
+
+/// A descriptor the ring just opened.
+///
+/// # Safety
+/// `fd` is the result of an open operation and nothing else owns it.
+pub(super) unsafe fn own(fd: u32) -> OwnedFd {
+    // SAFETY: the caller's promise.
+    unsafe { OwnedFd::from_raw_fd(fd as RawFd) }
 }

@@ -9,9 +9,8 @@ use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
-use super::call::FileCall;
-use super::{PrepareSegment, own, path_for_kernel};
-use crate::core::io::OsError;
+use super::call::{FileCall, own, path_for_kernel};
+use crate::machine::io::OsError;
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{self, AlignedBytes};
 use crate::runtime::limits::{BLOCK_BYTES, ZERO_SLICE_BYTES};
@@ -251,6 +250,21 @@ impl Prepare {
         let left = self.asked.size_bytes - offset;
         self.slice.as_ref().len().min(usize::try_from(left).unwrap_or(usize::MAX))
     }
+}
+
+/// A segment ready to be written in place: preallocated, every block written once, `header` at its
+/// beginning, durable under its name.
+pub struct PrepareSegment {
+    pub number: u64,
+    pub header: Vec<u8>,
+    /// A multiple of 4 KiB.
+    pub size_bytes: u64,
+    /// A segment of the same size that is not needed any more: becomes the new one, header apart
+    /// with its old contents, which the log's chain and incarnation tell from live ones.
+    pub recycle: Option<u64>,
+    /// Zeros go on in step with the log's writes, so that those have the disk: all are there once
+    /// so many bytes of them have been asked for. 0: at once.
+    pub within_bytes: u64,
 }
 
 #[cfg(test)]

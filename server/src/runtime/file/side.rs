@@ -1,6 +1,6 @@
-//! What a core writes beside its log: one file at a time in a directory that all cores share, as a
-//! checkpoint is. The core's log files drive it, one operation at a time; each is one call,
-//! a write that the disk takes in pieces apart.
+//! Files beside its log: one file at a time in a directory that all cores share, as a checkpoint
+//! is. The core's log files drive it, one operation at a time; each is one call, a write that the
+//! disk takes in pieces apart.
 //!
 //! JUSTIFICATION: takes over descriptors that the ring opened.
 #![allow(unsafe_code)]
@@ -8,9 +8,8 @@
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use super::call::FileCall;
-use super::{LogBuffer, name_for_kernel, own};
-use crate::core::io::OsError;
+use super::call::{FileCall, LogBuffer, name_for_kernel, own};
+use crate::machine::io::OsError;
 use crate::runtime::limits::BLOCK_BYTES;
 
 /// What a machine asks beside its log: one file at a time in `LogConfig::side_directory`, one

@@ -7,15 +7,18 @@ use tempfile::TempDir;
 
 use super::machines::Block;
 use super::{PATIENCE, config, pattern};
-use crate::core::io::{Input, Machine, Now, OsError, Output};
-use crate::runtime::config::{Config, CoreId, LogConfig, LogSync};
+use crate::machine::io::{Input, Machine, Now, OsError, Output};
+use crate::runtime::config::{Config, LogConfig, LogSync};
 use crate::runtime::disk::{
     AlignedBytes, DataLock, SegmentReader, list_segments, remove_leftovers,
 };
+use crate::runtime::driver::Drives;
 use crate::runtime::error::RuntimeError;
-use crate::runtime::file::{Done, Operation, PrepareSegment, Write};
+use crate::runtime::file::prepare::PrepareSegment;
+use crate::runtime::file::{Done, Operation, Write};
 use crate::runtime::limits::OPEN_SEGMENTS_MAX;
-use crate::runtime::threads::{Drives, start};
+use crate::runtime::shared::CoreId;
+use crate::runtime::threads::start;
 
 pub const BLOCK: usize = 4096;
 const SIZE: u64 = 3 << 20;

@@ -11,17 +11,19 @@ use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
 use super::machines::Block;
 use super::{PATIENCE, check_echo, config, config_with, connect, pattern};
-use crate::core::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use crate::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use crate::runtime::buffers::Buffers;
-use crate::runtime::config::{Config, CoreId};
+use crate::runtime::config::Config;
 use crate::runtime::connections::Connections;
+use crate::runtime::driver::Drives;
 use crate::runtime::file::{Done, Operation};
 use crate::runtime::limits::{CONNECT_NS_MAX, PEER_SILENCE_MS_MAX};
-use crate::runtime::ring::{Completion, Ring};
+use crate::runtime::ring::Ring;
+use crate::runtime::shared::CoreId;
 use crate::runtime::socket;
-use crate::runtime::threads::{Drives, Running, start};
+use crate::runtime::threads::{Running, start};
 use crate::runtime::timer::Wait;
-use crate::runtime::token::{Kind, Token};
+use crate::runtime::token::{Completion, Kind, Token};
 
 /// A connection that begins with this and a core's number goes to that core, if it is another.
 const TO: u8 = b'>';

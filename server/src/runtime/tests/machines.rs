@@ -3,11 +3,12 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::Sender;
 
-use crate::core::io::{ConnId, Input, Machine, Now, OsError, Output};
-use crate::runtime::config::CoreId;
+use crate::machine::io::{ConnId, Input, Machine, Now, OsError, Output};
 use crate::runtime::disk::AlignedBytes;
-use crate::runtime::file::{Done, LogBuffer, Operation};
-use crate::runtime::threads::Drives;
+use crate::runtime::driver::Drives;
+use crate::runtime::file::call::LogBuffer;
+use crate::runtime::file::{Done, Operation};
+use crate::runtime::shared::CoreId;
 
 /// A log buffer of the tests.
 pub struct Block {

@@ -4,10 +4,12 @@ use std::sync::mpsc::{Sender, channel};
 
 use super::machines::Block;
 use super::{PATIENCE, config, config_with};
-use crate::core::io::{Input, Machine, Now, Output};
-use crate::runtime::config::{Config, CoreId};
+use crate::machine::io::{Input, Machine, Now, Output};
+use crate::runtime::config::Config;
+use crate::runtime::driver::Drives;
 use crate::runtime::file::{Done, Operation};
-use crate::runtime::threads::{Drives, start};
+use crate::runtime::shared::CoreId;
+use crate::runtime::threads::start;
 
 /// Core 0 keeps `window` messages on their way to core 1, which sends each back, up to `total`.
 /// Both check that numbers come in order.

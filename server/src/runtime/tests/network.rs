@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use super::machines::{Echo, Event, WANTED};
 use super::{PATIENCE, check_echo, config, config_with, connect, pattern};
-use crate::core::io::OsError;
+use crate::machine::io::OsError;
 use crate::runtime::config::Config;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::threads::{Running, start};

@@ -1,4 +1,4 @@
-//! What is written beside the log, and the removal of segments.
+//! Files beside the log, and the removal of segments.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::files::{
 };
 use super::machines::Block;
 use super::pattern;
-use crate::core::io::OsError;
+use crate::machine::io::OsError;
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{FileReader, list_files, list_segments, remove_file};
 use crate::runtime::file::{Operation, SideOperation};

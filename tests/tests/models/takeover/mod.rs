@@ -170,7 +170,7 @@ impl Takeover {
                 || self.breaks(Broken::LeadsSome))
     }
 
-    /// The next step to being the primary (`server::replica::primary`).
+    /// The next step to being the primary (`server::replica::lead::primary`).
     fn advance(&self, state: &mut State, node: usize) {
         let Node { replicas, release, .. } = &mut state.nodes[node];
         let logs: Vec<_> = replicas

@@ -1,0 +1,86 @@
+//! MULTI and WATCH. EXEC is an operation of `dispatch::execution`.
+
+use engine::args::Args;
+use engine::keyspace::Space;
+
+use crate::clients::waiting_room::{Parked, WaitingRoom};
+use crate::connection::watched::WatchedKey;
+use crate::connection::{Connection, Transaction};
+use crate::context::Context;
+use crate::mesh::message::UnwatchedKey;
+use crate::store::Store;
+
+pub(crate) const DISCARDED_BECAUSE: &str = "EXECABORT Transaction discarded because of: ";
+
+pub(crate) fn multi(connection: &mut Connection) {
+    let nested = connection.transaction.is_some();
+    if !nested {
+        connection.transaction = Some(Transaction::default());
+    }
+    connection.reply(|reply| match nested {
+        true => reply.error("ERR MULTI calls can not be nested"),
+        false => reply.ok(),
+    });
+}
+
+pub(crate) fn watch(
+    context: &Context,
+    store: &mut Store,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    if connection.transaction.is_some() {
+        return connection.reply(|reply| {
+            reply.error("ERR WATCH inside MULTI is not allowed");
+        });
+    }
+    let db = connection.db;
+    for key in args.iter_from(1) {
+        if connection.watched.has(db, key) {
+            continue;
+        }
+        // A key whose time is over is gone before it is watched.
+        let unix_ms = context.now.unix_ms;
+        Space::new(&mut store.shards, &context.settings, db, unix_ms).contains(key);
+        let shard = store.shards.shard_of(key);
+        store.touch_changed(context, &[shard as u16]);
+        if let Some(held) = store.shards.get_mut(shard) {
+            let version = held.watched.watch(db, key);
+            connection.watched.add(WatchedKey { db, key: key.into(), version });
+        }
+    }
+    connection.reply_ok();
+}
+
+pub(crate) fn on_unwatch(store: &mut Store, waiting: &mut WaitingRoom, keys: Vec<UnwatchedKey>) {
+    for watched in keys {
+        let shard = store.shards.shard_of(&watched.key);
+        match store.shards.get_mut(shard) {
+            Some(held) => {
+                held.watched.unwatch(watched.db, &watched.key, watched.version);
+            }
+            None => waiting.park(shard as u16, Parked::Unwatch(vec![watched])),
+        }
+    }
+}
+
+/// Whether every watched key is as it was; the watches end. Their shards are in hand.
+pub(crate) fn watched_keys_hold(
+    context: &Context,
+    store: &mut Store,
+    connection: &mut Connection,
+) -> bool {
+    let mut hold = !std::mem::take(&mut connection.watch_lost);
+    for watched in connection.watched.take() {
+        let unix_ms = context.now.unix_ms;
+        Space::new(&mut store.shards, &context.settings, watched.db, unix_ms)
+            .contains(&watched.key);
+        let shard = store.shards.shard_of(&watched.key);
+        let same = store
+            .shards
+            .get_mut(shard)
+            .is_some_and(|held| held.watched.unwatch(watched.db, &watched.key, watched.version));
+        hold &= same;
+    }
+    hold
+}

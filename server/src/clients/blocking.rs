@@ -1,0 +1,124 @@
+//! The registration of blocked clients with the shards of their keys.
+
+use engine::args::OwnedArgs;
+use engine::command::call::Block;
+use engine::command::spec::category::SORTEDSET;
+use engine::command::table::find_command;
+use engine::keyspace::waiters::{Awaited, Waiter};
+use replication::fault::{Fault, is_planted};
+
+use super::waiting_room::{Parked, WaitingRoom};
+use crate::connection::Connection;
+use crate::connection::waiting::{BlockedCommand, Waiting};
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::store::Store;
+
+impl WaitingRoom {
+    /// A blocking command found nothing: its client waits. The shards of its keys are in hand.
+    pub(crate) fn begin_waiting(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        connection: &mut Connection,
+        block: Block,
+        command: OwnedArgs,
+    ) {
+        let Ok(spec) = find_command(command.as_args()) else { return };
+
+        if connection.ended && !is_planted(Fault::WaitsAfterEnd) {
+            // Its client said no more while the command was on its way: there is nobody to serve.
+            return connection.closing = true;
+        }
+        let awaited = if spec.categories & SORTEDSET != 0 { Awaited::ZSet } else { Awaited::List };
+        let ticket = context.next_ticket();
+        let waiter = Waiter { core: context.id, ticket, awaited };
+        for key in keys_of(&command, &block.keys).as_args().iter_from(0) {
+            let shard = store.shards.shard_of(key);
+            if let Some(held) = store.shards.get_mut(shard) {
+                held.waiters.register(connection.db, key, waiter);
+            }
+        }
+        let deadline_ns = context.deadline_after(block.timeout_ms);
+        let reason = Waiting::Key(BlockedCommand {
+            command,
+            ticket,
+            keys: block.keys,
+            awaited,
+            served_by: block.served_by,
+            deadline_ns,
+            retrying: false,
+        });
+        self.enter(connection, reason);
+    }
+
+    /// Takes a client out of every line that it stands in.
+    pub(crate) fn forget(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        db: u16,
+        blocked: &BlockedCommand,
+    ) {
+        let BlockedCommand { ticket, awaited, .. } = *blocked;
+        let waiter = Waiter { core: context.id, ticket, awaited };
+        for key in keys_of(&blocked.command, &blocked.keys).as_args().iter_from(0) {
+            let keys = OwnedArgs::from_words([key]);
+            let shard = store.shards.shard_of(key);
+            if store.shards.holds(shard) || context.is_home(shard) {
+                self.on_forget(context, store, db, &keys, waiter);
+            } else {
+                context.outbox.send(context.homes[shard], Message::Forget { db, keys, waiter });
+            }
+        }
+    }
+
+    /// A client waits no more for these keys: the next in line may be served.
+    pub(crate) fn on_forget(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        db: u16,
+        keys: &OwnedArgs,
+        waiter: Waiter,
+    ) {
+        for key in keys.as_args().iter_from(0) {
+            let shard = store.shards.shard_of(key);
+            let Some(held) = store.shards.get_mut(shard) else {
+                let keys = OwnedArgs::from_words([key]);
+                self.park(shard as u16, Parked::Forget { db, keys, waiter });
+                continue;
+            };
+            held.waiters.unregister(db, key, waiter);
+            // Of our own clients this is said while they are served, and `retry_blocked` looks at
+            // what is ready once it is done with this one.
+            held.waiters.signal(db, key);
+            if waiter.core != context.id {
+                self.wake_keys(&store.shards, &[shard as u16]);
+            }
+        }
+    }
+
+    pub(crate) fn end_key_wait(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        connection: &mut Connection,
+        blocked: &BlockedCommand,
+        error: Option<&str>,
+    ) {
+        self.forget(context, store, connection.db, blocked);
+        if let Ok(spec) = find_command(blocked.command.as_args()) {
+            context.stats.commands += 1;
+            context.measures.calls.begin(spec);
+        }
+        connection.reply(|reply| match error {
+            Some(error) => reply.error(error),
+            None => reply.null_array(),
+        });
+    }
+}
+
+fn keys_of(command: &OwnedArgs, positions: &[usize]) -> OwnedArgs {
+    OwnedArgs::from_words(positions.iter().map(|at| command.as_args().at(*at)))
+}

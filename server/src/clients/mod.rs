@@ -1,0 +1,148 @@
+//! The clients of a core. Nothing here runs a command.
+//!
+//! - [`table`]: their connections. [`ahead`]: a pipeline, read ahead. [`unread`]: output limits.
+//! - [`waiting_room`]: those that cannot go on. [`blocking`]: those of them that wait for keys.
+
+pub mod ahead;
+pub mod blocking;
+pub mod table;
+pub mod unread;
+pub mod waiting_room;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use crate::connection::Connection;
+use crate::connection::waiting::Waiting;
+use crate::context::Context;
+use crate::machine::io::ConnId;
+use crate::metrics::slowlog::SlowCommand;
+use ahead::Ahead;
+use table::Connections;
+
+#[derive(Default)]
+pub struct Clients {
+    pub connections: Connections,
+    /// Connections with something to send, and with commands to run.
+    pub dirty: Vec<ConnId>,
+    pub runnable: VecDeque<ConnId>,
+    /// The commands of the client that is served now.
+    pub ahead: Ahead,
+    last_client: u64,
+}
+
+impl Clients {
+    /// Another core ran a command of our client, and it was slow.
+    pub(crate) fn on_slow(&mut self, context: &mut Context, conn: ConnId, slow: SlowCommand) {
+        let (id, cores) = (context.id, context.config.cores);
+        if let Some(connection) = self.connections.get_mut(conn) {
+            context.measures.slowlog.push(slow, connection, id, cores);
+        }
+    }
+
+    /// A client is closed for what it does.
+    pub(crate) fn tell_of_closed(
+        &mut self,
+        context: &Context,
+        client: SocketAddr,
+        why: &'static str,
+    ) {
+        if self.connections.told_of.admits((client, why), context.now.mono_ns) {
+            let left_out = self.connections.told_of.take_left_out();
+            tracing::warn!(%client, left_out, "closed: {why}");
+        }
+    }
+
+    /// CLIENT ID: unique over all cores, as each counts on its own residue, and over all nodes,
+    /// which begin a million million apart: a client keeps it wherever its commands run.
+    pub(crate) fn next_client_id(&mut self, context: &Context) -> u64 {
+        self.last_client += 1;
+        let node =
+            if context.config.cluster.is_some() { context.node.node & NODES_MASK } else { 0 };
+        (node << NODE_SHIFT)
+            + (self.last_client - 1) * context.config.cores as u64
+            + u64::from(context.id)
+            + 1
+    }
+
+    pub(crate) fn on_accepted(
+        &mut self,
+        context: &mut Context,
+        conn: ConnId,
+        peer: SocketAddr,
+        local: SocketAddr,
+    ) {
+        context.stats.connections_received += 1;
+        let client_id = self.next_client_id(context);
+        let open = context.config.requirepass.is_none();
+        let mut connection = Connection::new(conn, client_id, peer, local, open, context.now);
+        let clients_max = context.config.maxclients.div_ceil(context.config.cores);
+        let full = self.connections.served() >= clients_max;
+        let closed = context.config.is_closed_to(peer.ip());
+        let refused = full || closed || context.draining;
+        if refused {
+            context.stats.connections_refused += 1;
+            connection.closing = true;
+        }
+        // A server that stops closes without a word, as one that does not listen any more: to say
+        // that there are too many clients would send an operator the wrong way.
+        if full && !context.draining {
+            let (out, _) = connection.replies.begin();
+            out.extend_from_slice(b"-ERR max number of clients reached\r\n");
+        } else if closed && !context.draining {
+            connection.replies.begin().0.extend_from_slice(PROTECTED);
+        }
+        self.connections.insert(connection);
+        if refused {
+            self.mark_dirty(conn);
+        }
+    }
+
+    pub(crate) fn mark_dirty(&mut self, id: ConnId) {
+        if let Some(connection) = self.connections.get_mut(id)
+            && !connection.dirty
+        {
+            connection.dirty = true;
+            self.dirty.push(id);
+        }
+    }
+
+    pub(crate) fn mark_runnable(&mut self, id: ConnId) {
+        if let Some(connection) = self.connections.get_mut(id)
+            && !connection.runnable
+        {
+            connection.runnable = true;
+            self.runnable.push_back(id);
+        }
+    }
+
+    /// The client reads. Links and connections to the primary are not looked at for that.
+    pub(crate) fn on_sent_part(&mut self, context: &Context, conn: ConnId) {
+        if let Some(connection) = self.connections.get_mut(conn) {
+            connection.taken_ns = context.now.mono_ns;
+        }
+    }
+
+    pub(crate) fn awaits_answers(&mut self, conn: ConnId) -> bool {
+        self.connections.get_mut(conn).is_some_and(|c| c.replies.expected_answers() > 0)
+    }
+
+    pub(crate) fn set_retrying(&mut self, conn: ConnId, value: bool) {
+        if let Some(connection) = self.connections.get_mut(conn)
+            && let Waiting::Key(blocked) = &mut connection.waiting
+        {
+            blocked.retrying = value;
+        }
+    }
+}
+
+/// 2^53 is the first whole number that a double cannot tell from the next.
+const NODE_SHIFT: u32 = 40;
+
+const NODES_MASK: u64 = (1 << 13) - 1;
+
+/// What Redis says begins with the same word.
+const PROTECTED: &[u8] =
+    b"-DENIED No password is set, and protected-mode is on: clients are taken \
+    from this machine only. From there say CONFIG SET requirepass, or start the server again with \
+    --protected-mode no if the network itself is closed.\r\n";

@@ -1,0 +1,224 @@
+//! The waiting room: every client whose command cannot go on, by reason and deadline.
+//!
+//! A change of state only wakes: it puts a client, a line or a shard's keys into the way out. The
+//! loop that runs commands empties that after each command and each input. So no change of state
+//! runs a command, and a woken client runs before the next command of any other.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use engine::args::{Args, OwnedArgs};
+use engine::keyspace::Shards;
+use engine::keyspace::waiters::Waiter;
+
+use super::table::Connections;
+use crate::connection::Connection;
+use crate::connection::tunnel::Until;
+use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
+use crate::machine::io::ConnId;
+use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
+use crate::placement::ShardSet;
+
+/// A place in the line for a shard of this core that is away.
+pub enum Parked {
+    /// A client of this core; its command is in its connection.
+    Client(ConnId),
+    /// A client of another core.
+    Forwarded {
+        from: u16,
+        head: ForwardedHead,
+        command: OwnedArgs,
+    },
+    /// A gathering passing through, holding the shards it has collected.
+    Gather(Box<Gather>),
+    /// Clients that gave up waiting, or watching.
+    Forget {
+        db: u16,
+        keys: OwnedArgs,
+        waiter: Waiter,
+    },
+    Unwatch(Vec<UnwatchedKey>),
+}
+
+impl Parked {
+    pub fn forwarded(from: u16, head: ForwardedHead, args: Args<'_>) -> Parked {
+        Parked::Forwarded { from, head, command: OwnedArgs::copy_of(args) }
+    }
+}
+
+/// Something that may go on.
+pub enum Woken {
+    /// A client whose reason to wait may be gone.
+    Client(ConnId),
+    /// The line of a shard that is back.
+    Line(u16),
+    /// A trip that has come back to its origin.
+    Trip(Box<Gather>),
+}
+
+#[derive(Default)]
+pub struct WaitingRoom {
+    /// Clients that wait for a key or for nodes, by ticket.
+    tickets: HashMap<u64, ConnId>,
+    /// Of those with a timeout, soonest first: monotonic nanoseconds and ticket.
+    deadlines: BTreeSet<(u64, u64)>,
+    paused: Vec<ConnId>,
+    /// Clients whose reason is looked at in each turn.
+    polled: Vec<ConnId>,
+    /// Clients that wait for the next trip, with the shards that they need.
+    pub for_trip: VecDeque<(ConnId, ShardSet)>,
+    by_shard: Vec<VecDeque<Parked>>,
+    /// The way out. Shards with keys that serve blocked clients come first.
+    woken_keys: VecDeque<u16>,
+    woken: VecDeque<Woken>,
+}
+
+impl WaitingRoom {
+    pub fn new(shard_count: usize) -> WaitingRoom {
+        let by_shard = (0..shard_count).map(|_| VecDeque::new()).collect();
+        WaitingRoom { by_shard, ..WaitingRoom::default() }
+    }
+
+    /// A client waits. The reason decides what wakes it.
+    pub fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
+        let conn = connection.id;
+        match &reason {
+            Waiting::Shard { shard, .. } => self.park(*shard, Parked::Client(conn)),
+            Waiting::Trip { needed, .. } => self.for_trip.push_back((conn, needed.clone())),
+            Waiting::Key(BlockedCommand { ticket, deadline_ns, .. })
+            | Waiting::Nodes(NodeWait { ticket, deadline_ns, .. }) => {
+                self.tickets.insert(*ticket, conn);
+                self.deadlines.extend(deadline_ns.map(|at_ns| (at_ns, *ticket)));
+            }
+            Waiting::Pause { .. } => self.paused.push(conn),
+            Waiting::Release { .. }
+            | Waiting::Publishing(_)
+            | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
+            // The answers that it waits for name the client.
+            Waiting::Tunnel { .. } | Waiting::Answer | Waiting::Nothing => {}
+        }
+        connection.waiting = reason;
+    }
+
+    /// A client waits no more. Its place in a line is skipped when the line moves.
+    pub fn leave(&mut self, connection: &mut Connection) -> Waiting {
+        let reason = std::mem::take(&mut connection.waiting);
+        match &reason {
+            Waiting::Key(BlockedCommand { ticket, deadline_ns, .. })
+            | Waiting::Nodes(NodeWait { ticket, deadline_ns, .. }) => {
+                self.tickets.remove(ticket);
+                if let Some(at_ns) = deadline_ns {
+                    self.deadlines.remove(&(*at_ns, *ticket));
+                }
+            }
+            Waiting::Pause { .. } => self.paused.retain(|conn| *conn != connection.id),
+            _ => {}
+        }
+        reason
+    }
+
+    /// The client's reason is looked at again at the end of a turn.
+    pub fn poll(&mut self, connection: &mut Connection) {
+        if !std::mem::replace(&mut connection.polled, true) {
+            self.polled.push(connection.id);
+        }
+    }
+
+    pub fn park(&mut self, shard: u16, parked: Parked) {
+        self.line(shard).push_back(parked);
+    }
+
+    pub fn line(&mut self, shard: u16) -> &mut VecDeque<Parked> {
+        &mut self.by_shard[usize::from(shard)]
+    }
+
+    /// Whether something stands in line for a shard: what comes later stands behind it.
+    pub fn has_line(&self, shard: u16) -> bool {
+        !self.by_shard[usize::from(shard)].is_empty()
+    }
+
+    /// Whether anything waits for a shard, or is about to go on.
+    pub fn awaits_shards(&self) -> bool {
+        self.has_woken()
+            || !self.for_trip.is_empty()
+            || self.by_shard.iter().any(|line| !line.is_empty())
+    }
+
+    pub fn holder_of(&self, ticket: u64) -> Option<ConnId> {
+        self.tickets.get(&ticket).copied()
+    }
+
+    /// Clients that INFO calls blocked.
+    pub fn blocked_count(&self) -> usize {
+        self.tickets.len() + self.paused.len()
+    }
+
+    pub fn next_deadline_ns(&self) -> Option<u64> {
+        self.deadlines.first().map(|(at_ns, _)| *at_ns)
+    }
+
+    /// Takes a ticket whose time is over.
+    pub fn take_overdue(&mut self, now_ns: u64) -> Option<u64> {
+        self.next_deadline_ns().filter(|at_ns| *at_ns <= now_ns)?;
+        self.deadlines.pop_first().map(|(_, ticket)| ticket)
+    }
+
+    /// A ticket whose time is over is looked at again later.
+    pub fn defer(&mut self, ticket: u64, until_ns: u64) {
+        self.deadlines.insert((until_ns, ticket));
+    }
+
+    pub fn wake(&mut self, conn: ConnId) {
+        self.woken.push_back(Woken::Client(conn));
+    }
+
+    pub fn wake_paused(&mut self) {
+        self.woken.extend(self.paused.drain(..).map(Woken::Client));
+    }
+
+    #[inline]
+    pub fn wake_polled(&mut self, connections: &mut Connections) {
+        for conn in self.polled.drain(..) {
+            if let Some(connection) = connections.get_mut(conn) {
+                connection.polled = false;
+                self.woken.push_back(Woken::Client(conn));
+            }
+        }
+    }
+
+    pub fn wake_line(&mut self, shard: u16) {
+        if self.has_line(shard) {
+            self.woken.push_back(Woken::Line(shard));
+        }
+    }
+
+    /// A trip goes first: the others may wait for the shards that it holds.
+    pub fn wake_trip(&mut self, gather: Box<Gather>) {
+        self.woken.push_front(Woken::Trip(gather));
+    }
+
+    /// Notes those of these shards in which a key has something for a blocked client.
+    #[inline]
+    pub fn wake_keys(&mut self, shards: &Shards, among: &[u16]) {
+        for &shard in among {
+            let held = shards.get(usize::from(shard));
+            if held.is_some_and(|held| held.waiters.has_ready())
+                && !self.woken_keys.contains(&shard)
+            {
+                self.woken_keys.push_back(shard);
+            }
+        }
+    }
+
+    #[inline]
+    pub fn has_woken(&self) -> bool {
+        self.woken_keys.len() | self.woken.len() != 0
+    }
+
+    pub fn next_woken_keys(&mut self) -> Option<u16> {
+        self.woken_keys.pop_front()
+    }
+
+    pub fn next_woken(&mut self) -> Option<Woken> {
+        self.woken.pop_front()
+    }
+}

@@ -1,0 +1,101 @@
+//! The timeout of a command. Where another node goes on with one that waits already, it gets what
+//! is left of its time.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::list_move::parse_timeout;
+use engine::command::spec::{CommandSpec, Timeout};
+use engine::command::table::find_command;
+use engine::number::parse_i64;
+
+/// Of a command that waits for a bounded time.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// Which of its words is the time, in milliseconds or in seconds.
+    pub place: usize,
+    in_ms: bool,
+    timeout_ms: u64,
+    /// Monotonic nanoseconds, once it has begun to wait.
+    deadline_ns: Option<u64>,
+}
+
+impl Patience {
+    /// `None` for a command that waits for nothing, for ever, or for a time that is none.
+    pub fn of(spec: &CommandSpec, args: Args<'_>) -> Option<Patience> {
+        let (in_ms, place) = match spec.timeout? {
+            Timeout::Seconds(find) => (false, find(args)?),
+            Timeout::Millis(find) => (true, find(args)?),
+        };
+        let timeout_ms = match in_ms {
+            true => u64::try_from(parse_i64(args.at(place))?).ok()?,
+            false => parse_timeout(args.at(place), 0).ok()?,
+        };
+        (timeout_ms > 0).then_some(Patience { place, in_ms, timeout_ms, deadline_ns: None })
+    }
+
+    /// It waits from now on, unless it has begun before.
+    pub fn begin(&mut self, now_ns: u64) {
+        let most_ns = self.timeout_ms.saturating_mul(1_000_000);
+        self.deadline_ns.get_or_insert(now_ns.saturating_add(most_ns));
+    }
+
+    /// What is left of its time, at least a moment, as a word; `None` if it has yet to begin.
+    pub fn rest(&self, now_ns: u64) -> Option<String> {
+        let left_ms = self.deadline_ns?.saturating_sub(now_ns).div_ceil(1_000_000).max(1);
+        Some(match self.in_ms {
+            true => left_ms.to_string(),
+            false => format!("{}.{:03}", left_ms / 1000, left_ms % 1000),
+        })
+    }
+}
+
+/// A command that waits until then, as another node is to be asked.
+pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> OwnedArgs {
+    let args = command.as_args();
+    let patience = find_command(args).ok().and_then(|spec| Patience::of(spec, args));
+    let Some(patience) = patience.map(|patience| Patience { deadline_ns, ..patience }) else {
+        return command;
+    };
+    let Some(rest) = patience.rest(now_ns) else { return command };
+    let words = args.iter_from(0).enumerate();
+    let word = |(at, word)| if at == patience.place { rest.as_bytes() } else { word };
+    OwnedArgs::from_words(words.map(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rest_of(command: &str, waited_ms: u64) -> Option<String> {
+        let words = OwnedArgs::from_words(command.split(' ').map(str::as_bytes));
+        let spec = find_command(words.as_args()).unwrap();
+        let mut patience = Patience::of(spec, words.as_args())?;
+        assert!(patience.rest(5).is_none(), "it has not begun");
+        patience.begin(7_000_000);
+        patience.begin(9_000_000_000);
+        let now_ns = 7_000_000 + waited_ms * 1_000_000;
+        let rest = with_rest(words, patience.deadline_ns, now_ns);
+        assert_eq!(rest.as_args().at(patience.place), patience.rest(now_ns)?.as_bytes());
+        let words = rest.as_args().iter_from(0).map(String::from_utf8_lossy);
+        Some(words.collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn a_command_that_has_waited_gets_what_is_left_of_its_time() {
+        for (command, rest) in [
+            ("BLPOP a 5 10", "BLPOP a 5 8.500"),
+            ("BRPOP a 2.5", "BRPOP a 1.000"),
+            ("BLMOVE a b LEFT LEFT 2", "BLMOVE a b LEFT LEFT 0.500"),
+            ("BRPOPLPUSH a b 1.501", "BRPOPLPUSH a b 0.001"),
+            ("BLMPOP 3 2 3 4 LEFT COUNT 9", "BLMPOP 1.500 2 3 4 LEFT COUNT 9"),
+            ("BZMPOP 3 1 3 MIN", "BZMPOP 1.500 1 3 MIN"),
+            ("BZPOPMAX 4 0.1", "BZPOPMAX 4 0.001"),
+            ("WAIT 3 2000", "WAIT 3 500"),
+            ("WAITAOF 1 1 100", "WAITAOF 1 1 1"),
+        ] {
+            assert_eq!(rest_of(command, 1_500).as_deref(), Some(rest), "{command}");
+        }
+        for command in ["BLPOP a 0", "BLPOP a x", "WAIT 1 0", "WAIT 1 -1", "LPOP a 5"] {
+            assert_eq!(rest_of(command, 1), None, "{command}");
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! A published message, from its client to the subscribers.
+
+use engine::args::Args;
+use engine::command::spec::CommandSpec;
+
+use super::subscriptions::Kind;
+
+/// A message and its channel.
+#[derive(Debug)]
+pub struct Publication {
+    pub kind: Kind,
+    channel_len: usize,
+    /// The channel's name, then the message.
+    bytes: Vec<u8>,
+}
+
+impl Publication {
+    pub(crate) fn of(spec: &CommandSpec, args: Args<'_>) -> Publication {
+        let kind = if spec.name == "spublish" { Kind::Shard } else { Kind::Channel };
+        let (channel, payload) = (args.at(1), args.at(2));
+        Publication { kind, channel_len: channel.len(), bytes: [channel, payload].concat() }
+    }
+
+    pub fn channel(&self) -> &[u8] {
+        &self.bytes[..self.channel_len]
+    }
+
+    pub fn payload(&self) -> &[u8] {
+        &self.bytes[self.channel_len..]
+    }
+
+    /// As bounds count it.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len() + OVERHEAD_BYTES
+    }
+}
+
+/// What a message takes on its way, beside its bytes.
+const OVERHEAD_BYTES: usize = 256;

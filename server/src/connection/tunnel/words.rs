@@ -1,0 +1,100 @@
+//! Words between nodes, among a client's commands: words that no client can send, since they name
+//! no command and are taken from another node, or from this one itself, alone.
+//!
+//! | command | what |
+//! | --- | --- |
+//! | `\0client id peer local age_ms` | whose commands follow; once, first |
+//! | `\0session db protocol name lib-name lib-ver flags` | how they are to be run from here on |
+//!
+//! Neither has a reply. Where a node has become the primary itself, what its clients had waiting is
+//! read again from their own input, with these beside `\0session`:
+//!
+//! | command | what |
+//! | --- | --- |
+//! | `\0mode on` or `off` | whether replies are wanted |
+//! | `\0say bytes` | a reply that was made already |
+//! | `\0end on`, `off` or `skip` | it was all; CLIENT REPLY as it is now |
+//!
+//! Between replies the primary says
+//!
+//! | word | what |
+//! | --- | --- |
+//! | `\0B\n` | what has no reply was not run: ask the new primary |
+//! | `\0C\n` | this client is to be closed |
+//! | `\0P\n` | a message that is no reply follows, though it may look like one |
+//! | `\0S\n` or `\0U\n` | SUBSCRIBE or its kin is done: the client listens to something, or not |
+
+use std::ops::Range;
+
+use engine::number::parse_i64;
+
+/// What a primary says last.
+pub const GO_ON: &[u8] = b"\0B\n";
+pub const CLOSE: &[u8] = b"\0C\n";
+pub const GO_ON_LETTER: u8 = b'B';
+pub const CLOSE_LETTER: u8 = b'C';
+
+/// What it says of subscriptions.
+pub const PUSH: &[u8] = b"\0P\n";
+pub const SUBSCRIBED: &[u8] = b"\0S\n";
+pub const UNSUBSCRIBED: &[u8] = b"\0U\n";
+pub const PUSH_LETTER: u8 = b'P';
+pub const SUBSCRIBED_LETTER: u8 = b'S';
+pub const UNSUBSCRIBED_LETTER: u8 = b'U';
+
+pub(crate) const CLIENT: &[u8] = b"\0client";
+pub(crate) const SESSION: &[u8] = b"\0session";
+pub(crate) const MODE: &[u8] = b"\0mode";
+pub(crate) const SAY: &[u8] = b"\0say";
+pub(crate) const END: &[u8] = b"\0end";
+
+/// Appends a command as clients send it.
+pub fn write_command<'a>(
+    out: &mut Vec<u8>,
+    words: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+) {
+    let total: usize = words.clone().map(|word| word.len() + 16).sum();
+    out.reserve(total + 16);
+    write_head(out, b'*', words.len());
+    words.for_each(|word| write_word(out, word));
+}
+
+pub fn write_word(out: &mut Vec<u8>, word: &[u8]) {
+    write_head(out, b'$', word.len());
+    out.extend_from_slice(word);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Where a word stands, as [`write_word`] wrote it, in what [`write_command`] wrote.
+pub fn find_word(command: &[u8], place: usize) -> Option<Range<usize>> {
+    let line_end = |from: usize| {
+        let rest = command.get(from..)?;
+        Some(from + rest.windows(2).position(|two| two == b"\r\n")? + 2)
+    };
+    let mut start = line_end(0)?;
+    for at in 0.. {
+        let word = line_end(start)?;
+        let bytes = parse_i64(&command[start + 1..word - 2])?;
+        let end = word + usize::try_from(bytes).ok()? + 2;
+        if at == place {
+            return Some(start..end);
+        }
+        start = end;
+    }
+    None
+}
+
+fn write_head(out: &mut Vec<u8>, kind: u8, count: usize) {
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+pub fn write_mode(out: &mut Vec<u8>, on: bool) {
+    let mode: &[u8] = if on { b"on" } else { b"off" };
+    write_command(out, [MODE, mode].into_iter());
+}
+
+pub fn write_say(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_command(out, [SAY, bytes].into_iter());
+}

@@ -1,0 +1,5 @@
+//! The state of work under way between cores: [`forwards`], [`gatherings`], [`inquiries`].
+
+pub mod forwards;
+pub mod gatherings;
+pub mod inquiries;

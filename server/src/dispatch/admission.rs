@@ -1,0 +1,310 @@
+//! Admission of a client's command: it is checked, then queued, run, or sent to its shards.
+
+use std::borrow::Cow;
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{BLOCKING, NO_AUTH, NO_MULTI, PROTECTED};
+use engine::command::table::{self, find_command, unknown_or_arity};
+use engine::error::CommandError;
+use engine::reply::Protocol;
+use replication::fault::{Fault, is_planted};
+
+use crate::admin::debug::check_protected;
+use crate::admin::pause::is_paused;
+use crate::admin::transaction::DISCARDED_BECAUSE;
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, ReplyMode};
+use crate::core::Core;
+use crate::eviction::OUT_OF_MEMORY;
+use crate::mesh::message::ForwardedHead;
+use crate::placement::ShardSet;
+use crate::pubsub::subscribe::refused_while_subscribed;
+use crate::replica::lead::Serving;
+use crate::resp::is_of_a_browser;
+use crate::tunnel::session;
+
+impl Core {
+    /// One command of a client: checked, then run here, sent to where it runs, or queued.
+    pub(crate) fn run_command(&mut self, connection: &mut Connection, args: Args<'_>) {
+        if connection.reply_mode == ReplyMode::SkipNext {
+            connection.reply_mode = ReplyMode::Skipping;
+        } else if connection.reply_mode == ReplyMode::Skipping {
+            connection.reply_mode = ReplyMode::On;
+        }
+        connection.commands_total += 1;
+        self.run_words(connection, args);
+    }
+
+    /// The same, once what CLIENT REPLY says of it is known.
+    #[inline]
+    pub(crate) fn run_words(&mut self, connection: &mut Connection, args: Args<'_>) {
+        let spec = match self.check(connection, args) {
+            Ok(spec) => spec,
+            Err(_) if session::is_inner(connection, args) => {
+                // What is replayed may be on its way to the next primary already.
+                let now = self.context.now;
+                if is_planted(Fault::ReplayOvertaken) {
+                    return session::obey(connection, args, now);
+                }
+                return connection.behind_tunnel(|c| session::obey(c, args, now));
+            }
+            Err(_) if is_of_a_browser(args.at(0)) => {
+                return connection.behind_tunnel(|connection| {
+                    self.clients.tell_of_closed(
+                        &self.context,
+                        connection.peer,
+                        "it speaks HTTP: a web page may be behind it",
+                    );
+                    connection.closing = true;
+                });
+            }
+            Err(CommandError(text)) => {
+                if let Ok(spec) = find_command(args) {
+                    self.context.measures.calls.reject(spec);
+                }
+                return self.refuse(connection, args, text);
+            }
+        };
+        connection.last_command = Some(spec);
+        if self.context.pause.is_on() && is_paused(&self.context, connection, spec) {
+            return self.postpone(connection, args);
+        }
+        if let Serving::AsReplica(_) = self.replication.replicas.serving {
+            return self.run_as_replica(connection, spec, args);
+        }
+        self.admit(connection, spec, args);
+    }
+
+    /// A command does not run, nor does the transaction that it was for: its client is told so in
+    /// its turn.
+    pub(crate) fn refuse(
+        &mut self,
+        connection: &mut Connection,
+        args: Args<'_>,
+        text: Cow<'static, [u8]>,
+    ) {
+        let text = self.fail_transaction(connection, args, text);
+        self.context.stats.errors += 1;
+        connection.behind_tunnel(|connection| {
+            connection.reply(|reply| reply.error(&text));
+        });
+    }
+
+    /// A checked command runs, goes to where it runs, or is queued.
+    #[inline]
+    pub(crate) fn admit(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.transaction.is_none() {
+            return self.dispatch(connection, spec, args);
+        }
+        if !spec.runs_inside_multi() {
+            if let Some(refusal) = self.refuse_queueing(spec) {
+                if let Some(transaction) = &mut connection.transaction {
+                    transaction.failed = true;
+                }
+                self.context.stats.errors += 1;
+                self.context.measures.calls.reject(spec);
+                return connection.reply(|reply| reply.error(refusal));
+            }
+            return self.queue_command(connection, spec, args);
+        }
+        if self.must_exec_behind(connection, spec) {
+            return self.waiting.enter(connection, Waiting::for_release(args));
+        }
+        self.dispatch(connection, spec, args);
+    }
+
+    /// Sends a checked command to where its shards are.
+    pub(crate) fn dispatch(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let exec = matches!(spec.run, Run::Server(ServerCommand::Exec | ServerCommand::Watch));
+        if self.store.shards.count() == 1 && self.store.shards.holds(0) {
+            return self.run_here(connection, spec, args, &[0]);
+        }
+        let needed = match exec {
+            true => self.store.shards_of_session_command(connection, spec, args),
+            false => self.store.shards_needed(spec, args),
+        };
+        match self.route(&needed) {
+            Route::Here => self.run_here(connection, spec, args, &needed),
+            Route::Core { core, shard } if !exec && !spec.has(BLOCKING) => {
+                self.forward(connection, (core, shard), spec, args);
+            }
+            Route::Away(shard) => {
+                let command = OwnedArgs::copy_of(args);
+                self.waiting.enter(connection, Waiting::Shard { command, shard });
+            }
+            Route::Core { shard, .. } => {
+                self.gather(connection, ShardSet::from_slice(&[shard]), args);
+            }
+            Route::Gather(needed) => self.gather(connection, needed, args),
+        }
+    }
+
+    /// Finds the command and checks what can be checked before it runs.
+    fn check(
+        &self,
+        connection: &Connection,
+        args: Args<'_>,
+    ) -> Result<&'static CommandSpec, CommandError> {
+        let spec = match find_command(args) {
+            Ok(spec) if spec.arity_fits(args.len()) => spec,
+            Ok(spec) if spec.has(PROTECTED) && args.len() > 1 => {
+                check_protected(&self.context, connection)?;
+                return Err(unknown_or_arity(args));
+            }
+            Ok(spec) => return Err(engine::error::wrong_arity(spec.full_name)),
+            Err(error) => {
+                if table::find(args.at(0)).is_some_and(|parent| parent.has(PROTECTED)) {
+                    check_protected(&self.context, connection)?;
+                    return Err(unknown_or_arity(args));
+                }
+                return Err(error);
+            }
+        };
+        if self.context.is_unauthenticated(connection) && !spec.has(NO_AUTH) {
+            return Err(CommandError::new("NOAUTH Authentication required."));
+        }
+        if spec.has(PROTECTED) {
+            check_protected(&self.context, connection)?;
+        }
+        if connection.is_subscribed()
+            && connection.protocol == Protocol::Resp2
+            && !spec.runs_while_subscribed()
+        {
+            return Err(refused_while_subscribed(spec.full_name));
+        }
+        if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe()) {
+            return Err(CommandError::new("ERR Command not allowed inside a transaction"));
+        }
+        Ok(spec)
+    }
+
+    /// Decides where a command that needs these shards runs.
+    pub(crate) fn route(&self, needed: &[u16]) -> Route {
+        if self.store.holds_all(needed) {
+            return Route::Here;
+        }
+        // Memory that is read again may take a while: what is in hand elsewhere would wait for it.
+        if self.replication.replicas.is_grouped()
+            && needed.iter().all(|shard| self.context.is_home(usize::from(*shard)))
+            && let Some(shard) =
+                needed.iter().find(|shard| self.replication.replicas.lacks_memory(**shard))
+        {
+            return Route::Away(*shard);
+        }
+        match needed {
+            [shard] if self.context.is_home(usize::from(*shard)) => Route::Away(*shard),
+            [shard] => Route::Core { core: self.context.homes[usize::from(*shard)], shard: *shard },
+            _ => Route::Gather(needed.into()),
+        }
+    }
+
+    /// Whether a command is an EXEC that has to wait.
+    pub(crate) fn must_exec_behind(&self, connection: &mut Connection, spec: &CommandSpec) -> bool {
+        let waits = connection.transaction.as_ref().is_some_and(|transaction| transaction.waits);
+        let exec = matches!(spec.run, Run::Server(ServerCommand::Exec));
+        waits && exec && connection.has_unreleased(&self.store.released)
+    }
+
+    /// Sends a command to its shard's core and keeps a place for the answer.
+    pub(crate) fn forward(
+        &mut self,
+        connection: &mut Connection,
+        (core, shard): (u16, u16),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let ticket = self.context.next_ticket();
+        connection.expect_forwarded(ticket, spec.answers_briefly(args), args.span_bytes());
+        let head = ForwardedHead {
+            spec,
+            conn: connection.id,
+            ticket,
+            key_place: args.get(1).map(|word| self.store.shards.locate(word)),
+            shard,
+            db: connection.db,
+            protocol: connection.protocol,
+            no_touch: connection.no_touch,
+            reads_replica: connection.reads_replica,
+            period: self.replication.replicas.period,
+            words: (0, 0),
+        };
+        self.context.stats.forwarded += 1;
+        self.context.outbox.add_command(core, head, args);
+    }
+
+    pub(crate) fn queue_command(
+        &mut self,
+        connection: &mut Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) {
+        let command = OwnedArgs::copy_of(args);
+        if let Some(transaction) = &mut connection.transaction {
+            transaction.waits |= spec.waits_for_nodes();
+            transaction.add(command);
+        }
+        connection.reply(|reply| reply.simple("QUEUED"));
+    }
+
+    /// A command was refused: the transaction that it is part of fails with it, and is over if it
+    /// was EXEC. Returns what is to be said.
+    pub(crate) fn fail_transaction(
+        &mut self,
+        connection: &mut Connection,
+        args: Args<'_>,
+        refusal: Cow<'static, [u8]>,
+    ) -> Cow<'static, [u8]> {
+        let Some(transaction) = &mut connection.transaction else { return refusal };
+        transaction.failed = true;
+        let exec = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Exec));
+        if !find_command(args).is_ok_and(|spec| exec(spec) && spec.arity_fits(args.len())) {
+            return refusal;
+        }
+        connection.transaction = None;
+        self.unwatch_all(connection);
+        [DISCARDED_BECAUSE.as_bytes(), &refusal].concat().into()
+    }
+
+    /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
+    /// take any amount of it, and no write while the disk is full.
+    pub(crate) fn refuse_queueing(&mut self, spec: &CommandSpec) -> Option<&'static str> {
+        if !self.make_room() {
+            return Some(OUT_OF_MEMORY);
+        }
+        self.refuse_logging(spec)
+    }
+
+    #[cold]
+    pub(crate) fn postpone(&mut self, connection: &mut Connection, args: Args<'_>) {
+        if connection.ended {
+            // Nobody waits for what it would do later.
+            return connection.closing = true;
+        }
+        self.waiting.enter(connection, Waiting::Pause { command: OwnedArgs::copy_of(args) });
+    }
+}
+
+/// Where a command runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// Its shards are all in hand (or it needs none).
+    Here,
+    /// Its only shard is at home here, but away with a gathering.
+    Away(u16),
+    /// Its only shard is at home on another core.
+    Core { core: u16, shard: u16 },
+    /// It needs shards of other cores, or several of which some are away.
+    Gather(ShardSet),
+}

@@ -1,0 +1,489 @@
+//! The one execution of a command whose shards are in hand.
+//!
+//! An operation is one command, or all commands of an EXEC. Its steps are [`Core::begin_operation`],
+//! [`Core::execute`] for each command, a fence for the reply, and [`Core::end_operation`].
+//! [`Core::run_operation`] does all of them; its caller says only where the reply goes.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{self, Block, Call, Run, ServerCommand, reply_too_long};
+use engine::command::spec::flag::{DENYOOM, TOUCHES, WRITE};
+use engine::command::spec::{CommandSpec, Frees};
+use engine::command::table::find_command;
+use engine::effect::bytes_of_words;
+use engine::error::CommandError;
+use engine::keyspace::Space;
+use engine::limits::REPLY_BYTES_MAX;
+use engine::reply::{Protocol, Reply};
+use smallvec::SmallVec;
+
+use crate::admin::transaction::{DISCARDED_BECAUSE, on_unwatch, watched_keys_hold};
+use crate::connection::Connection;
+use crate::connection::replies::{Hold, Part};
+use crate::core::Core;
+use crate::eviction::OUT_OF_MEMORY;
+use crate::limits::FORWARDED_BYTES_MAX;
+use crate::machine::io::ConnId;
+use crate::mesh::message::{ForwardedHead, Message};
+use crate::placement::ShardSet;
+use crate::replica::lead::Serving;
+use crate::replica::lead::serving::READ_ONLY;
+use crate::store::gate::Waiter;
+use crate::store::lack::refusal;
+
+/// For whom an engine command runs.
+#[derive(Clone, Copy)]
+pub struct Caller {
+    pub db: u16,
+    pub protocol: Protocol,
+    pub no_touch: bool,
+    /// Eviction could not make room: a command that may need memory is refused.
+    pub lacks_memory: bool,
+}
+
+impl Caller {
+    pub fn of(connection: &Connection) -> Caller {
+        Caller {
+            db: connection.db,
+            protocol: connection.protocol,
+            no_touch: connection.no_touch,
+            lacks_memory: false,
+        }
+    }
+}
+
+/// The destination of a reply.
+pub enum Recipient<'a> {
+    /// A client of this core.
+    Client(&'a mut Connection),
+    /// A client of another core. The reply is written to `buffer` first.
+    Remote { core: u16, head: &'a ForwardedHead, buffer: &'a mut Vec<u8> },
+}
+
+impl Recipient<'_> {
+    #[inline(always)]
+    fn caller(&self) -> Caller {
+        match self {
+            Recipient::Client(connection) => Caller::of(connection),
+            Recipient::Remote { head, .. } => {
+                let ForwardedHead { db, protocol, no_touch, .. } = **head;
+                Caller { db, protocol, no_touch, lacks_memory: false }
+            }
+        }
+    }
+
+    /// The buffer for the reply, and where the reply begins in it.
+    #[inline(always)]
+    fn begin_reply(&mut self) -> (&mut Vec<u8>, usize) {
+        match self {
+            Recipient::Client(connection) => connection.replies.begin(),
+            Recipient::Remote { buffer, .. } => (buffer, 0),
+        }
+    }
+}
+
+impl Core {
+    /// Runs a command of this core's client.
+    pub(crate) fn run_here(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        needed: &[u16],
+    ) {
+        match spec.run {
+            Run::Server(command) => self.execute_on_server(connection, command, spec, args, false),
+            _ => {
+                if let Some(block) =
+                    self.run_operation(Recipient::Client(connection), spec, args, needed)
+                {
+                    self.waiting.begin_waiting(
+                        &mut self.context,
+                        &mut self.store,
+                        connection,
+                        block,
+                        OwnedArgs::copy_of(args),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Runs an engine command as an operation of its own. A blocking command that found nothing
+    /// returns what it waits for, and has no reply.
+    #[inline(always)]
+    pub(crate) fn run_operation(
+        &mut self,
+        mut to: Recipient<'_>,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        needed: &[u16],
+    ) -> Option<Block> {
+        let lacks_memory = spec.has(DENYOOM) && !self.make_room();
+        self.begin_operation(needed);
+        let (start, block) = self.execute(&mut to, spec, args, lacks_memory);
+        match to {
+            Recipient::Client(connection) => self.hold_reply(connection, start, needed),
+            Recipient::Remote { core, head, buffer } => {
+                self.hold_answer(core, head, buffer, needed)
+            }
+        }
+        self.end_operation(needed);
+        if block.is_some() {
+            self.context.uncount(spec);
+        }
+        block
+    }
+
+    /// Runs one engine command within an operation, and counts it. Returns where its reply begins.
+    #[inline(always)]
+    pub(crate) fn execute(
+        &mut self,
+        to: &mut Recipient<'_>,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        lacks_memory: bool,
+    ) -> (usize, Option<Block>) {
+        let timing = self.context.start_timing(spec, args);
+        let who = Caller { lacks_memory, ..to.caller() };
+        let (out, start) = to.begin_reply();
+        let block = self.call_engine(spec, args, who, Reply::new(out, who.protocol));
+        if let Some(timing) = timing
+            && block.is_none()
+            && let Some(slow) = self.context.note_command(timing, spec, args)
+        {
+            match to {
+                Recipient::Client(connection) => self.context.log_slow(connection, slow),
+                Recipient::Remote { core, head, .. } => self
+                    .context
+                    .outbox
+                    .send(*core, Message::Slow { conn: head.conn, slow: Box::new(slow) }),
+            }
+        }
+        (start, block)
+    }
+
+    /// As [`Core::execute`] for a command that the server runs itself.
+    #[inline(never)]
+    pub(crate) fn execute_on_server(
+        &mut self,
+        connection: &mut Connection,
+        command: ServerCommand,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        in_exec: bool,
+    ) {
+        let timing = self.context.start_timing(spec, args);
+        connection.replied_error = false;
+        self.run_server_command(connection, command, spec, args, in_exec);
+        if let Some((question, purpose)) = self.inquiries.take_new() {
+            self.ask_everywhere(connection, question, purpose);
+        }
+        if std::mem::take(&mut connection.replied_error) {
+            self.context.stats.errors += 1;
+            self.context.measures.calls.fail(spec);
+        }
+        if let Some(slow) = timing.and_then(|timing| self.context.note_command(timing, spec, args))
+        {
+            self.context.log_slow(connection, slow);
+        }
+    }
+
+    /// An operation is over, and its reply is fenced.
+    #[inline]
+    pub(crate) fn end_operation(&mut self, needed: &[u16]) {
+        self.memory.note_memory(&self.context, &self.store, needed);
+        self.close_large_entries(needed);
+        self.waiting.wake_keys(&self.store.shards, needed);
+    }
+
+    /// Calls the function of the command's row, unless the command is refused.
+    fn call_engine(
+        &mut self,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        who: Caller,
+        mut reply: Reply<'_>,
+    ) -> Option<Block> {
+        let Run::Engine(handler) = spec.run else { return None };
+        let writes = spec.has(WRITE);
+        if writes
+            && let Some(refusal) =
+                self.refuse_logging(spec).or(who.lacks_memory.then_some(OUT_OF_MEMORY))
+        {
+            self.context.count_refused(spec);
+            reply.error(refusal);
+            return None;
+        }
+        if let Err(CommandError(refusal)) =
+            self.context.settings.entry.check_words(bytes_of_words(args))
+        {
+            self.context.count_refused(spec);
+            reply.error(&refusal);
+            return None;
+        }
+        let keeps_expired =
+            !writes && (self.context.pause.is_on() || !self.replication.decides(&self.context));
+        let mut space = Space::new(
+            &mut self.store.shards,
+            &self.context.settings,
+            who.db,
+            self.context.now.unix_ms,
+        );
+        space.notes_access = !who.no_touch || spec.has(TOUCHES);
+        space.keeps_expired = keeps_expired;
+        let mut call = Call { args, space, reply, rng: &mut self.context.rng, block: None };
+        if call::run(handler, !writes, &mut call) {
+            self.context.stats.errors += 1;
+            self.context.measures.calls.fail(spec);
+        }
+        call.block
+    }
+
+    /// Evicts what is over `maxmemory`, within bounds. False if nothing more can go.
+    #[inline]
+    pub(crate) fn make_room(&mut self) -> bool {
+        self.memory.account.limit_bytes() == 0
+            || self.memory.account.excess_bytes() == 0
+            || self.evict_for_room()
+    }
+
+    fn evict_for_room(&mut self) -> bool {
+        let has_room = self.memory.evict_for_command(&mut self.context, &mut self.store);
+        self.close_large_touched();
+        has_room
+    }
+
+    /// As [`Core::hold_reply`] for a client of another core.
+    fn hold_answer(&mut self, to: u16, head: &ForwardedHead, reply: &[u8], needed: &[u16]) {
+        let (mut fences, mut rests_on_open) = (SmallVec::<[(u16, u64); 4]>::new(), false);
+        for &shard in needed {
+            match self.store.fence_of(&self.context, shard) {
+                Some((_, true)) => rests_on_open = true,
+                Some((index, false)) => fences.push((shard, index)),
+                None => {}
+            }
+        }
+        let place = (head.conn, head.ticket);
+        let held = (rests_on_open || !fences.is_empty())
+            && self.store.gate.wait_with_answer(to, place, reply, &fences, rests_on_open);
+        if !held {
+            self.context.outbox.add_answer(to, head, reply);
+        }
+        self.context.budget.spend_answer(reply.len());
+    }
+
+    pub(crate) fn begin_operation(&mut self, needed: &[u16]) {
+        if needed.len() > 1 {
+            self.separate(needed);
+        }
+        for shard in needed {
+            if let Some(held) = self.store.shards.get_mut(usize::from(*shard)) {
+                held.begin_observing();
+            }
+        }
+    }
+
+    /// Holds the reply that begins at `start` until everything it tells is released; takes it back
+    /// if the client wants none.
+    pub(crate) fn hold_reply(
+        &mut self,
+        connection: &mut Connection,
+        mut start: usize,
+        needed: &[u16],
+    ) {
+        connection.silence(start);
+        let (id, silent) = (connection.id, connection.is_silent());
+        let Connection { replies, unreleased, .. } = connection;
+        self.for_each_fence(id, silent.then_some(unreleased), needed, |hold| {
+            start = replies.hold_from(start, hold);
+        });
+    }
+
+    /// As [`Core::hold_reply`] for a part of several replies.
+    pub(crate) fn hold_part(&mut self, connection: &mut Connection, part: Part, needed: &[u16]) {
+        let (id, silent) = (connection.id, connection.is_silent());
+        if silent {
+            connection.replies.discard_part(part);
+        }
+        let mut holds: SmallVec<[Hold; 4]> = SmallVec::new();
+        let unreleased = silent.then_some(&mut connection.unreleased);
+        self.for_each_fence(id, unreleased, needed, |hold| holds.push(hold));
+        connection.replies.hold_part(part, &holds);
+    }
+
+    /// What the client's reply has to wait for, shard by shard; for one that wants none it is
+    /// noted.
+    #[inline]
+    fn for_each_fence(
+        &mut self,
+        id: ConnId,
+        mut unreleased: Option<&mut Vec<(u16, u64)>>,
+        needed: &[u16],
+        mut hold: impl FnMut(Hold),
+    ) {
+        if needed.len() > 1 {
+            self.store.link(needed);
+        }
+        for &shard in needed {
+            let Some((index, open)) = self.store.fence_of(&self.context, shard) else { continue };
+            if !self.context.is_home(usize::from(shard)) {
+                // A gathering's foreign shard: its home tells when it is released.
+                self.gatherings.note_foreign(shard, index);
+                continue;
+            }
+            if let Some(unreleased) = &mut unreleased {
+                note_unreleased(unreleased, shard, index);
+                continue;
+            }
+            // The connection looks at its own fences when it is told.
+            let fence = [(shard, index)];
+            let fences = if open { &[][..] } else { &fence };
+            if self.store.gate.wait(Waiter::Connection(id), fences, open).is_ok() {
+                hold(Hold::Release { shard, index });
+            }
+        }
+    }
+
+    /// Why EXEC may not run: one of its commands may need memory, or writes, or all together may
+    /// change too much for one entry of the log. Afterwards none of them is asked again: a
+    /// transaction runs whole.
+    pub(crate) fn refuse_transaction(&mut self, commands: &[OwnedArgs]) -> Option<CommandError> {
+        let any = |flag| {
+            let has = |spec: &'static CommandSpec| spec.has(flag);
+            commands.iter().any(|command| find_command(command.as_args()).is_ok_and(has))
+        };
+        if self.memory.account.limit_bytes() != 0 && any(DENYOOM) && !self.make_room() {
+            return Some(CommandError::new(OUT_OF_MEMORY));
+        }
+        let specs = commands.iter().filter_map(|command| find_command(command.as_args()).ok());
+        if let Some(why) = specs.into_iter().find_map(|spec| self.refuse_logging(spec)) {
+            return Some(CommandError::new(why));
+        }
+        // They were queued while this node led.
+        if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) && any(WRITE) {
+            return Some(CommandError::new(READ_ONLY));
+        }
+        let bytes = commands.iter().map(|command| bytes_of_words(command.as_args())).sum();
+        self.context.config.entry.check_words(bytes).err()
+    }
+
+    /// Why the entry of a command may not be written to the log now. What only deletes is taken for
+    /// longer: it makes room.
+    pub(crate) fn refuse_logging(&mut self, spec: &CommandSpec) -> Option<&'static str> {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        if !spec.has(WRITE) {
+            return None;
+        }
+        checkpoints.look_for_log(context, store, true);
+        let lack = replication.lack_of_log(store)?;
+        match spec.frees {
+            Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(refusal),
+            Some(Frees::Something) => store.refuse_entries(),
+            Some(Frees::Nothing) | None => Some(store.say_lack(lack)),
+        }
+    }
+
+    pub(crate) fn exec(&mut self, connection: &mut Connection, spec: &CommandSpec, args: Args<'_>) {
+        let needed = self.store.shards_of_session_command(connection, spec, args);
+        let Some(transaction) = connection.transaction.take() else {
+            return connection.reply(|reply| reply.error("ERR EXEC without MULTI"));
+        };
+        if transaction.failed {
+            self.unwatch_all(connection);
+            return connection.reply(|reply| {
+                reply.error("EXECABORT Transaction discarded because of previous errors.");
+            });
+        }
+        if let Some(CommandError(why)) = self.refuse_transaction(transaction.commands()) {
+            self.unwatch_all(connection);
+            let before = DISCARDED_BECAUSE.as_bytes();
+            return connection.reply(|reply| reply.error([before, &*why].concat()));
+        }
+        self.begin_operation(&needed);
+        let part = connection.replies.begin_part();
+        if watched_keys_hold(&self.context, &mut self.store, connection) {
+            connection.reply(|reply| reply.array(transaction.commands().len()));
+            for command in transaction.commands() {
+                self.exec_one(connection, command);
+            }
+        } else {
+            connection.reply(|reply| reply.null_array());
+        }
+        self.hold_part(connection, part, &needed);
+        self.end_operation(&needed);
+        self.pubsub.publish_behind(&mut self.context, &self.store, &mut self.waiting, connection);
+    }
+
+    fn exec_one(&mut self, connection: &mut Connection, command: &OwnedArgs) {
+        let args = command.as_args();
+        let Ok(spec) = find_command(args) else { return };
+
+        if connection.replies.unsent_bytes() > REPLY_BYTES_MAX {
+            // Each reply may have been short, or told what a write has taken away.
+            let CommandError(why) = reply_too_long(connection.replies.unsent_bytes());
+            self.context.stats.commands += 1;
+            self.context.count_refused(spec);
+            return connection.reply(|reply| reply.error(why));
+        }
+        if let Run::Server(command) = spec.run {
+            return self.execute_on_server(connection, command, spec, args, true);
+        }
+        if let (_, Some(block)) =
+            self.execute(&mut Recipient::Client(connection), spec, args, false)
+        {
+            let (out, _) = connection.replies.begin();
+            block.in_transaction.write(&mut Reply::new(out, connection.protocol));
+        }
+    }
+
+    /// Ends all watches of a connection without asking whether the keys changed.
+    pub(crate) fn unwatch_all(&mut self, connection: &mut Connection) {
+        let Core { context, store, waiting, tunnels, .. } = self;
+        if connection.watched.is_empty() {
+            return tunnels.unwatch_upstream(context, waiting, connection);
+        }
+        let mut by_core = vec![Vec::new(); context.config.cores];
+        for watched in connection.watched.take() {
+            let shard = store.shards.shard_of(&watched.key);
+            let core = if store.shards.holds(shard) { context.id } else { context.homes[shard] };
+            by_core[usize::from(core)].push(watched);
+        }
+        for (core, keys) in by_core.into_iter().enumerate() {
+            match core as u16 {
+                own if own == context.id => on_unwatch(store, waiting, keys),
+                other if !keys.is_empty() => context.outbox.send(other, Message::Unwatch(keys)),
+                _ => {}
+            }
+        }
+        tunnels.unwatch_upstream(context, waiting, connection);
+    }
+
+    /// Runs one command of another core's client: its shard is in hand.
+    pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
+        if self.replication.must_refuse(head) {
+            let mut text = Vec::new();
+            Reply::new(&mut text, head.protocol).error(READ_ONLY);
+            return self.context.outbox.add_answer(from, head, &text);
+        }
+        let needed = match head.spec.keys {
+            [] => self.store.shards_in_hand(head.spec, args),
+            _ => ShardSet::from_slice(&[head.shard]),
+        };
+        let mut reply = std::mem::take(&mut self.forwards.reply);
+        let to = Recipient::Remote { core: from, head, buffer: &mut reply };
+        let block = self.run_operation(to, head.spec, args, &needed);
+        debug_assert!(block.is_none(), "a command that may block runs at its client's core");
+        if reply.capacity() <= FORWARDED_BYTES_MAX {
+            reply.clear();
+            self.forwards.reply = reply;
+        }
+    }
+}
+
+/// A command without a reply rests on this entry.
+pub fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
+    match unreleased.iter_mut().find(|(noted, _)| *noted == shard) {
+        Some((_, last)) => *last = index.max(*last),
+        None => unreleased.push((shard, index)),
+    }
+}

@@ -1,0 +1,447 @@
+//! The commands that the server runs itself, and the questions that they ask of every core.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{ServerCommand, reply_too_long};
+use engine::command::spec::CommandSpec;
+use engine::command::table::write_help;
+use engine::keyspace::Shard;
+use engine::keyspace::shard::ShardStats;
+use engine::limits::{DATABASE_COUNT, REPLY_BYTES_MAX};
+use engine::reply::Protocol;
+use replication::log::LogWriter;
+
+use crate::admin::answers::{client_lines, refusal_of, sum_of};
+use crate::admin::client::{client_command, client_line};
+use crate::admin::command_command::command_command;
+use crate::admin::config_command::config_command;
+use crate::admin::debug::{apply_debug_setting, debug_command};
+use crate::admin::failover::failover;
+use crate::admin::hello::hello;
+use crate::admin::info::{info, info_text};
+use crate::admin::latency::{latency_command, write_events, write_histograms};
+use crate::admin::lolwut::lolwut;
+use crate::admin::memory_command::{memory_command, write_memory};
+use crate::admin::nodes::{answer_members, describe_nodes, nodes_command};
+use crate::admin::replication::{replicaof, role, see_groups};
+use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
+use crate::admin::session::{
+    NO_CLUSTER, auth, module_command, ping, read_mode, select, shutdown, time,
+};
+use crate::admin::slowlog::{slowlog_command, write_entries};
+use crate::admin::transaction::{multi, watch};
+use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
+use crate::connection::replies::Hold;
+use crate::connection::waiting::{Heard, NodeWait, Waiting};
+use crate::connection::{Connection, ReplyMode};
+use crate::core::Core;
+use crate::crossing::inquiries::{Pending, Purpose};
+use crate::machine::io::Output;
+use crate::mesh::message::Message;
+use crate::mesh::question::{Answer, Asker, Question, Watching};
+use crate::metrics::memory_figures::Figures;
+use crate::metrics::snapshot::Snapshot;
+use crate::metrics::stats::CheckpointStats;
+use crate::resp::write_reply;
+
+impl Core {
+    pub(crate) fn run_server_command(
+        &mut self,
+        connection: &mut Connection,
+        command: ServerCommand,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        in_exec: bool,
+    ) {
+        use ServerCommand as Command;
+        let Core { context, store, replication, waiting, pubsub, inquiries, .. } = self;
+        let name = spec.name;
+        match command {
+            Command::Ping => ping(connection, args),
+            Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
+            Command::Select => select(connection, args),
+            Command::Auth => auth(context, connection, args),
+            Command::Hello => hello(context, replication, connection, args),
+            Command::Quit => {
+                connection.reply_ok();
+                connection.closing = true;
+            }
+            Command::Reset => self.reset(connection),
+            Command::Time => time(context, connection),
+            Command::Multi => multi(connection),
+            Command::Exec => self.exec(connection, spec, args),
+            Command::Discard => self.discard(connection),
+            Command::Watch => watch(context, store, connection, args),
+            Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
+            Command::Publish => pubsub.publish(context, store, waiting, connection, spec, args),
+            Command::Subscribe => {
+                let (news, said) = pubsub.subscribe(context, connection, spec, args);
+                inquiries.say_once_told(context, waiting, connection, news, said);
+            }
+            Command::Unwatch => {
+                self.unwatch_all(connection);
+                connection.reply_ok();
+            }
+
+            Command::ClientCommand => client_command(context, inquiries, connection, name, args),
+            Command::Config => config_command(context, inquiries, connection, name, args),
+            Command::Info => info(inquiries, args),
+            Command::Command => command_command(connection, spec, args),
+            Command::Help => connection.reply(|reply| write_help(reply, args.at(0))),
+            Command::Slowlog => slowlog_command(context, inquiries, connection, name, args),
+            Command::Latency => latency_command(inquiries, name, args),
+            Command::Memory => memory_command(inquiries, connection, name),
+            Command::Debug => debug_command(context, inquiries, connection, name, args),
+            Command::Lolwut => lolwut(context, connection, args),
+            Command::Lastsave => lastsave(inquiries),
+            Command::Bgsave => bgsave(store, inquiries, connection, spec, args),
+            Command::Cluster => connection.reply(|reply| reply.error(NO_CLUSTER)),
+            Command::Module => module_command(connection, args),
+            Command::Replicaof => replicaof(replication, connection, args),
+            Command::Save => save(store, inquiries, connection),
+            Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
+            Command::Asking => read_mode(replication, connection, spec),
+            Command::Wait | Command::Waitaof if in_exec => {
+                wait_in_transaction(context, store, inquiries, connection, args)
+            }
+            Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
+            Command::Shutdown => shutdown(inquiries, connection, args),
+            Command::Nodes => nodes_command(inquiries, connection, args),
+            Command::Failover => failover(context, replication, inquiries, connection, args),
+            Command::Pubsub => pubsub.pubsub_command(connection, name, args),
+        }
+    }
+
+    pub(crate) fn discard(&mut self, connection: &mut Connection) {
+        let began = connection.transaction.take().is_some();
+        if began {
+            self.unwatch_all(connection);
+        }
+        connection.reply(|reply| match began {
+            true => reply.ok(),
+            false => reply.error("ERR DISCARD without MULTI"),
+        });
+    }
+
+    fn reset(&mut self, connection: &mut Connection) {
+        connection.transaction = None;
+        self.unwatch_all(connection);
+        self.pubsub.unsubscribe_all(&mut self.context, connection);
+        self.tunnels.unsubscribe_upstream(&mut self.context, connection);
+        connection.db = 0;
+        connection.protocol = Protocol::Resp2;
+        connection.reply_mode = ReplyMode::On;
+        connection.name.clear();
+        connection.no_evict = false;
+        connection.no_touch = false;
+        connection.authenticated = self.context.config.requirepass.is_none();
+        connection.reply(|reply| reply.simple("RESET"));
+    }
+
+    /// Asks every core, this one included; the client's reply comes when all have answered.
+    pub(crate) fn ask_everywhere(
+        &mut self,
+        connection: &mut Connection,
+        question: Question,
+        purpose: Purpose,
+    ) {
+        let ticket = self.context.next_ticket();
+        let asker = Asker { core: self.context.id, ticket };
+        let own = self.answer_question(&question, asker, Some(connection));
+        let mut pending = Pending {
+            conn: connection.id,
+            purpose,
+            missing: self.context.config.cores - 1,
+            answers: Vec::new(),
+        };
+        match own {
+            Answer::Later => pending.missing += 1,
+            own => pending.answers.push(own),
+        }
+        if pending.missing == 0 {
+            let bytes = self.answers_reply(connection.protocol, &pending.purpose, &pending.answers);
+            return connection.reply(|reply| reply.raw(&bytes));
+        }
+        self.inquiries.pending.insert(ticket, pending);
+        self.context.ask_others(ticket, &question);
+        connection.expect_answer(ticket, false);
+        self.waiting.enter(connection, Waiting::Answer);
+    }
+
+    pub(crate) fn on_ask(&mut self, from: u16, ticket: u64, question: Question) {
+        match self.answer_question(&question, Asker { core: from, ticket }, None) {
+            Answer::Later => {}
+            answer => self.context.outbox.send(from, Message::Told { ticket, answer }),
+        }
+    }
+
+    /// The answer to a question that it took some time to answer.
+    pub(crate) fn tell_asker(&mut self, Asker { core, ticket }: Asker, answer: Answer) {
+        if core == self.context.id {
+            self.on_told(ticket, answer);
+        } else {
+            self.context.outbox.send(core, Message::Told { ticket, answer });
+        }
+    }
+
+    pub(crate) fn on_told(&mut self, ticket: u64, answer: Answer) {
+        let Some(pending) = self.inquiries.pending.get_mut(&ticket) else {
+            if let Answer::Holders { nodes, first } = answer {
+                self.on_holders(ticket, &nodes, first);
+            }
+            return;
+        };
+        pending.answers.push(answer);
+        pending.missing -= 1;
+        if pending.missing > 0 {
+            return;
+        }
+        let Some(pending) = self.inquiries.pending.remove(&ticket) else { return };
+        let Some(mut connection) = self.clients.connections.take(pending.conn) else { return };
+        let unsent_bytes = connection.replies.unsent_bytes();
+        let bytes = match unsent_bytes > REPLY_BYTES_MAX {
+            // A transaction asked over and over.
+            true => write_reply(connection.protocol, |reply| {
+                reply.error(reply_too_long(unsent_bytes).0);
+            }),
+            false => self.answers_reply(connection.protocol, &pending.purpose, &pending.answers),
+        };
+        connection.replies.answer(ticket, Hold::Open, &bytes);
+        if matches!(connection.waiting, Waiting::Answer) {
+            connection.waiting = Waiting::Nothing;
+        }
+        self.settle(connection);
+        self.clients.mark_dirty(pending.conn);
+    }
+
+    /// This core's answer. `asking` is the client that asked, if it is one of ours: it is taken
+    /// out of the table while its command runs.
+    fn answer_question(
+        &mut self,
+        question: &Question,
+        asker: Asker,
+        asking: Option<&mut Connection>,
+    ) -> Answer {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        match question {
+            Question::Snapshot => Answer::Snapshot(Box::new(self.snapshot())),
+            Question::Clients(filter) => {
+                let asking = asking.map(|c| (&*c, true));
+                let clients = self.clients.connections.iter().map(|c| (c, false)).chain(asking);
+                let clients = clients.filter(|(c, _)| filter.fits(c, context.now));
+                let lines = clients.map(|(c, asks)| (c.client_id, client_line(context, c, asks)));
+                Answer::Clients(lines.collect())
+            }
+            Question::KillClients(filter) => Answer::Count(self.kill_clients(filter, asking)),
+            Question::Unblock { client_id, error } => {
+                let conn = self.clients.connections.iter().find(|c| c.client_id == *client_id);
+                let error = error.then_some("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                let unblocked = conn.map(|c| c.id).is_some_and(|id| self.end_waiting(id, error));
+                Answer::Count(u64::from(unblocked))
+            }
+            Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
+            Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
+            Question::Events => Answer::Events(context.measures.events.all()),
+            Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
+            Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
+            Question::Members(order) => answer_members(context, store, replication, *order),
+            Question::Checkpoint { wait } => {
+                answer_checkpoint(context, store, checkpoints, *wait, asker)
+            }
+            // A core without a shard has nothing that a client waits for.
+            Question::Holders(_) if !context.homes.contains(&context.id) => Answer::Done,
+            Question::Holders(watching) => {
+                replication.watch_holders(store, asker, *watching);
+                Answer::Later
+            }
+            order => {
+                self.obey(order);
+                Answer::Done
+            }
+        }
+    }
+
+    /// Does what every core is told to do.
+    fn obey(&mut self, order: &Question) {
+        let Core { context, memory, replication, pubsub, .. } = self;
+        match order {
+            Question::Settings(changes) => {
+                let before_s = context.config.tcp_keepalive_s;
+                for (name, value) in changes {
+                    // Checked by the asking core before it asked.
+                    let _ = context.config.set_bytes(name, value);
+                }
+                let seconds = context.config.tcp_keepalive_s;
+                if seconds != before_s {
+                    context.outputs.push(Output::Keepalive { seconds });
+                }
+                context.settings = context.config.engine_settings();
+                memory.account.set_limit(context.config.maxmemory_bytes);
+                context.measures.configure(&context.config);
+            }
+            Question::Shutdown { at_once } => replication.begin_stop(context, *at_once),
+            Question::Failover(order) => replication.obey_failover(context, *order),
+            Question::ResetStats => self.reset_stats(),
+            Question::Pause { until_ns, all } => context.pause.extend(*until_ns, *all),
+            Question::Unpause => self.end_pause(),
+            Question::ResetSlowlog => context.measures.slowlog.reset(),
+            Question::Debug(setting) => apply_debug_setting(context, *setting),
+            Question::Subscriptions(change) => pubsub.note_subscriptions(change),
+            Question::GiveMemoryBack => crate::process::give_back(),
+            question => unreachable!("{question:?} is not an order"),
+        }
+    }
+
+    fn snapshot(&mut self) -> Snapshot {
+        let Core { context, store, memory, replication, waiting, .. } = self;
+        memory.note_all_memory(context, store, self.clients.connections.bytes());
+        let (mut effect_bytes, mut unfreed) = (0, 0);
+        let mut shards = ShardStats::default();
+        let mut databases = [(0, 0); DATABASE_COUNT];
+        let mut table_bytes = [0; DATABASE_COUNT];
+        for shard in store.figures(context) {
+            let stats = shard.stats;
+            shards.hits += stats.hits;
+            shards.misses += stats.misses;
+            shards.expired += stats.expired;
+            shards.evicted += stats.evicted;
+            shards.changes += stats.changes;
+            shards.changes_saved += stats.changes_saved;
+            effect_bytes += shard.effect_bytes;
+            unfreed += shard.unfreed;
+            for (db, (keys, volatile, bytes)) in shard.databases.into_iter().enumerate() {
+                databases[db].0 += keys;
+                databases[db].1 += volatile;
+                table_bytes[db] += bytes;
+            }
+        }
+        Snapshot {
+            stats: context.stats.clone(),
+            per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
+            shards,
+            clients: self.clients.connections.len(),
+            pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
+            blocked: waiting.blocked_count(),
+            databases,
+            log_records: store.log.as_ref().map_or(0, |log| log.appended().0),
+            log_durable: store.log.as_ref().map_or(0, |log| log.durable().0),
+            log_written_bytes: store.log.as_ref().map_or(0, LogWriter::written_bytes),
+            log_payload_bytes: store.log.as_ref().map_or(0, LogWriter::payload_bytes),
+            used_bytes: memory.account.own_bytes(),
+            used_peak_bytes: memory.account.peak_bytes(),
+            empty_bytes: context.homes.iter().filter(|home| **home == context.id).count() as u64
+                * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,
+            client_bytes: self.clients.connections.bytes() as u64,
+            log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
+            table_bytes,
+            checkpoints: CheckpointStats {
+                refused_for: replication.lack_of_log(store),
+                disk_hangs: replication.is_disk_hanging(),
+                ..self.checkpoints.checkpoint_stats(store)
+            },
+            turns: context.turn_meter.times.clone(),
+            calls: context.measures.calls.all(),
+            unfreed,
+            groups: see_groups(context, replication),
+        }
+    }
+
+    fn reset_stats(&mut self) {
+        self.context.stats = Default::default();
+        self.context.measures.histograms.reset();
+        self.context.measures.calls = Default::default();
+        self.context.turn_meter.times = Default::default();
+        for shard in self.store.shards.held_mut() {
+            shard.stats = ShardStats::default();
+        }
+    }
+
+    fn answers_reply(&self, protocol: Protocol, purpose: &Purpose, answers: &[Answer]) -> Vec<u8> {
+        let Core { context, store, replication, pubsub, .. } = self;
+        let count: u64 =
+            answers.iter().map(|a| if let Answer::Count(n) = a { *n } else { 0 }).sum();
+        write_reply(protocol, |reply| match purpose {
+            Purpose::Ok => reply.ok(),
+            Purpose::Nothing => {}
+            Purpose::Said(bytes) => reply.raw(bytes),
+            Purpose::Count => reply.integer(count as i64),
+            Purpose::CountUpTo(most) => reply.integer(count.min(*most) as i64),
+            Purpose::KillOne if count > 0 => reply.ok(),
+            Purpose::KillOne => reply.error("ERR No such client"),
+            Purpose::ClientList => reply.verbatim(&client_lines(answers)),
+            Purpose::Info { sections } => {
+                reply.verbatim(&info_text(
+                    context,
+                    store,
+                    replication,
+                    pubsub,
+                    &sum_of(answers),
+                    sections,
+                ));
+            }
+            Purpose::Slowlog { count } => write_entries(reply, answers, *count),
+            Purpose::Latency(view) => write_events(context, reply, answers, view),
+            Purpose::Histograms { names } => write_histograms(reply, answers, names),
+            Purpose::Memory(view) => {
+                let figures = Figures::of(&sum_of(answers), &context.config);
+                write_memory(reply, &figures, *view);
+            }
+            Purpose::Nodes => {
+                let text = describe_nodes(context, replication, &sum_of(answers).groups);
+                reply.bulk(text.as_bytes());
+            }
+            Purpose::Members => match refusal_of(answers) {
+                Some(why) => reply.error(format!("ERR {why}")),
+                None => reply.ok(),
+            },
+            Purpose::Role => role(context, replication, reply, &sum_of(answers)),
+            Purpose::Started(what) => reply.simple(what),
+            Purpose::Save if count > 0 => reply.error("ERR a checkpoint failed; see the log"),
+            Purpose::Save => reply.ok(),
+            Purpose::LastSave => reply.integer(last_save_unix_s(context, &sum_of(answers))),
+            Purpose::Wait { aof } => write_holders(context, reply, *aof, answers),
+        })
+    }
+
+    /// WAIT replicas milliseconds, and WAITAOF local replicas milliseconds.
+    pub(crate) fn wait(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let Core { context, store, replication, waiting, .. } = self;
+        let wanted = match check_wait(context, store, args) {
+            Ok(wanted) => wanted,
+            Err(error) => return connection.reply(|reply| reply.error(error)),
+        };
+        if connection.has_unreleased(&store.released) {
+            context.uncount(spec);
+            return waiting.enter(connection, Waiting::for_release(args));
+        }
+        if connection.ended && wanted.nodes > 0 {
+            // It goes away: it waits for nothing that may never come.
+            return connection.closing = true;
+        }
+        let ticket = context.next_ticket();
+        let cores = context.cores_with_shards();
+        let deadline_ns = context.deadline_after(wanted.timeout_ms);
+        let reason = Waiting::Nodes(NodeWait {
+            command: OwnedArgs::copy_of(args),
+            ticket,
+            deadline_ns,
+            wanted,
+            cores: cores.len(),
+            heard: Heard::default(),
+        });
+        waiting.enter(connection, reason);
+        let asker = Asker { core: context.id, ticket };
+        for core in cores {
+            if core == context.id {
+                replication.watch_holders(store, asker, Watching::Always);
+                continue;
+            }
+            let question = Question::Holders(Watching::Always);
+            context.outbox.send(core, Message::Ask { from: context.id, ticket, question });
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The nodes that a node knows, by their data directories. A directory has an identity, made with
+//! it; a node whose directory was lost and that comes back under its old number has forgotten what
+//! it voted for and acknowledged, and must not be taken for the one that it was (`docs/adr/0012`).
+//! So has one that comes with a copy of its directory, or an old state: its starts say so (0024).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use replication::link::hello::DirectoryId;
+use replication::link::start::{KnownStart, Start, Starts};
+
+/// What this node's directory knows, on every core the same. Asked once a connection.
+pub trait Acquaintances: Send + Sync {
+    /// This node's own directory.
+    fn own(&self) -> DirectoryId;
+
+    /// Which start of it this is.
+    fn start(&self) -> Start;
+
+    /// Whether another node knows of a start of this node's directory that this one has not had: it
+    /// is a copy, or an old state.
+    fn lacks_start(&self, known: KnownStart) -> bool;
+
+    /// The directory that a node had when it was first met.
+    fn known(&self, node: u64) -> Option<DirectoryId>;
+
+    /// The last start of that directory that is known of.
+    fn known_start(&self, node: u64) -> Start;
+
+    /// A node is here with this directory: durably the one that it is known by from now on, if it
+    /// was not met before. Returns which that is; if it is this one, `start` is its last one that
+    /// is known of, durably, unless that came before. May take as long as a small file is written:
+    /// once for each start of another node.
+    fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId>;
+
+    fn announced(&self) -> &Announced;
+
+    /// This node's own directory lacks what this node had confirmed: no later start takes part.
+    fn note_outdated(&self) -> io::Result<()>;
+
+    fn is_outdated(&self) -> bool;
+
+    /// All nodes have the newest token: durably, the one before holds no more.
+    fn end_token_before(&self) -> io::Result<()>;
+}
+
+/// Starts that nodes came with and that do not count yet: by its first message a node has seen that
+/// none is known here that its directory lacks. Of this process, for all its cores.
+#[derive(Debug, Default)]
+pub struct Announced(Mutex<BTreeMap<u64, Start>>);
+
+impl Announced {
+    fn starts(&self) -> MutexGuard<'_, BTreeMap<u64, Start>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, node: u64, start: Start) {
+        self.starts().insert(node, start);
+    }
+
+    pub fn has(&self, node: u64, start: Start) -> bool {
+        self.starts().get(&node) == Some(&start)
+    }
+}
+
+/// A node as it is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Acquaintance {
+    pub directory: DirectoryId,
+    pub start: Start,
+}
+
+impl Acquaintance {
+    /// Whether this directory's `start` is news.
+    pub fn lacks(&self, directory: DirectoryId, start: Start) -> bool {
+        self.directory == directory && start.count > self.start.count
+    }
+}
+
+/// Kept in memory alone: what a simulator, or a test, does without a directory.
+#[derive(Clone, Debug)]
+pub struct Remembered {
+    own: DirectoryId,
+    start: Start,
+    starts: Starts,
+    met: Arc<Mutex<BTreeMap<u64, Acquaintance>>>,
+    outdated: Arc<AtomicBool>,
+    announced: Arc<Announced>,
+}
+
+impl Remembered {
+    pub fn new(own: DirectoryId) -> Remembered {
+        Remembered {
+            own,
+            start: Start::UNSAID,
+            starts: Starts::NONE,
+            met: Arc::default(),
+            outdated: Arc::default(),
+            announced: Arc::default(),
+        }
+    }
+
+    /// The directory is started once more. Whoever talks in the name of the start before goes on
+    /// doing so.
+    pub fn begin(&self, chance: u32) -> Remembered {
+        let start = Start { count: self.start.count + 1, chance };
+        let mut begun = Remembered { start, announced: Arc::default(), ..self.clone() };
+        begun.starts.begin(start);
+        begun
+    }
+
+    /// What a copy of the directory has: what is learned from now on it does not have.
+    pub fn copied(&self) -> Remembered {
+        let met = Arc::new(Mutex::new(self.met().clone()));
+        let outdated = Arc::new(AtomicBool::new(self.is_outdated()));
+        Remembered { met, outdated, ..self.clone() }
+    }
+
+    fn met(&self) -> MutexGuard<'_, BTreeMap<u64, Acquaintance>> {
+        self.met.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Acquaintances for Remembered {
+    fn own(&self) -> DirectoryId {
+        self.own
+    }
+
+    fn start(&self) -> Start {
+        self.start
+    }
+
+    fn lacks_start(&self, known: KnownStart) -> bool {
+        self.starts.lack(known)
+    }
+
+    fn known(&self, node: u64) -> Option<DirectoryId> {
+        self.met().get(&node).map(|known| known.directory)
+    }
+
+    fn known_start(&self, node: u64) -> Start {
+        self.met().get(&node).map_or(Start::UNSAID, |known| known.start)
+    }
+
+    fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId> {
+        let mut met = self.met();
+        let known = met.entry(node).or_insert(Acquaintance { directory, start });
+        if known.lacks(directory, start) {
+            known.start = start;
+        }
+        Ok(known.directory)
+    }
+
+    fn announced(&self) -> &Announced {
+        &self.announced
+    }
+
+    fn note_outdated(&self) -> io::Result<()> {
+        self.outdated.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.outdated.load(Ordering::Relaxed)
+    }
+
+    fn end_token_before(&self) -> io::Result<()> {
+        Ok(())
+    }
+}

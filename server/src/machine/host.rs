@@ -1,0 +1,44 @@
+//! A core's questions to its machine in the middle of a turn: the few things that cannot wait for
+//! the turn's outputs. The runtime answers with the real machine, a simulator with its own.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::acquaintances::Acquaintances;
+
+pub trait Host: Send {
+    /// The monotonic clock now; `Now` has what it was when the turn began. Some 25 ns: not for
+    /// every command.
+    fn monotonic_ns(&self) -> u64;
+
+    /// What the calling thread has used of a processor, in user and system time. A system call, a
+    /// fraction of a microsecond: not for every turn.
+    fn thread_cpu_ns(&self) -> u64;
+
+    /// Does nothing for so long, and lets this core do nothing (DEBUG SLEEP).
+    fn sleep_ns(&self, ns: u64);
+
+    /// Whom this node knows.
+    fn acquaintances(&self) -> Arc<dyn Acquaintances>;
+
+    /// What the volume of a directory has left for this process. A system call that asks no disk:
+    /// not for every turn.
+    fn available_bytes(&self, directory: &Path) -> io::Result<u64>;
+
+    /// What tells the file at this path from others of its volume; `None`: there is none. A system
+    /// call: not for every turn.
+    fn file_number(&self, path: &Path) -> io::Result<Option<u64>>;
+
+    /// The log of a core has this record on stable storage: a later start misses it where it is
+    /// gone. Changes a name in the data directory: not for every write.
+    fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()>;
+
+    /// The log's files of one core more are not where they were, or of one less.
+    fn note_removed(&self, is_removed: bool);
+
+    fn read_text(&self, path: &Path) -> io::Result<String>;
+
+    /// Replaces a file by one with this text: durable and whole, or as it was.
+    fn replace_text(&self, path: &Path, text: &str) -> io::Result<()>;
+}

@@ -1,0 +1,63 @@
+//! Log lines about those who come from outside: a bounded number of lines, whoever they are and
+//! whatever they do. Lives on its core.
+
+use crate::limits::{OUTSIDER_LINES_MAX, OUTSIDER_LINES_PERIOD_NS};
+
+/// Decides which events get a line. `K` tells those apart that are worth one of their own.
+#[derive(Clone, Debug)]
+pub struct LineRate<K> {
+    /// What got a line in this period.
+    told: Vec<K>,
+    period_began_ns: u64,
+    left_out: u64,
+}
+
+impl<K> Default for LineRate<K> {
+    fn default() -> LineRate<K> {
+        LineRate { told: Vec::new(), period_began_ns: 0, left_out: 0 }
+    }
+}
+
+impl<K: PartialEq> LineRate<K> {
+    /// Whether this event gets a line: the first of its kind in a period, as long as there are few.
+    pub fn admits(&mut self, event: K, now_ns: u64) -> bool {
+        if now_ns >= self.period_began_ns + OUTSIDER_LINES_PERIOD_NS {
+            self.told.clear();
+        }
+        if self.told.is_empty() {
+            self.period_began_ns = now_ns;
+        }
+        let admits = self.told.len() < OUTSIDER_LINES_MAX && !self.told.contains(&event);
+        match admits {
+            true => self.told.push(event),
+            false => self.left_out += 1,
+        }
+        admits
+    }
+
+    /// Events without a line since this was last asked, if there were any.
+    pub fn take_left_out(&mut self) -> Option<u64> {
+        Some(std::mem::take(&mut self.left_out)).filter(|left_out| *left_out > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_few_whatever_comes_and_what_is_left_out_is_counted() {
+        let mut rate = LineRate::default();
+        let mut lines = 0;
+        for n in 0..1000 {
+            // Two that take turns, then always others.
+            let event = if n < 500 { n % 2 } else { n };
+            lines += usize::from(rate.admits(event, 7 + n));
+            assert!(n >= 500 || lines <= 2);
+        }
+        assert_eq!((lines, rate.take_left_out()), (OUTSIDER_LINES_MAX, Some(990)));
+        assert!(!rate.admits(0, 6 + OUTSIDER_LINES_PERIOD_NS));
+        assert!(rate.admits(0, 7 + OUTSIDER_LINES_PERIOD_NS));
+        assert_eq!((rate.take_left_out(), rate.take_left_out()), (Some(1), None));
+    }
+}

@@ -1,0 +1,9 @@
+//! The boundary between a core and the world. The runtime and the simulators stand behind it.
+//!
+//! - [`io`]: inputs and outputs. [`host`]: questions within a turn. [`acquaintances`]: known nodes.
+//! - [`line_rate`]: the bound on log lines that outsiders cause.
+
+pub mod acquaintances;
+pub mod host;
+pub mod io;
+pub mod line_rate;

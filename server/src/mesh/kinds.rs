@@ -1,0 +1,27 @@
+//! The kinds of messages between nodes.
+//!
+//! Messages between nodes end with a byte that says what they are. Little-endian:
+//!
+//! | kind | what | bytes before it |
+//! | --- | --- | --- |
+//! | 0 | of the group | the `raft` crate's |
+//! | 1 | piece of a checkpoint | index, the file's length and stamp, offset: u64 each; the piece |
+//! | 2 | how far that has come | index u64, next offset u64; `NAMED` and `DAMAGED`: the file is |
+//! | 3 | the node that hears it was removed from the cluster | nothing |
+//! | 4 | who is in the cluster, for those that were away | roster |
+//! | 5 | a machine has asked to join, elsewhere than at the leader | its directory, its address |
+//! | 6 | the sender's disk is full: it is not to lead | nothing |
+//! | 7 | a node is elsewhere than its cluster has it | its number u64, its address |
+//! | 8 | where clients reach the sender | see `Entrance` |
+
+pub const OF_GROUP: u8 = 0;
+pub(crate) const PIECE: u8 = 1;
+pub(crate) const PROGRESS: u8 = 2;
+pub(crate) const REMOVED: u8 = 3;
+pub(crate) const ROSTER: u8 = 4;
+pub(crate) const JOIN: u8 = 5;
+pub(crate) const FULL: u8 = 6;
+pub(crate) const MOVED: u8 = 7;
+pub(crate) const CLIENTS: u8 = 8;
+pub(crate) const NAMED: u64 = u64::MAX;
+pub(crate) const DAMAGED: u64 = u64::MAX - 1;

@@ -1,0 +1,12 @@
+//! Messages between the cores of a node, as plain data, and their way out.
+//!
+//! - [`message`]: all of them, with [`question`], [`lead`] and [`members`]. [`outbox`]: their
+//!   order.
+//! - [`kinds`]: the kinds of those that come from other nodes.
+
+pub mod kinds;
+pub mod lead;
+pub mod members;
+pub mod message;
+pub mod outbox;
+pub mod question;

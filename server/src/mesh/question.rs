@@ -1,0 +1,114 @@
+//! Questions and orders for every core, and their answers.
+
+use std::sync::Arc;
+
+use replication::group::NodeId;
+
+use super::lead::FailoverOrder;
+use super::members::MembersOrder;
+use crate::connection::filter::ClientFilter;
+use crate::connection::subscriptions::{Kind, Name};
+use crate::metrics::events::Event;
+use crate::metrics::histogram::Histogram;
+use crate::metrics::slowlog::SlowEntry;
+use crate::metrics::snapshot::Snapshot;
+
+#[derive(Clone, Debug)]
+pub enum Question {
+    Snapshot,
+    ResetStats,
+    Clients(ClientFilter),
+    KillClients(ClientFilter),
+    /// CLIENT UNBLOCK: id, and whether the client gets an error.
+    Unblock {
+        client_id: u64,
+        error: bool,
+    },
+    Settings(Vec<(String, Vec<u8>)>),
+    /// Without handing over the lead first, or not.
+    Shutdown {
+        at_once: bool,
+    },
+    Failover(FailoverOrder),
+    /// Who is in the cluster is to change; the first core answers.
+    Members(MembersOrder),
+    /// CLIENT PAUSE, until this monotonic time.
+    Pause {
+        until_ns: u64,
+        all: bool,
+    },
+    Unpause,
+    Slowlog {
+        count: usize,
+    },
+    SlowlogLen,
+    ResetSlowlog,
+    Events,
+    /// LATENCY RESET of these events, of all if there are none.
+    ResetEvents(Vec<String>),
+    Histograms,
+    Debug(DebugSetting),
+    GiveMemoryBack,
+    /// What another core's clients listen to has changed.
+    Subscriptions(Change),
+    /// Which nodes have on stable storage what is released here now.
+    Holders(Watching),
+    /// Checkpoints of all shards; answered once they are there if `wait`.
+    Checkpoint {
+        wait: bool,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub enum Answer {
+    Done,
+    Snapshot(Box<Snapshot>),
+    /// Lines of CLIENT LIST, by client id.
+    Clients(Vec<(u64, String)>),
+    Count(u64),
+    Slowlog(Vec<SlowEntry>),
+    Events(Vec<(&'static str, Event)>),
+    Histograms(Vec<(String, Histogram)>),
+    Members(Result<(), String>),
+    /// Nodes that have what was asked about, besides those named before; whether none were.
+    Holders {
+        nodes: Vec<NodeId>,
+        first: bool,
+    },
+    /// Comes later.
+    Later,
+}
+
+/// Who is told of what took some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Asker {
+    pub core: u16,
+    pub ticket: u64,
+}
+
+/// What an asker is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Watching {
+    /// Of every node, until it says that it is enough.
+    Always,
+    /// Who has it now.
+    Once,
+    /// The same, once this core's log has it too, if there is one.
+    OnceDurable,
+}
+
+/// A wish for every core.
+#[derive(Clone, Copy, Debug)]
+pub enum DebugSetting {
+    ActiveExpire(bool),
+    ListPackedThreshold(usize),
+}
+
+/// Subscriptions of a core's clients that have come or gone.
+#[derive(Clone, Debug)]
+pub struct Change {
+    pub core: u16,
+    pub kind: Kind,
+    pub comes: bool,
+    pub names: Arc<[Name]>,
+}

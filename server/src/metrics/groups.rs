@@ -1,0 +1,86 @@
+//! The figures of a core's groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use replication::group::NodeId;
+use replication::group::fetch::CatchUpWay;
+use replication::version::Version;
+
+/// The groups of a core, or of all.
+#[derive(Clone, Debug, Default)]
+pub struct GroupsSeen {
+    /// How far they are together, in entries.
+    pub(crate) last: u64,
+    pub(crate) committed: u64,
+    pub(crate) applied: u64,
+    /// By node: how many entries it is known to have.
+    pub(crate) matched: BTreeMap<u64, u64>,
+    /// By node: in how many it votes.
+    pub(crate) votes: BTreeMap<u64, usize>,
+    /// By node: how it gets what it lacks, and what it got so, as this node leads.
+    pub(crate) ways: BTreeMap<u64, CatchUpWay>,
+    pub(crate) caught: BTreeMap<u64, Caught>,
+    /// Nodes that have said nothing for too long, as the first core sees it: they talk to that one.
+    pub(crate) silent: BTreeSet<u64>,
+    /// A line each.
+    pub(crate) shards: BTreeMap<u16, String>,
+    /// How far a planned hand-over is, and how the last one went, as the first core sees it.
+    pub(crate) failover: Option<(&'static str, &'static str)>,
+    /// The version of the cluster that all of them have.
+    pub(crate) version: Option<Version>,
+}
+
+impl GroupsSeen {
+    pub fn add(&mut self, other: &GroupsSeen) {
+        self.last += other.last;
+        self.committed += other.committed;
+        self.applied += other.applied;
+        for (node, matched) in &other.matched {
+            *self.matched.entry(*node).or_default() += matched;
+        }
+        for (node, votes) in &other.votes {
+            *self.votes.entry(*node).or_default() += votes;
+        }
+        for (node, way) in &other.ways {
+            let known = self.ways.entry(*node).or_default();
+            *known = (*known).max(*way);
+        }
+        for (node, caught) in &other.caught {
+            self.caught.entry(*node).or_default().add(caught);
+        }
+        self.shards.extend(other.shards.iter().map(|(shard, line)| (*shard, line.clone())));
+        self.silent.extend(&other.silent);
+        self.failover = self.failover.or(other.failover);
+        self.version = self.version.into_iter().chain(other.version).min();
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        self.version.unwrap_or_default()
+    }
+
+    pub(crate) fn votes_in_all(&self, node: NodeId) -> bool {
+        self.votes.get(&node.0) == Some(&self.shards.len())
+    }
+
+    /// How many entries a node lacks, by what the leader of all knows.
+    pub(crate) fn lag_of(&self, node: NodeId) -> Option<u64> {
+        let matched = self.matched.get(&node.0)?;
+        Some(self.last.saturating_sub(*matched))
+    }
+}
+
+/// What went to a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Caught {
+    pub log_bytes: u64,
+    pub checkpoint_bytes: u64,
+    pub checkpoints: u64,
+}
+
+impl Caught {
+    pub fn add(&mut self, other: &Caught) {
+        self.log_bytes += other.log_bytes;
+        self.checkpoint_bytes += other.checkpoint_bytes;
+        self.checkpoints += other.checkpoints;
+    }
+}

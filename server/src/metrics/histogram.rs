@@ -1,0 +1,73 @@
+//! LATENCY HISTOGRAM: how often each command took how long, since the start or CONFIG RESETSTAT.
+//! Filled only with `latency-tracking yes`.
+
+use std::collections::HashMap;
+
+use engine::command::spec::CommandSpec;
+
+/// The first bucket ends at 1 µs, each further one at twice the one before; the last holds what is
+/// beyond.
+pub(crate) const BUCKETS: usize = 32;
+
+#[derive(Clone, Debug, Default)]
+pub struct Histogram {
+    pub(crate) calls: u64,
+    pub(crate) buckets: [u64; BUCKETS],
+}
+
+impl Histogram {
+    fn add(&mut self, ns: u64) {
+        let bucket = (0..BUCKETS - 1).find(|bucket| ns <= bucket_end_ns(*bucket));
+        self.buckets[bucket.unwrap_or(BUCKETS - 1)] += 1;
+        self.calls += 1;
+    }
+
+    pub(crate) fn merge(&mut self, other: &Histogram) {
+        self.calls += other.calls;
+        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, more)| *sum += more);
+    }
+}
+
+/// Where Redis's histogram, which rounds to two digits, has its buckets' ends: 1,031 ns, 2,063 ns …
+pub(crate) fn bucket_end_ns(bucket: usize) -> u64 {
+    let power = 1024 << bucket;
+    power + (power >> 7) - 1
+}
+
+/// By the place of the command's row, so that counting a call needs no name.
+#[derive(Default)]
+pub struct Histograms(HashMap<usize, (String, Histogram)>);
+
+impl Histograms {
+    pub fn add(&mut self, spec: &'static CommandSpec, ns: u64) {
+        let key = std::ptr::from_ref(spec) as usize;
+        let place =
+            self.0.entry(key).or_insert_with(|| (spec.full_name.into(), Default::default()));
+        place.1.add(ns);
+    }
+
+    pub fn all(&self) -> Vec<(String, Histogram)> {
+        self.0.values().cloned().collect()
+    }
+
+    pub fn reset(&mut self) {
+        self.0.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buckets_end_where_redis_s_do() {
+        // From a reply of Redis 7.0.15, and from the page of LATENCY HISTOGRAM.
+        let ends: Vec<u64> = (0..17).map(|bucket| bucket_end_ns(bucket) / 1_000).collect();
+        assert_eq!(ends[..8], [1, 2, 4, 8, 16, 33, 66, 132]);
+        assert_eq!(ends[16], 67_633);
+        let mut histogram = Histogram::default();
+        [900, 1_031, 1_032, 50_000_000].into_iter().for_each(|ns| histogram.add(ns));
+        assert_eq!((histogram.buckets[0], histogram.buckets[1], histogram.calls), (2, 1, 4));
+        assert_eq!(histogram.buckets[16], 1);
+    }
+}

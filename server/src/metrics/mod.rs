@@ -1,0 +1,19 @@
+//! The figures of a core. They decide nothing.
+//!
+//! - [`stats`], [`rates`], [`calls`], [`turns`], [`groups`]: counters. [`snapshot`]: all at one
+//!   moment.
+//! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
+//! - [`memory_figures`]: memory, as INFO and MEMORY show it.
+
+pub mod calls;
+pub mod events;
+pub mod groups;
+pub mod histogram;
+pub mod measure;
+pub mod memory_figures;
+pub mod rates;
+pub mod redact;
+pub mod slowlog;
+pub mod snapshot;
+pub mod stats;
+pub mod turns;

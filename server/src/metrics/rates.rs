@@ -1,0 +1,71 @@
+//! A core's rates per second, for INFO: over the last second and a half, as Redis reckons it.
+
+use std::collections::VecDeque;
+
+use super::stats::CoreStats;
+
+const SPAN_NS: u64 = 1_600_000_000;
+
+/// Commands, and bytes that came and went.
+type Counts = [u64; 3];
+
+/// A second's worth of [`Counts`].
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct PerSecond(pub [f64; 3]);
+
+#[derive(Default)]
+pub struct Rates {
+    /// When, and what had been counted until then.
+    samples: VecDeque<(u64, Counts)>,
+}
+
+impl Rates {
+    /// Some times a second, as long as the core has turns.
+    pub fn note(&mut self, now_ns: u64, stats: &CoreStats) {
+        // One that is older than the span stays, for a core that rests between two questions.
+        while self.samples.get(1).is_some_and(|(at_ns, _)| now_ns - at_ns > SPAN_NS) {
+            self.samples.pop_front();
+        }
+        self.samples.push_back((now_ns, counts(stats)));
+    }
+
+    pub fn per_second(&self, now_ns: u64, stats: &CoreStats) -> PerSecond {
+        let recent = self.samples.iter().find(|(at_ns, _)| now_ns - at_ns <= SPAN_NS);
+        let Some((at_ns, before)) = recent.or(self.samples.back()) else {
+            return PerSecond::default();
+        };
+        let seconds = (now_ns - at_ns).max(1_000_000) as f64 / 1e9;
+        let now = counts(stats);
+        // CONFIG RESETSTAT sets them back.
+        PerSecond([0, 1, 2].map(|at| now[at].saturating_sub(before[at]) as f64 / seconds))
+    }
+}
+
+fn counts(stats: &CoreStats) -> Counts {
+    [stats.commands, stats.bytes_in, stats.bytes_out]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_of_the_last_moments() {
+        let mut rates = Rates::default();
+        let mut stats = CoreStats::default();
+        let second = 1_000_000_000;
+        assert_eq!(rates.per_second(second, &stats), PerSecond::default());
+        for tenth in 0..50 {
+            rates.note(tenth * second / 10, &stats);
+            stats.commands += if tenth < 20 { 1_000 } else { 10 };
+            stats.bytes_in += 100;
+        }
+        assert!(rates.samples.len() < 20);
+        let PerSecond([commands, bytes_in, bytes_out]) = rates.per_second(5 * second, &stats);
+        assert!((commands - 100.0).abs() < 1.0 && (bytes_in - 1_000.0).abs() < 1.0);
+        assert_eq!(bytes_out, 0.0);
+        // It has rested since.
+        let PerSecond([commands, ..]) = rates.per_second(100 * second, &stats);
+        assert!(commands < 1.0, "{commands}");
+    }
+}

@@ -1,0 +1,141 @@
+//! The first core of a node brings all of them to lead together: it hears how each stands, has them
+//! settle what the primary before left open, lets all begin, and, once all have, serve. With one
+//! core it says all that to itself, within a turn.
+
+use replication::buggify::{Point, is_taken};
+use replication::ids::Index;
+use replication::release::takeover::{Log, find_cuts};
+
+use crate::context::Context;
+use crate::mesh::lead::{Lead, Period, Stand, Word};
+use crate::mesh::message::Message;
+use crate::replica::Replication;
+use crate::store::Store;
+
+impl Replication {
+    /// A core says how it stands.
+    pub(crate) fn on_stand(&mut self, stand: Stand) {
+        let place = usize::from(stand.from);
+        self.replicas.coordinator.stands[place] = Some(stand);
+    }
+
+    /// The next step for all cores that is due. Returns whether there was one.
+    pub(crate) fn coordinate(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        let worked = match self.replicas.coordinator.opening {
+            Some(period) => self.open_if_begun(context, period),
+            None => self.settle_or_begin(context, store),
+        };
+        self.tell_lease(context);
+        self.tell_lead(context);
+        worked
+    }
+
+    fn open_if_begun(&mut self, context: &mut Context, period: Period) -> bool {
+        if self.replicas.period != period {
+            // Some core could not, or has lost what it had.
+            self.replicas.coordinator.opening = None;
+            return true;
+        }
+        let begun = self.replicas.coordinator.all(|stand| stand.period == period);
+        if begun {
+            self.replicas.coordinator.opening = None;
+            context.tell_others(&Word::Open { period });
+            self.on_open(context, period);
+        }
+        begun
+    }
+
+    fn settle_or_begin(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        if is_taken(Point::CoordinatorLate) {
+            return false;
+        }
+        let now_ns = context.lease_now_ns();
+        let period = self.replicas.period;
+        let coordinator = &self.replicas.coordinator;
+        let ready = !period.is_primary()
+            && coordinator.all(|stand| {
+                !stand.period.is_primary()
+                    && stand.ready.is_some()
+                    && now_ns < stand.leased_until_ns
+            });
+        if !ready {
+            return false;
+        }
+        let readies = coordinator.stands.iter().flatten().filter_map(|stand| stand.ready.as_ref());
+        let logs = readies.clone().flat_map(|ready| &ready.logs);
+        if logs.clone().any(|(_, log)| !log.open.is_empty()) {
+            let mut by_shard = vec![Log::default(); store.shards.count()];
+            logs.for_each(|(shard, log)| by_shard[usize::from(*shard)].clone_from(log));
+            self.settle_all(context, store, &find_cuts(&by_shard));
+            return true;
+        }
+        if readies.clone().any(|ready| !ready.is_caught_up) {
+            return false;
+        }
+        self.begin_all(context, store);
+        true
+    }
+
+    /// Who has something open says anew how it stands once that is settled.
+    fn settle_all(&mut self, context: &mut Context, store: &mut Store, cuts: &[Option<Index>]) {
+        for core in 0..context.config.cores as u16 {
+            let stand = &mut self.replicas.coordinator.stands[usize::from(core)];
+            let Some(ready) = stand.as_ref().and_then(|stand| stand.ready.as_ref()) else {
+                continue;
+            };
+            if ready.logs.iter().all(|(_, log)| log.open.is_empty()) {
+                continue;
+            }
+            let number = ready.number;
+            *stand = None;
+            self.tell_core(context, store, core, Word::Settle { number, cuts: cuts.to_vec() });
+        }
+    }
+
+    fn begin_all(&mut self, context: &mut Context, store: &mut Store) {
+        let periods = self.replicas.coordinator.stands.iter().flatten().map(|stand| stand.period);
+        let period = periods.max().unwrap_or_default().next();
+        self.replicas.coordinator.opening = Some(period);
+        self.replicas.coordinator.told_until_ns = 0;
+        for core in 0..context.config.cores as u16 {
+            let stand = self.replicas.coordinator.stands[usize::from(core)].take();
+            let Some(ready) = stand.and_then(|stand| stand.ready) else { continue };
+            self.tell_core(context, store, core, Word::Begin { period, number: ready.number });
+        }
+    }
+
+    /// All cores answer clients only as long as the leases of all are known to hold.
+    fn tell_lease(&mut self, context: &mut Context) {
+        let period = self.replicas.period;
+        if !period.is_primary() || context.config.cores == 1 || is_taken(Point::LeaseToldLate) {
+            return;
+        }
+        let others = self.replicas.coordinator.others_leased_until_ns(period);
+        let until_ns = self.leased_until_ns().min(others);
+        let coordinator = &mut self.replicas.coordinator;
+        // Less is not worth a message.
+        if until_ns > coordinator.told_until_ns.saturating_add(context.config.group_tick_ns()) {
+            coordinator.told_until_ns = until_ns;
+            context.tell_others(&Word::Leased { period, until_ns });
+        }
+    }
+
+    fn tell_lead(&mut self, context: &mut Context) {
+        let lead = Lead {
+            is_apart: self.replicas.coordinator.all(|stand| !stand.period.is_primary()),
+            is_handing_over: self.handover.is_under_way(),
+            ..self.first_lead()
+        };
+        if lead != self.replicas.lead {
+            self.replicas.lead = lead;
+            context.tell_others(&Word::Lead(lead));
+        }
+    }
+
+    fn tell_core(&mut self, context: &mut Context, store: &mut Store, core: u16, word: Word) {
+        match core == context.id {
+            true => self.on_word(context, store, word),
+            false => context.outbox.send(core, Message::Word(Box::new(word))),
+        }
+    }
+}

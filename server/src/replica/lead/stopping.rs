@@ -1,0 +1,47 @@
+//! The end of a node that stops. No core does before all have answered their clients, as an answer
+//! of one core may come from another. Until then the groups are heard too: replies rest on the
+//! leases of all. Later they are not, or a leader's writes would never let the log come to its end.
+
+use replication::fault::{Fault, is_planted};
+
+use crate::context::Context;
+use crate::mesh::lead::Word;
+use crate::replica::Replication;
+use crate::store::Store;
+
+impl Replication {
+    /// What is under way ends, and nothing begins.
+    pub(crate) fn drain(&mut self, context: &mut Context) {
+        if !std::mem::replace(&mut context.draining, true) {
+            self.handover.stopping.since_ns = context.now.mono_ns;
+        }
+        self.handover.wants_turn = true;
+    }
+
+    pub(crate) fn on_quiet(&mut self, context: &mut Context, from: u16, quiet: bool) {
+        self.handover.stopping.quiet.retain(|core| *core != from);
+        if quiet {
+            self.handover.stopping.quiet.push(from);
+        }
+        if self.handover.stopping.quiet.len() == context.config.cores {
+            context.tell_others(&Word::AllQuiet);
+            self.on_all_quiet();
+        }
+    }
+
+    pub(crate) fn on_all_quiet(&mut self) {
+        self.handover.stopping.all_quiet = true;
+    }
+
+    /// Every client has been answered: groups are not heard any more.
+    pub(crate) fn is_all_quiet(&self, context: &Context) -> bool {
+        context.draining && self.handover.stopping.all_quiet
+    }
+
+    /// What a core proposed while the last ones said that they had answered stays as it is.
+    pub(crate) fn commits_no_more(&self, context: &Context, store: &Store) -> bool {
+        let writes = store.log.as_ref().is_some_and(|log| log.durable() < log.appended());
+        let awaits = is_planted(Fault::ExpiresStopping);
+        self.replicas.is_grouped() && self.is_all_quiet(context) && !writes && !awaits
+    }
+}

@@ -1,0 +1,70 @@
+//! The address for clients of each node: its name or address, and its port for them. Each node says
+//! its own now and then; INFO, ROLE and NODES show it, and FAILOVER takes it. Programs that do not
+//! know of this pass over it.
+
+use std::collections::BTreeSet;
+
+use replication::group::NodeId;
+use replication::ids::ShardId;
+
+use crate::context::Context;
+use crate::mesh::members::Entrance;
+use crate::replica::Replication;
+
+impl Replication {
+    /// Said with what else the other nodes hear now and then.
+    pub(crate) fn say_entrance(&mut self, context: &Context, to: NodeId, first: u16) {
+        let name = context.config.advertised_name().map(str::to_owned);
+        let message = Entrance { name, port: context.config.port }.encode();
+        self.links.send(to, ShardId(first), &message);
+    }
+
+    /// Who has just been linked hears it at once: clients may ask there who leads, and where.
+    pub(crate) fn greet_linked(&mut self, context: &Context, first: u16) {
+        let linked = self.other_nodes().map(|(node, _)| node);
+        let linked: BTreeSet<NodeId> = linked.filter(|node| self.links.is_linked(*node)).collect();
+        let greeted = std::mem::replace(&mut self.membership.greeted, linked);
+        for node in self.membership.greeted.difference(&greeted).copied().collect::<Vec<_>>() {
+            self.say_entrance(context, node, first);
+        }
+    }
+
+    pub(crate) fn on_entrance(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
+        let Some(entrance) = Entrance::decode(body) else { return };
+        if context.is_coordinator()
+            && self.membership.entrances.get(&from) != Some(&entrance)
+            && self.roster().get(from).is_some()
+        {
+            self.membership.entrances.insert(from, entrance);
+            self.tell_around(context);
+        }
+    }
+
+    /// Host and port for clients of another node; those for nodes where it has not said them.
+    pub(crate) fn entrance_of(&self, node: NodeId) -> Option<(String, u16)> {
+        let address = self.other_nodes().find(|(other, _)| *other == node)?.1;
+        let (host, said) = (address.ip().to_string(), self.entrances().get(&node));
+        Some(match said {
+            Some(Entrance { name, port }) => (name.clone().unwrap_or(host), *port),
+            None => (host, address.port()),
+        })
+    }
+
+    /// Whether a node has said since this start where clients reach it.
+    pub(crate) fn has_told_entrance(&self, node: NodeId) -> bool {
+        self.entrances().contains_key(&node)
+    }
+
+    /// The other node that clients reach there, or that nodes do.
+    pub(crate) fn node_at(&self, host: &str, port: u16) -> Option<NodeId> {
+        let is_there = |(node, address): &(NodeId, std::net::SocketAddr)| {
+            let ip = address.ip().to_string();
+            let entrance = self.entrance_of(*node);
+            let is_entrance = entrance.is_some_and(|(name, at)| {
+                at == port && (name.eq_ignore_ascii_case(host) || ip == host)
+            });
+            is_entrance || ip == host && address.port() == port
+        };
+        self.other_nodes().find(is_there).map(|(node, _)| node)
+    }
+}

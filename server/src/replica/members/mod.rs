@@ -1,0 +1,108 @@
+//! The members of the cluster, as a core knows them.
+//!
+//! - [`peers`]: the nodes. [`plan`]: they come and go. [`versions`]: their programs.
+//! - [`moves`], [`names`], [`entrances`]: their addresses. [`space`], [`hanging`]: their disks.
+
+pub mod entrances;
+pub mod hanging;
+pub mod moves;
+pub mod names;
+pub mod peers;
+pub mod plan;
+pub mod space;
+pub mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use replication::group::NodeId;
+use replication::group::roster::Roster;
+use replication::ids::Lsn;
+
+use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Plan};
+
+/// What a core knows of the nodes of its cluster.
+#[derive(Default)]
+pub struct Membership {
+    /// The first core's word.
+    around: Around,
+    /// The other cores have heard it since the start: those without a shard know nobody but whom
+    /// the operator has named.
+    around_told: bool,
+    /// All nodes of the groups of each core: on the first core of all, on others their own.
+    of_cores: Vec<Option<GroupsHave>>,
+    /// The other nodes that any group has.
+    peers: BTreeMap<NodeId, SocketAddr>,
+    /// Members of a group have changed since that was looked at.
+    pub(crate) changed: bool,
+    /// Links with who has gone are to end, once what was said last is out.
+    peers_changed: bool,
+    /// This node is none of them any more.
+    pub(crate) removed: bool,
+    /// It takes no part for this reason.
+    pub(crate) out: Option<Out>,
+    /// What is to become of all groups' members, and how far each core is with it.
+    pub(crate) plan: Option<Plan>,
+    pub(crate) followed: Vec<Option<Followed>>,
+    pub(crate) next_drain_ns: u64,
+    /// What others have said: nodes that came while this one was away may lead by now.
+    heard: Roster,
+    pub(crate) found: BTreeMap<NodeId, Found>,
+    pub(crate) entrances: Entrances,
+    /// Nodes that are linked, and have heard where clients reach this one.
+    pub(crate) greeted: BTreeSet<NodeId>,
+    pub(crate) names: Names,
+    /// When others hear from this node, and when it asks why it hears of no leader.
+    next_gossip_ns: u64,
+    leaderless_ns: u64,
+    /// Since it was started.
+    has_had_leader: bool,
+    pub(crate) fullness: Fullness,
+    pub(crate) hanging: Hanging,
+}
+
+#[derive(Default)]
+pub struct Hanging {
+    /// What was durable, and what was given to the disk: a large value is many writes.
+    seen: (Lsn, u64),
+    /// How often the log was looked at since, and that was the same. A process that stood still has
+    /// looked once.
+    looks: u32,
+}
+
+/// What is known of names; on the first core.
+#[derive(Default)]
+pub struct Names {
+    is_looking: bool,
+    next_ns: u64,
+    /// Where they lead.
+    pub(crate) found: Vec<SocketAddr>,
+    /// Those that had no address.
+    unknown: Vec<String>,
+}
+
+/// A node is elsewhere than the roster has it.
+#[derive(Clone, Copy, Debug)]
+pub struct Found {
+    address: SocketAddr,
+    /// Where the roster had it. What that says later counts before this.
+    instead_of: SocketAddr,
+    /// It was reached there; an operator may just have said so.
+    reached: bool,
+}
+
+/// What a core knows of full disks; the first one of its whole node, and of others.
+#[derive(Default)]
+pub struct Fullness {
+    /// Since when this core's log lacks space, and whether the first core was told.
+    since_ns: Option<u64>,
+    told: bool,
+    /// Cores of this node that do.
+    cores: Vec<u16>,
+    /// Other nodes, and until when that holds unless they say it again.
+    nodes: Vec<(NodeId, u64)>,
+    next_word_ns: u64,
+    next_try_ns: u64,
+    /// So many nodes are full that nothing could be committed: what may grow is refused.
+    pub(crate) is_general: bool,
+}

@@ -1,0 +1,117 @@
+//! Nodes that have moved. Where one is reached counts here at once, on all cores; whoever leads
+//! notes it in the roster, from which every node has it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use replication::group::NodeId;
+use replication::group::roster::{Known, Roster, decode_address, encode_address, take};
+use replication::ids::ShardId;
+
+use super::Found;
+use crate::context::Context;
+use crate::mesh::kinds::MOVED;
+use crate::mesh::lead::Word;
+use crate::mesh::members::MembersOrder;
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
+use crate::store::Store;
+
+impl Replication {
+    /// What an operator has said at this start counts before what is known.
+    pub(crate) fn take_told_addresses(&mut self, context: &Context, roster: &Roster) {
+        let Some(cluster) = &context.config.cluster else { return };
+        let told = |known: &Known| {
+            let address = cluster.told_address(known.node)?;
+            Some((known.node, Found { address, instead_of: known.address, reached: false }))
+        };
+        let found: BTreeMap<NodeId, Found> = roster.nodes.iter().filter_map(told).collect();
+        self.membership.found = found;
+        // The roster may say something else soon, which is older than that; and a node may come to
+        // where it was said to be after it was found elsewhere.
+        let others = cluster.nodes.iter().filter(|(node, _)| node.0 != context.node.node);
+        let others = others.map(|(_, address)| *address).collect();
+        self.links.set_named(others);
+    }
+
+    /// Where nodes are.
+    pub(crate) fn reached<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = &'a Known>,
+    ) -> BTreeMap<NodeId, SocketAddr> {
+        let found = |known: &Known| {
+            let found = self.membership.found.get(&known.node);
+            found.filter(|found| found.instead_of == known.address).map(|found| found.address)
+        };
+        let reached = |known: &Known| (known.node, found(known).unwrap_or(known.address));
+        nodes.into_iter().map(reached).collect()
+    }
+
+    /// Whether others may look for this node elsewhere: the cluster has had it at another address
+    /// than this directory knew of at its start.
+    pub(crate) fn has_moved(&self, context: &Context) -> bool {
+        let own = NodeId(context.node.node);
+        let Some(cluster) = &context.config.cluster else { return false };
+        let began = cluster.nodes.iter().find(|(node, _)| *node == own);
+        let known = self.roster().get(own);
+        began.zip(known).is_some_and(|((_, began), known)| *began != known.address)
+    }
+
+    /// The first core notes where links were made.
+    pub(crate) fn note_moves(&mut self, context: &mut Context) {
+        let mut news = false;
+        for (node, address) in self.links.take_reached() {
+            context.tell_others(&Word::Linked(node));
+            let Some(instead_of) = self.roster().get(node).map(|known| known.address) else {
+                continue;
+            };
+            if instead_of == address {
+                news |= self.membership.found.remove(&node).is_some();
+                continue;
+            }
+            let found = Found { address, instead_of, reached: true };
+            let before = self.membership.found.insert(node, found);
+            if before.is_none_or(|before| before.address != address) {
+                tracing::info!(node = node.0, %address, before = %instead_of, "the node has moved");
+                news = true;
+            }
+        }
+        if news {
+            self.tell_around(context);
+        }
+    }
+
+    /// Whoever leads hears of it until the roster says something else.
+    pub(crate) fn tell_moves(&mut self, context: &Context, store: &mut Store) {
+        let is_news = |node: NodeId, found: &Found| {
+            let known = self.roster().get(node).map(|known| known.address);
+            found.reached && found.address != found.instead_of && known == Some(found.instead_of)
+        };
+        let found = self.membership.found.iter();
+        let news = found.filter(|(node, found)| is_news(**node, found));
+        for (node, address) in news.map(|(node, f)| (*node, f.address)).collect::<Vec<_>>() {
+            if let Serving::AsReplica(Some(leader)) = self.replicas.serving {
+                let mut message = node.0.to_le_bytes().to_vec();
+                encode_address(&address, &mut message);
+                message.push(MOVED);
+                self.links.send(leader, ShardId(0), &message);
+            } else {
+                // It is tried again.
+                let _ = self.obey_members(context, store, MembersOrder::Move(node, address));
+            }
+        }
+    }
+
+    pub(crate) fn on_move_passed_on(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        message: &[u8],
+    ) {
+        let mut rest = message;
+        let node = take(&mut rest).map(|bytes| NodeId(u64::from_le_bytes(bytes)));
+        if let (Some(node), Some(address)) = (node, decode_address(&mut rest)) {
+            let _ = self.obey_members(context, store, MembersOrder::Move(node, address));
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! A write of this core's log is durable, or another core reports: what that decides is released,
+//! and who waited for it is told.
+
+use std::sync::Arc;
+
+use replication::fault::{Fault, is_planted};
+use replication::group::payload::encode_entry;
+use replication::ids::{Index, Lsn, ShardId};
+use replication::release::{Report, Transaction};
+
+use super::Replication;
+use super::members::versions::emitted_version;
+use crate::context::Context;
+use crate::store::Store;
+
+impl Replication {
+    /// Entries were closed. Replies do not wait for them with `--durability interval` and `none`.
+    pub(crate) fn note_closed(&mut self, context: &mut Context, store: &mut Store) {
+        if self.replicas.is_grouped() {
+            // Their groups say what is committed.
+            let release = &mut store.release;
+            store.gate.on_durable(Lsn(0), |shard, index| {
+                if is_planted(Fault::AnswersUncommitted) {
+                    release.commit(ShardId(shard), Index(index));
+                }
+            });
+            if is_planted(Fault::AnswersUncommitted) {
+                self.release_decided(context, store);
+            }
+            return;
+        }
+        if store.waits_for_log(context) {
+            return;
+        }
+        if store.log.is_none() {
+            return self.release_durable(context, store, Lsn(u64::MAX));
+        }
+        let (shards, released) = (&mut store.shards, &mut store.released);
+        store.gate.tell_all(&mut store.told, |shard, index| {
+            let last = &mut released[usize::from(shard)];
+            *last = index.max(*last);
+            if let Some(held) = shards.get_mut(usize::from(shard)) {
+                held.release_up_to(index);
+            }
+        });
+        store.notify_waiters(context);
+    }
+
+    /// The log is durable up to here.
+    pub(crate) fn release_durable(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        durable: Lsn,
+    ) {
+        store.commit_durable(durable);
+        self.release_decided(context, store);
+    }
+
+    /// Other cores have committed their parts of transactions.
+    pub(crate) fn on_reports(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        reports: &[Report],
+    ) {
+        for report in reports {
+            store.release.on_report(*report);
+        }
+        self.release_decided(context, store);
+    }
+
+    /// Releases what is decided now, and tells the other participants' owners what is committed.
+    pub(crate) fn release_decided(&mut self, context: &mut Context, store: &mut Store) {
+        while let Some(report) = store.release.poll_report() {
+            let home = context.homes[usize::from(report.to.0)];
+            if home == context.id {
+                store.release.on_report(report);
+            } else {
+                context.outbox.add_report(home, report);
+            }
+        }
+        while let Some((shard, Index(index))) = store.release.poll_advanced() {
+            let place = usize::from(shard.0);
+            if !self.replicas.executes(shard.0) {
+                // Memory follows as it is applied.
+                continue;
+            }
+            store.released[place] = store.released[place].max(index);
+            // Unless it is that one whose entries are being taken, which sees to it itself.
+            if let Some(replica) = self.replicas.get_mut(shard.0) {
+                replica.applied = Index(index);
+            }
+            // An entry that was released before it was durable has others behind it by now.
+            if let Some(held) = store.shards.get_mut(place) {
+                held.release_up_to(index);
+            }
+        }
+        let released = &store.released;
+        store.gate.tell_released(&mut store.told, |shard| released[usize::from(shard)]);
+        store.notify_waiters(context);
+    }
+
+    /// Appends the entry of one shard to its group's log; what the core's log has to hold of it,
+    /// and when it is committed, the group says.
+    pub(crate) fn propose_entry(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        shard: ShardId,
+        index: Index,
+        transaction: Option<Arc<Transaction>>,
+    ) {
+        let Some(replica) = self.replicas.get(shard.0) else { return };
+        let (version, decided) = (emitted_version(context, replica), store.release.point(shard));
+        let Some(held) = store.shards.get_mut(usize::from(shard.0)) else { return };
+        let effects = held.effects.payload();
+        let payload = encode_entry(transaction.as_deref(), (index, decided), effects, version);
+        let Some(replica) = self.replicas.get_mut(shard.0) else { return };
+        if replica.propose(index, payload) {
+            held.close_entry();
+            if let Some(transaction) = transaction {
+                store.release.begin(shard, index, transaction);
+            }
+            store.release.note_marked(shard, decided);
+        }
+        // Whether it could be appended or not: who waits for it is told or closed.
+        store.gate.add_entry(shard.0, index.0, Lsn(0));
+    }
+}

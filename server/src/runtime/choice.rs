@@ -1,0 +1,44 @@
+//! The choice between io_uring and epoll, made once at the start.
+//!
+//! JUSTIFICATION: a trial registers buffers with a ring, as a core does.
+#![allow(unsafe_code)]
+
+use super::buffers::Buffers;
+use super::config::{Io, Sizes};
+use super::error::RuntimeError;
+use super::ring::Ring;
+use super::timer::Wait;
+
+/// By what so many cores use sockets and files: as asked or, where nothing was, by io_uring if
+/// there is enough of it. Lets main refuse before it touches anything else.
+pub fn settle_io(asked: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
+    if asked == Some(Io::Epoll) {
+        return Ok(Io::Epoll);
+    }
+    match try_rings(cores) {
+        Ok(()) => Ok(Io::Uring),
+        Err(error) if asked.is_none() && error.is_lack_of_io_uring() => {
+            tracing::warn!(
+                "epoll and threads do the work of io_uring: every promise holds, a write costs \
+                 about a quarter more processor time. {error}"
+            );
+            Ok(Io::Epoll)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes the rings of all cores and throws them away: the memory that they may lock is that of all.
+fn try_rings(cores: usize) -> Result<(), RuntimeError> {
+    let sizes = Sizes::default();
+    let mut rings = Vec::new();
+    for _ in 0..cores {
+        let mut ring = Ring::new(Io::Uring, &sizes)?;
+        // SAFETY: both are dropped in this order.
+        let mut buffers = unsafe { Buffers::new(&ring, sizes.receive_buffers, 1)? };
+        // Filters may refuse any of the three system calls.
+        ring.enter(Wait::No, &mut buffers)?;
+        rings.push((ring, buffers));
+    }
+    Ok(())
+}

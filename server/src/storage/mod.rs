@@ -1,0 +1,30 @@
+//! The data directory, as a start, a job beside a core, or a tool reads it. This code may block.
+//!
+//! A core knows only [`orders`], [`catalogue`] and [`identity`]'s plain data.
+//!
+//! - [`identity`], [`origin`], [`acquaintances`]: the owner of the directory.
+//! - [`recovery`]: all data, from [`checkpoints`] in [`checkpoint_files`] and from [`segments`]
+//!   that [`readers`], [`replay`] and [`appliers`] go through. [`newest`]: the files that must be
+//!   there.
+//! - [`rebuild`], [`rebuild_files`]: one shard, while the server runs.
+//! - [`repair`], [`alone`]: changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
+
+pub mod acquaintances;
+pub mod alone;
+pub mod appliers;
+pub mod catalogue;
+pub mod checkpoint_files;
+pub mod checkpoints;
+pub mod error;
+pub mod identity;
+pub mod newest;
+pub mod orders;
+pub mod origin;
+pub mod progress;
+pub mod readers;
+pub mod rebuild;
+pub mod rebuild_files;
+pub mod recovery;
+pub mod repair;
+pub mod replay;
+pub mod segments;

@@ -1,0 +1,259 @@
+//! The marks that tell a node's data directory from copies of it, and from what it was before
+//! (`docs/adr/0024`): the part of `node.toml` that is about the file itself.
+//!
+//! The file names the time at which it was made, as the file system has it. A copy was made at
+//! another; a directory that was moved within its file system, or with its disk, was not.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use replication::ids::Incarnation;
+use replication::link::start::{Start, Starts};
+use serde::{Deserialize, Serialize};
+
+use super::identity::{FILE, Identity};
+
+/// Files that give away how to speak to the nodes.
+const SECRET_MODE: u32 = 0o600;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// The last start of the directory: before one begins, of the one before.
+    pub start: Start,
+    /// The last ones, with that one.
+    pub starts: Starts,
+    /// The last starts of other nodes' directories that are known of.
+    pub met: BTreeMap<u64, Start>,
+    /// When the file was made, as it says itself; not known of every file system.
+    pub born_ns: Option<i64>,
+    /// This node had confirmed more than the directory has.
+    pub outdated: bool,
+    /// It is of no cluster any more.
+    pub detached: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct OriginFile {
+    starts: u32,
+    /// Count and chance of the last ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    last: Vec<[u32; 2]>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    born_ns: Option<i64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    outdated: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    detached: bool,
+    /// CRC32C of the others, and of the cluster.
+    check: String,
+    /// By node: count and chance.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    met: BTreeMap<String, [u32; 2]>,
+}
+
+impl OriginFile {
+    fn check(&self, cluster: &str) -> String {
+        let OriginFile { starts, last, born_ns, outdated, detached, check: _, met } = self;
+        let said = format!("{cluster} {starts} {last:?} {born_ns:?} {outdated} {detached} {met:?}");
+        format!("{:08x}", crc32c::crc32c(said.as_bytes()))
+    }
+
+    pub fn read(self, cluster: &str) -> Result<Origin, String> {
+        if self.check != self.check(cluster) {
+            return Err("it is corrupt: what it says of its origin is not what was written (see \
+                        `check` there). Nothing was changed. Restore it from a backup"
+                .into());
+        }
+        let OriginFile { starts, last, born_ns, outdated, detached, met, .. } = self;
+        let met = met.into_iter().map(|(node, [count, chance])| {
+            let node = node.parse().map_err(|_| "a node that has started has no number")?;
+            Ok((node, Start { count, chance }))
+        });
+        let met = met.collect::<Result<_, &str>>()?;
+        let start = Start { count: starts, chance: 0 };
+        let last = last.into_iter().map(|[count, chance]| Start { count, chance });
+        let starts = Starts::new(last.collect());
+        Ok(Origin { start, starts, met, born_ns, outdated, detached })
+    }
+}
+
+impl Origin {
+    pub fn to_file(&self, born_ns: Option<i64>, cluster: &str) -> OriginFile {
+        let met = self.met.iter();
+        let mut file = OriginFile {
+            starts: self.start.count,
+            last: self.starts.iter().map(|at| [at.count, at.chance]).collect(),
+            born_ns,
+            outdated: self.outdated,
+            detached: self.detached,
+            check: String::new(),
+            met: met.map(|(node, at)| (node.to_string(), [at.count, at.chance])).collect(),
+        };
+        file.check = file.check(cluster);
+        file
+    }
+}
+
+impl Identity {
+    /// Whether the directory is the one that this node had last, as far as it can say itself. A
+    /// server without peers may be started from any copy.
+    pub fn check_origin(&self, directory: &Path) -> Result<(), String> {
+        if !self.is_member() {
+            return Ok(());
+        }
+        let (node, shown) = (self.node, directory.display());
+        let look = format!("to look into it, as a server of its own: quoring-ctl detach {shown}");
+        let anew = format!(
+            "if node {node} has lost its own directory: quoring-ctl remove-node {node}, said to \
+             another node, and a start with an empty directory and --join"
+        );
+        if self.origin.outdated {
+            return Err(format!(
+                "{shown} is the directory of node {node} of a cluster, and older than what that \
+                 node had confirmed: it takes no part any more. What to do: {anew}; {look}"
+            ));
+        }
+        let path = directory.join(FILE);
+        let born_ns = fs::metadata(&path).ok().and_then(|found| born_ns(&found));
+        match born_ns.zip(self.origin.born_ns) {
+            Some((found, said)) if found != said => Err(format!(
+                "{shown} is a copy of the data directory of node {node} of a cluster, or was put \
+                 back from one. That node may have voted and acknowledged writes since, so the \
+                 copy is not started in its name. Nothing was changed. What to do: {look}; {anew}; \
+                 if the directory was moved here while its server was stopped, and that was its \
+                 last start anywhere: quoring-ctl moved {shown}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// A start begins, which the logs call `incarnation`: it is counted before anybody hears of it.
+    /// Those of older programs are counted in the logs alone.
+    pub fn begin_start(
+        &mut self,
+        directory: &Path,
+        incarnation: Incarnation,
+        chance: u32,
+    ) -> io::Result<()> {
+        if !self.is_grouped() {
+            return Ok(());
+        }
+        let logged = u32::try_from(incarnation.0).unwrap_or(u32::MAX);
+        let count = self.origin.start.count.checked_add(1).map(|count| count.max(logged));
+        let count = count.ok_or_else(|| io::Error::other("it was started 4294967295 times"))?;
+        self.origin.start = Start { count, chance };
+        self.origin.starts.begin(self.origin.start);
+        self.create(directory)
+    }
+}
+
+fn born_ns(found: &fs::Metadata) -> Option<i64> {
+    let since = found.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    i64::try_from(since.as_nanos()).ok().filter(|ns| *ns > 0)
+}
+
+/// Under another name first, so that it is whole or absent. `text` hears when the file was made.
+pub fn write_whole(
+    directory: &Path,
+    name: &str,
+    text: impl FnOnce(Option<i64>) -> io::Result<String>,
+) -> io::Result<()> {
+    let temporary = directory.join(format!("{name}.new"));
+    // One that was left there has another time, and perhaps other rights.
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let options = || OpenOptions::new().write(true).create_new(true).mode(SECRET_MODE).clone();
+    let mut out = options().open(&temporary)?;
+    out.write_all(text(born_ns(&out.metadata()?))?.as_bytes())?;
+    out.sync_all()?;
+    fs::rename(&temporary, directory.join(name))?;
+    File::open(directory)?.sync_all()
+}
+
+/// Older programs let everybody on the machine read the file.
+pub fn keep_secret(directory: &Path) -> io::Result<()> {
+    let path = directory.join(FILE);
+    let mode = fs::metadata(&path)?.permissions().mode();
+    match mode & 0o077 {
+        0 => Ok(()),
+        _ => match fs::set_permissions(&path, Permissions::from_mode(SECRET_MODE)) {
+            // Some volumes belong to a group, and their files to whoever made them.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                let file = path.display();
+                tracing::warn!("others on this machine may read the secrets in {file}: {error}");
+                Ok(())
+            }
+            result => result,
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node_of_a_cluster() -> (tempfile::TempDir, Identity) {
+        let folder = tempfile::tempdir().unwrap();
+        let identity = Identity { node: 1, shards: 1, voters: vec![1, 2], ..Identity::default() };
+        identity.create(folder.path()).unwrap();
+        let identity = Identity::load(folder.path()).unwrap();
+        (folder, identity)
+    }
+
+    #[test]
+    fn a_copy_is_noticed_and_a_moved_directory_is_none() {
+        let (folder, mut identity) = node_of_a_cluster();
+        identity.begin_start(folder.path(), Incarnation(1), 7).unwrap();
+        let parent = tempfile::tempdir().unwrap();
+        let (moved, copy) = (parent.path().join("moved"), parent.path().join("copy"));
+        fs::create_dir(&copy).unwrap();
+        let born = |folder: &Path| fs::metadata(folder.join(FILE)).unwrap().created().unwrap();
+        // File systems take the time from a clock that ticks.
+        while fs::copy(folder.path().join(FILE), copy.join(FILE)).is_ok()
+            && born(&copy) == born(folder.path())
+        {
+            fs::remove_file(copy.join(FILE)).unwrap();
+        }
+        fs::rename(folder.path(), &moved).unwrap();
+        let read = Identity::load(&moved).unwrap();
+        assert_eq!(read.origin.start.count, 1);
+        assert_eq!(read.check_origin(&moved), Ok(()));
+        let why = Identity::load(&copy).unwrap().check_origin(&copy).unwrap_err();
+        for way in ["quoring-ctl detach", "quoring-ctl remove-node 1", "quoring-ctl moved"] {
+            assert!(why.contains(way), "{why}");
+        }
+        // One without peers is what a backup is.
+        let alone = Identity { voters: Vec::new(), ..read.clone() };
+        assert_eq!(alone.check_origin(&copy), Ok(()));
+        let mut outdated = read;
+        outdated.origin.outdated = true;
+        outdated.create(&moved).unwrap();
+        let why = Identity::load(&moved).unwrap().check_origin(&moved).unwrap_err();
+        assert!(why.contains("older than what that node had confirmed"), "{why}");
+    }
+
+    #[test]
+    fn what_is_said_of_the_origin_is_checked_and_secret() {
+        let (folder, mut identity) = node_of_a_cluster();
+        identity.origin.met.insert(2, Start { count: 9, chance: 4_000_000_000 });
+        identity.begin_start(folder.path(), Incarnation(1), 7).unwrap();
+        let read = Identity::load(folder.path()).unwrap();
+        assert_eq!(read.origin.met, identity.origin.met);
+        assert_eq!(read.origin.starts, identity.origin.starts);
+        let path = folder.path().join(FILE);
+        let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode(), 0o600);
+        fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        keep_secret(folder.path()).unwrap();
+        assert_eq!(mode(), 0o600);
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, text.replace("starts = 1", "starts = 2")).unwrap();
+        assert!(Identity::load(folder.path()).unwrap_err().contains("corrupt"));
+    }
+}

@@ -1,0 +1,114 @@
+//! The shards in hand, and the way of their effects to the log and to release.
+//!
+//! Invariant: no reply shows what is not released.
+//!
+//! - [`keys`]: the shards of a command. [`away`]: own shards at other cores.
+//! - [`entries`]: open entries and fences. [`transaction`]: entries that belong together.
+//! - [`gate`]: the waiters of each log write. [`lack`]: a log that cannot grow.
+
+pub mod away;
+pub mod entries;
+pub mod gate;
+pub mod keys;
+pub mod lack;
+pub mod transaction;
+
+use engine::keyspace::{Shard, Shards};
+use replication::buggify::{self, Point};
+use replication::ids::Lsn;
+use replication::log::LogWriter;
+use replication::release::Release;
+
+use crate::context::Context;
+use crate::limits::FREED_PER_TURN_MAX;
+use crate::machine::io::ConnId;
+use away::{Away, Figures};
+use gate::{Gate, Waiter};
+use transaction::Transactions;
+
+pub struct Store {
+    /// The shards in hand: own ones that are not away, and those of a trip.
+    pub shards: Shards,
+    /// Highest released index of each own shard. Kept here too, as the shard may be away when its
+    /// log write ends.
+    pub released: Vec<u64>,
+    pub away: Away,
+    /// Shards that were thrown away, to be freed in slices.
+    pub graves: Vec<Box<Shard>>,
+
+    /// Own shards whose entry has effects, in the order in which they were first touched.
+    pub touched: Vec<u16>,
+    pub transactions: Transactions,
+    /// `None` with `--durability none`.
+    pub log: Option<LogWriter>,
+    /// The last record of the log that this start had to write before anything else.
+    pub start_lsn: Lsn,
+    pub next_segment_retry_ns: u64,
+
+    /// Up to where each own shard is decided.
+    pub release: Release,
+    pub gate: Gate,
+    /// Waiters that the gate has let through, until they are notified.
+    pub told: Vec<Waiter>,
+    /// Clients with replies that this turn has released.
+    pub released_clients: Vec<ConnId>,
+}
+
+impl Store {
+    pub fn new(
+        shards: Shards,
+        log: Option<LogWriter>,
+        transactions: Transactions,
+        release: Release,
+    ) -> Store {
+        let released = |shard| shards.get(shard).map_or(0, Shard::released);
+        Store {
+            released: (0..shards.count()).map(released).collect(),
+            shards,
+            away: Away::default(),
+            graves: Vec::new(),
+            touched: Vec::new(),
+            transactions,
+            start_lsn: log.as_ref().map_or(Lsn(0), LogWriter::appended),
+            log,
+            next_segment_retry_ns: 0,
+            release,
+            gate: Gate::default(),
+            told: Vec::new(),
+            released_clients: Vec::new(),
+        }
+    }
+
+    /// What is known of this core's shards, be they here or away.
+    pub(crate) fn figures(&self, context: &Context) -> impl Iterator<Item = Figures> {
+        let own = (0..self.shards.count()).filter(|shard| context.is_home(*shard));
+        own.filter_map(|shard| match self.shards.get(shard) {
+            Some(held) => Some(Figures::of(held)),
+            None => self.away.figures.get(shard).cloned(),
+        })
+    }
+
+    /// Ended keys of this shard are looked for when it is home.
+    pub(super) fn note_unexpired(&mut self, shard: u16) {
+        if !self.away.unexpired.contains(&shard) {
+            self.away.unexpired.push(shard);
+        }
+    }
+
+    pub(super) fn bury(&mut self, context: &Context, mut shard: Box<Shard>) {
+        shard.bury(&context.settings.encoding);
+        self.graves.push(shard);
+    }
+
+    /// Frees a slice of what was deleted. Returns whether there is more.
+    pub(crate) fn free_slice(&mut self, context: &mut Context) -> bool {
+        let mut budget = buggify::limit(Point::FreesLittle, FREED_PER_TURN_MAX, 1);
+        for shard in self.shards.held_mut().chain(self.graves.iter_mut().map(Box::as_mut)) {
+            let freed = shard.free_slice(budget).min(budget);
+            context.stats.freed += freed as u64;
+            budget -= freed;
+        }
+        self.graves.retain(|shard| shard.unfreed() > 0);
+        budget == 0
+    }
+}
