@@ -1,9 +1,10 @@
 //! WAIT and WAITAOF: a client waits until other nodes have on stable storage what it wrote. Lives
 //! on the client's core.
 //!
-//! It waits first until all its replies may leave (`dispatch/behind.rs`): what it wrote is released
-//! then, on whichever cores. These note how far each of their shards is released, and say of each
-//! node when it has all of that ([`super::holders`]). A node that has all on all cores counts.
+//! It waits first until all its replies may leave (`dispatch/waiting.rs`): what it wrote is
+//! released then, on whichever cores. These note how far each of their shards is released, and say
+//! of each node when it has all of that ([`crate::replica::holders`]). A node that has all on all
+//! cores counts.
 //!
 //! That may be more than the client wrote, never less. What is released is never lost, so that a
 //! number which was true once stays true, whoever leads.

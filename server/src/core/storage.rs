@@ -45,7 +45,7 @@ impl Core {
 
     /// Ends the entries of these shards that have grown large: an operation is over. What is linked
     /// to a foreign shard goes on to its trip's end, which comes soon
-    /// ([`Core::holds_large_entry`]).
+    /// (`Store::holds_large_entry`).
     #[inline]
     pub(crate) fn close_large_entries(&mut self, shards: &[u16]) {
         for &shard in shards {

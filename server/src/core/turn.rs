@@ -125,8 +125,8 @@ impl Core {
         self.store.push_log_operations(&mut self.context);
     }
 
-    /// Sends to other cores, then to other nodes and to clients: whoever reads a reply may act on it
-    /// at any core.
+    /// Sends to other cores, then to other nodes and to clients: whoever reads a reply may act on
+    /// it at any core.
     fn send_stage(&mut self) {
         let mut released = std::mem::take(&mut self.store.released_clients);
         released.drain(..).for_each(|conn| self.clients.mark_dirty(conn));

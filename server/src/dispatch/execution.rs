@@ -1,8 +1,9 @@
 //! The one execution of a command whose shards are in hand.
 //!
-//! An operation is one command, or all commands of an EXEC. Its steps are [`Core::begin_operation`],
-//! [`Core::execute`] for each command, a fence for the reply, and [`Core::end_operation`].
-//! [`Core::run_operation`] does all of them; its caller says only where the reply goes.
+//! An operation is one command, or all commands of an EXEC. Its steps are
+//! [`Core::begin_operation`], [`Core::execute`] for each command, a fence for the reply, and
+//! [`Core::end_operation`]. [`Core::run_operation`] does all of them; its caller says only where
+//! the reply goes.
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Block, Call, Run, ServerCommand, reply_too_long};

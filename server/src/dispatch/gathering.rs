@@ -213,7 +213,10 @@ impl Core {
     fn run_gathered_operation(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         // The trip may be for what it waited with before a CLIENT UNBLOCK.
-        let is_in_hand = matches!(&connection.waiting, Waiting::Trip { needed, .. } if self.store.holds_all(needed));
+        let is_in_hand = match &connection.waiting {
+            Waiting::Trip { needed, .. } => self.store.holds_all(needed),
+            _ => false,
+        };
         if !is_in_hand {
             self.clients.connections.put_back(connection);
             return self.retry_blocked(conn);

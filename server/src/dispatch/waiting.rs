@@ -1,8 +1,8 @@
 //! The way out of the waiting room: woken clients go on, and waits end.
 //!
 //! A blocked client waits on its own core, registered with the shards of its keys. A push wakes the
-//! first in line. If that is a client of another core, the shard is lent to that core at once: whoever
-//! wants the key next stands behind that client, as on a single thread.
+//! first in line. If that is a client of another core, the shard is lent to that core at once:
+//! whoever wants the key next stands behind that client, as on a single thread.
 
 use engine::args::OwnedArgs;
 use engine::command::call::ServedBy;

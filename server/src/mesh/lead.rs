@@ -1,5 +1,5 @@
 //! Messages by which the cores of a node lead together: each tells the first one how it stands, and
-//! that one says what is next ([`super::coordinator`]).
+//! that one says what is next ([`crate::replica::lead::coordinator`]).
 
 use replication::group::NodeId;
 use replication::release::takeover::Log;

@@ -1,5 +1,5 @@
 //! The nodes that have on stable storage what is released of this core's shards, for clients that
-//! wait for that ([`super::wait`]). Lives on the shards' core.
+//! wait for that ([`crate::admin::wait`]). Lives on the shards' core.
 //!
 //! A watch notes how far each shard is released, and tells its asker of each node as soon as that
 //! has confirmed all of it; of this node, once its log is durable. What a follower confirms is on

@@ -80,7 +80,8 @@ pub enum Standing {
     Serving { term: Term },
     /// It serves no more. Memory is with an operation of another core.
     Away,
-    /// It serves no more. Memory is ahead of what is committed, and kept: see [`super::aside`].
+    /// It serves no more. Memory is ahead of what is committed, and kept: see
+    /// [`super::lead::aside`].
     Aside,
     /// Memory was thrown away. Once the log is durable up to `after` it is read again.
     Rebuilding { after: Lsn, ordered: bool },
