@@ -29,6 +29,9 @@ pub const QUERY_BUFFER_BYTES_POSSIBLE: usize = u32::MAX as usize;
 /// sends little takes little, and of a megabyte a quarter is copied while it grows.
 pub const QUERY_GROWTH: usize = 8;
 
+/// Least share of a core in `maxmemory-clients`: an operator can always connect and raise it.
+pub const CLIENT_MEMORY_BYTES_MIN: usize = 128 * 1024;
+
 /// Default of `maxclients`, dealt out evenly to the cores; one too many is told so and closed.
 pub const CLIENTS_MAX: usize = 10_000;
 

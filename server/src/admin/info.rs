@@ -44,7 +44,7 @@ const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
 
 /// Fields that monitoring reads, of what there is none of here.
 const OF_NOTHING: &str = "\
-    evicted_clients:0\r\nexpired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
+    expired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
     total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
     total_net_repl_input_bytes:0\r\ntotal_net_repl_output_bytes:0\r\n\
     instantaneous_input_repl_kbps:0.00\r\ninstantaneous_output_repl_kbps:0.00\r\n\
@@ -164,7 +164,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
          expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
          total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
-         quoring_tunnelled_commands:{}\r\n",
+         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\n",
         stats.connections_received,
         stats.commands,
         stats.bytes_in,
@@ -186,6 +186,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
         stats.forwarded,
         stats.gathered,
         stats.tunnelled_commands,
+        stats.clients_evicted,
     )
 }
 

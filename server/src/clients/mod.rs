@@ -76,7 +76,12 @@ impl Clients {
         let client_id = self.next_client_id(context);
         let open = context.config.requirepass.is_none();
         let mut connection = Connection::new(conn, client_id, peer, local, open, context.now);
-        let clients_max = context.config.maxclients.div_ceil(context.config.cores);
+        // The first cores take the remainder: the runtime prefers them too.
+        let clients_max = context
+            .config
+            .maxclients
+            .saturating_sub(context.id.into())
+            .div_ceil(context.config.cores);
         let full = self.connections.served() >= clients_max;
         let closed = context.config.is_closed_to(peer.ip());
         let refused = full || closed || context.draining;

@@ -60,7 +60,7 @@ pub static FIXED: &[Fixed] = fixed! {
     "loglevel" = "notice": "the environment's QUORING_LOG says what is logged";
     "masterauth" = "";
     "masteruser" = "";
-    "maxmemory-clients" = "0";
+
     "min-replicas-to-write" = "0": "in a cluster each write waits for a majority";
     "min-slaves-to-write" = "0": "in a cluster each write waits for a majority";
     "notify-keyspace-events" = "": "there are no keyspace notifications yet";

@@ -38,7 +38,7 @@ use crate::limits::{
 use crate::runtime::Io;
 use cluster::{Cluster, Token};
 use join::Join;
-use output_limits::OutputLimits;
+use output_limits::{ClientMemory, OutputLimits};
 
 /// When a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -153,6 +153,7 @@ pub struct Config {
     pub output_limits: OutputLimits,
     /// Memory that data and clients may take on all cores together; 0 any amount.
     pub maxmemory_bytes: u64,
+    pub maxmemory_clients: ClientMemory,
     pub eviction: Eviction,
     /// No setting of an operator's.
     pub entry: EntryLimits,
@@ -216,6 +217,7 @@ impl Default for Config {
             query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
             output_limits: OutputLimits::default(),
             maxmemory_bytes: 0,
+            maxmemory_clients: ClientMemory::Bytes(0),
             eviction: Eviction::default(),
             entry: EntryLimits::default(),
             applied: Versions::OWN,

@@ -1,6 +1,7 @@
 //! `client-output-buffer-limit`: how much a client may leave unread before it is closed.
 
 use super::memory_text::parse_memory;
+use crate::limits::CLIENT_MEMORY_BYTES_MIN;
 
 /// 0 stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +84,44 @@ impl std::fmt::Display for OutputLimits {
             write!(f, "{space}{} {hard_bytes} {soft_bytes} {soft_s}", names[0])?;
         }
         Ok(())
+    }
+}
+
+/// `maxmemory-clients`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientMemory {
+    Bytes(u64),
+    /// Of `maxmemory`.
+    Percent(u64),
+}
+
+impl ClientMemory {
+    pub fn parse(text: &str) -> Result<ClientMemory, &'static str> {
+        let parsed = match text.strip_suffix('%') {
+            Some(number) => number.parse().ok().map(ClientMemory::Percent),
+            None => parse_memory(text).map(ClientMemory::Bytes),
+        };
+        match parsed.ok_or("argument must be a memory or percent value")? {
+            ClientMemory::Percent(101..) => Err("percentage argument must be less or equal to 100"),
+            limit => Ok(limit),
+        }
+    }
+
+    pub fn text(self) -> String {
+        match self {
+            ClientMemory::Bytes(bytes) => bytes.to_string(),
+            ClientMemory::Percent(percent) => format!("{percent}%"),
+        }
+    }
+
+    /// The limit for the clients of one core, if there is one.
+    #[inline]
+    pub fn share_bytes(self, maxmemory_bytes: u64, cores: usize) -> Option<usize> {
+        let bytes = match self {
+            ClientMemory::Bytes(bytes) => bytes,
+            ClientMemory::Percent(percent) => maxmemory_bytes / 100 * percent,
+        };
+        (bytes > 0).then(|| (bytes as usize / cores).max(CLIENT_MEMORY_BYTES_MIN))
     }
 }
 

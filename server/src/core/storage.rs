@@ -243,6 +243,8 @@ impl Core {
         self.start_gathering();
         self.run_ready();
         self.end_overdue_waits();
+        // Before keys go for the memory of clients.
+        self.evict_clients();
         let (decides, replicas) =
             (self.replication.decides(&self.context), &self.replication.replicas);
         self.checkpoints.keep_log_short(&mut self.context, &mut self.store, |shard| {

@@ -465,6 +465,23 @@ impl Core {
         }
     }
 
+    /// `maxmemory-clients`: disconnects the largest clients until the others fit.
+    pub(crate) fn evict_clients(&mut self) {
+        let (config, connections) = (&self.context.config, &self.clients.connections);
+        let share = config.maxmemory_clients.share_bytes(config.maxmemory_bytes, config.cores);
+        let Some(share_bytes) = share.filter(|bytes| connections.bytes() > *bytes) else { return };
+        let evictable = connections.iter().filter(|connection| !connection.no_evict);
+        let mut by_size: Vec<_> = evictable.map(|c| (c.noted_bytes, c.id, c.peer)).collect();
+        by_size.sort_unstable();
+        while self.clients.connections.bytes() > share_bytes
+            && let Some((_, conn, peer)) = by_size.pop()
+        {
+            self.context.stats.clients_evicted += 1;
+            self.clients.tell_of_closed(&self.context, peer, "maxmemory-clients reached");
+            self.close_connection(conn);
+        }
+    }
+
     /// Whether somebody has left more unread than he may for long.
     pub(crate) fn watches_unread(&self) -> bool {
         let soft = |class| self.context.config.output_limits.of(class).soft_bytes > 0;

@@ -53,6 +53,7 @@ impl Snapshot {
         a.errors += b.errors;
         a.connections_received += b.connections_received;
         a.connections_refused += b.connections_refused;
+        a.clients_evicted += b.clients_evicted;
         a.bytes_in += b.bytes_in;
         a.bytes_out += b.bytes_out;
         a.forwarded += b.forwarded;

@@ -9,6 +9,7 @@ pub struct CoreStats {
     pub errors: u64,
     pub connections_received: u64,
     pub connections_refused: u64,
+    pub clients_evicted: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
     /// Commands run on another core's shard, and operations over shards of several cores.

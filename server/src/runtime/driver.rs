@@ -449,12 +449,13 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    /// Keeps a new client, or hands it to the core with the fewest if that has fewer than this one.
+    /// Gives a new client to the first of the cores with the fewest. So a core is at its share of
+    /// `maxclients` only if all are.
     fn place(&mut self, client: Handover) -> Result<(), RuntimeError> {
         let clients = |core: usize| self.shared.bells[core].clients.load(Ordering::Relaxed);
         let own = usize::from(self.core.0);
-        let least = (0..self.shared.bells.len()).min_by_key(|core| clients(*core)).unwrap_or(own);
-        let target = if clients(own) > clients(least) { least } else { own };
+        let target = (0..self.shared.bells.len()).min_by_key(|core| clients(*core)).unwrap_or(own);
+
         self.shared.bells[target].clients.fetch_add(1, Ordering::Relaxed);
         if target == own {
             return self.open(client);

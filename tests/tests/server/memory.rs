@@ -330,3 +330,38 @@ fn purge_gives_back_what_was_deleted() {
         check(&mut client, "DBSIZE", Value::Integer(0));
     });
 }
+
+#[test]
+fn clients_that_do_not_read_are_evicted_instead_of_keys() {
+    let limits = ["--maxmemory", "60mb", "--maxmemory-policy", "allkeys-lru"];
+    with_shards(&[&limits[..], &["--maxmemory-clients", "10%"]].concat(), |server| {
+        let mut operator = server.client().unwrap();
+        check(&mut operator, "CLIENT NO-EVICT on", Value::ok());
+        check(&mut operator, "SETRANGE big 7999999 x", Value::Integer(8_000_000));
+        let mut deaf = Vec::new();
+        for count in 1..=12 {
+            let mut client = server.client().unwrap();
+            client.send(&["GET", "big"]).unwrap();
+            deaf.push(client);
+            let began = Instant::now();
+            while figure(&mut operator, "evicted_clients") < count {
+                assert!(began.elapsed() < Duration::from_secs(30), "client {count} stays");
+            }
+        }
+        assert_eq!((keys(&mut operator), figure(&mut operator, "connected_clients")), (1, 1));
+    });
+}
+
+#[test]
+fn maxclients_is_exact_where_cores_do_not_divide_it() {
+    with_shards(&["--maxclients", "5"], |server| {
+        let mut served = Vec::new();
+        for _ in 0..5 {
+            let mut client = server.client().unwrap();
+            check(&mut client, "ECHO in", Value::bulk("in"));
+            served.push(client);
+        }
+        let refusal = server.client().unwrap().read().unwrap();
+        assert_eq!(refusal, error("ERR max number of clients reached"));
+    });
+}

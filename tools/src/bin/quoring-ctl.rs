@@ -167,7 +167,7 @@ fn main() -> ExitCode {
             tell_until(at, "REMOVE", node, |shown| nodes::is_gone(shown, node), &mut out)
         }
         Action::Drain { node, at } => {
-            let is_drained = |shown: &str| nodes::has_duty(shown, node, "drained");
+            let is_drained = |shown: &str| nodes::is_drained(shown, node);
             tell_until(at, "DRAIN", node, is_drained, &mut out)
         }
         Action::Undrain { node, at } => {

@@ -82,6 +82,12 @@ pub fn has_duty(nodes: &str, node: u64, duty: &str) -> bool {
     nodes.lines().any(|line| line.starts_with(&begin) && line.contains(&duty))
 }
 
+/// Whether NODES shows a node as drained, and another one as the leader.
+pub fn is_drained(nodes: &str, node: u64) -> bool {
+    let leader = nodes.lines().find(|line| line.contains(" leads=yes "));
+    has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
+}
+
 /// Whether NODES does not show it.
 pub fn is_gone(nodes: &str, node: u64) -> bool {
     let begin = format!("node={node} ");
@@ -153,4 +159,19 @@ pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result
     let (node, shown) = (identity.node, directory.display());
     writeln!(out, "{shown} is the directory of node {node} from now on")?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn drain_holds_once_another_node_leads() {
+        let holds = |first, second| {
+            let nodes = format!("node=1 duty=drained leads={first} \r\nnode=2 leads={second} \r\n");
+            super::is_drained(&nodes, 1)
+        };
+        assert_eq!(
+            [holds("yes", "no"), holds("no", "no"), holds("no", "yes")],
+            [false, false, true]
+        );
+    }
 }

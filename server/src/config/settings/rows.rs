@@ -7,6 +7,7 @@ use super::Set::{Bytes, Text};
 use super::values::{addresses, memory, number, put, segment_bytes, switch, word, yes_no};
 use super::{Config, Durability, SetError, Setting};
 use crate::config::cluster::Cluster;
+use crate::config::output_limits::ClientMemory;
 use crate::limits::{
     CATCH_UP_BYTES_PER_SECOND_MIN, CATCH_UP_MEMORY_BYTES_MIN, ELECTION_TIMEOUT_MS_MAX,
     ELECTION_TIMEOUT_MS_MIN, LOG_WRITES_IN_FLIGHT_MAX,
@@ -270,6 +271,15 @@ static MEMORY: &[Setting] = &[
         "What data and clients may take on all cores together; 0: any amount",
         |c| c.maxmemory_bytes.to_string(),
         Text(|c, v| put(&mut c.maxmemory_bytes, memory(v, 0, i64::MAX as u64))),
+    )
+    .changes(Always),
+    Setting::new(
+        "maxmemory-clients",
+        "BYTES",
+        "Memory for all clients, also as a part of maxmemory (10%). Each core has an equal share, \
+         and disconnects its largest clients above it; 0: any amount",
+        |c| c.maxmemory_clients.text(),
+        Text(|c, v| put(&mut c.maxmemory_clients, ClientMemory::parse(v).map_err(Into::into))),
     )
     .changes(Always),
     Setting::new(

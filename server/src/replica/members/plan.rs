@@ -224,23 +224,11 @@ impl Replication {
         let mut goal = members.clone();
         let node = match order {
             MembersOrder::Add { address, directory } => {
-                let known = members.roster.nodes.iter();
-                if let Some(known) = known.clone().find(|known| known.directory == directory) {
+                let mut known = members.roster.nodes.iter();
+                if let Some(known) = known.find(|known| known.directory == directory) {
                     return Ok(known.node);
                 }
-                if let Some(known) = known.clone().find(|known| known.address == address) {
-                    let node = known.node.0;
-                    return Err(format!(
-                        "node {node} is at {address}, with another data directory. If that is \
-                         lost, take the node out first: remove-node {node}"
-                    ));
-                }
-                if members.roster.nodes.len() >= NODES_MAX {
-                    return Err(format!("a cluster has {NODES_MAX} nodes at most"));
-                }
-                if let Some(node) = members.learners.first() {
-                    return Err(format!("node {} is joining; one at a time", node.0));
-                }
+                check_join(&members, address)?;
                 let node = goal.roster.add(address, directory);
                 goal.learners.push(node);
                 node
@@ -425,6 +413,12 @@ impl Replication {
             Ok(NodeId(node)) => meeting::Answer::Wait(format!("it becomes node {node}")),
             Err(why) => {
                 self.pass_on_join(address, directory);
+                let is_new = |members: &Members| {
+                    members.roster.nodes.iter().all(|known| known.directory != directory)
+                };
+                let members = self.members_of_first(context).filter(is_new);
+                let why =
+                    members.and_then(|members| check_join(&members, address).err()).unwrap_or(why);
                 meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
             }
         }
@@ -468,4 +462,22 @@ fn known_of(roster: &mut Roster, node: NodeId) -> Result<&mut Known, String> {
         true => format!("node {} was removed", node.0),
         false => format!("there is no node {}", node.0),
     })
+}
+
+/// Refuses a new machine at this address. Every node can tell that.
+fn check_join(members: &Members, address: SocketAddr) -> Result<(), String> {
+    if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
+        let node = known.node.0;
+        return Err(format!(
+            "node {node} is at {address}, with another data directory. If that is lost, take the \
+             node out first: remove-node {node}"
+        ));
+    }
+    if members.roster.nodes.len() >= NODES_MAX {
+        return Err(format!("a cluster has {NODES_MAX} nodes at most"));
+    }
+    match members.learners.first() {
+        Some(node) => Err(format!("node {} is joining; one at a time", node.0)),
+        None => Ok(()),
+    }
 }
