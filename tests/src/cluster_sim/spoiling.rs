@@ -92,6 +92,7 @@ mod tests {
     const SPOILT_NS: u64 = 12_000_000_000;
     /// Of one core: after one second, two, four; and the first one.
     const FAILURES_MAX: usize = 4;
+    const UNDER_WAY_MAX: u64 = 64;
 
     /// A follower was away for longer than the others remember, and cannot write what it is sent.
     /// Returns how many operations failed; nothing if the others remember all that it lacks.
@@ -115,9 +116,10 @@ mod tests {
         }
         let last = |machine: usize| {
             let node = world.machines[machine].node()?;
-            node.core(0).see().replica(0).map(|seen| seen.last)
+            node.core(0).see().replica(0).map(|seen| seen.last.0)
         };
-        if last(2) >= last(0).min(last(1)) {
+        // One that has caught up still lacks what is under way.
+        if last(2).map(|last| last + UNDER_WAY_MAX) >= last(0).min(last(1)) {
             return Ok(None);
         }
         let failures = world.outcome.spoilt;
