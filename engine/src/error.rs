@@ -42,6 +42,10 @@ pub const MIN_OR_MAX_NOT_A_FLOAT: CommandError = CommandError::new("ERR min or m
 pub const TIMEOUT_NOT_A_FLOAT: CommandError =
     CommandError::new("ERR timeout is not a float or out of range");
 pub const TIMEOUT_NEGATIVE: CommandError = CommandError::new("ERR timeout is negative");
+pub const VERSION_NOT_RAISED: CommandError = CommandError::new(
+    "ERR this needs version 3 of the cluster: upgrade all nodes, then run \
+     quoring-ctl raise-version",
+);
 
 /// `name` as the client gave it, in lower case; a subcommand as `parent|sub`.
 pub fn wrong_arity(name: &str) -> CommandError {

@@ -54,6 +54,19 @@ pub const FREED_AT_ONCE_MAX: usize = 1024;
 /// segment of its table, are freed at once.
 pub const FREED_WITH_TABLE_MAX: usize = 16;
 
+/// So much of a stream counts as one element when it is freed: four pending entries, some 80 ns.
+pub const STREAM_FREED_UNIT_BYTES: usize = 256;
+
+/// Nodes, pending entries or consumers in one chunk of a stream. An insertion moves 3 KiB of a
+/// chunk at most. A snapshot of a million pending entries copies 8,000 pointers.
+pub const STREAM_CHUNK_LEN: usize = if cfg!(test) { 4 } else { 128 };
+
+/// A node of several entries is never larger, whatever the settings say: a lookup scans a node.
+pub const STREAM_NODE_BYTES_MAX: usize = 64 * 1024;
+
+/// Keys with expiring parts that a database lists in the packed form, which each lookup scans.
+pub const TIMERS_PACKED_MAX: usize = 16;
+
 /// Candidates for eviction that are kept; Redis's number. A better one takes the worst one's place.
 pub const EVICTION_POOL_LEN: usize = 16;
 

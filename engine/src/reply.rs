@@ -1,8 +1,6 @@
 //! Writes replies as RESP2 or RESP3 straight into the buffer that is sent.
 //! Source: the RESP3 specification (antirez/RESP3) and Redis's own choice of type per command.
 
-use std::io::Write;
-
 use crate::number;
 
 /// The protocol a connection speaks, as HELLO chose it.
@@ -223,12 +221,15 @@ impl<'a> Reply<'a> {
     }
 
     fn finish(&mut self, Later(at): Later, kind: u8, len: usize) {
-        let mut head = [0u8; 24];
-        let mut rest = &mut head[..];
-        write!(rest, "{}{len}\r\n", kind as char).expect("a length has at most 20 digits");
-        let unused = rest.len();
-        let used = head.len() - unused;
-        self.out.splice(at..at, head[..used].iter().copied());
+        self.insert_at(at, |reply| reply.head(kind, len as i64));
+    }
+
+    /// Writes something short in front of all that was written since [`Reply::position`] was `at`.
+    pub fn insert_at(&mut self, at: usize, write: impl FnOnce(&mut Self)) {
+        let end = self.out.len();
+        write(self);
+        let written = self.out.len() - end;
+        self.out[at..].rotate_right(written);
     }
 
     fn head(&mut self, kind: u8, value: i64) {

@@ -38,7 +38,7 @@ impl Fixture {
 
     fn run(&mut self, words: &[&[u8]]) {
         let args = OwnedArgs::from_words(words.iter().copied());
-        let spec = table::find(words[0]).expect("a command");
+        let spec = table::find_command(args.as_args()).expect("a command");
         let Run::Engine(handler) = spec.run else { panic!("not the engine's") };
         self.replies.clear();
         let mut call = Call {
@@ -169,4 +169,46 @@ fn shards_know_what_they_take_within_two_per_cent_of_the_allocator() {
     }
     fixture.free_garbage();
     fixture.check("flushed");
+    check_streams(&mut fixture);
+    check_deadlines(&mut fixture);
+}
+
+fn check_deadlines(fixture: &mut Fixture) {
+    for number in 1..=20_000 {
+        for key in [0, number % 4_000] {
+            fixture.line(&format!("HSETEX hash:{key} PX {number} FIELDS 1 field:{number} value"));
+        }
+    }
+    fixture.check("fields with deadlines");
+    for shard in fixture.shards.held_mut() {
+        while shard.expire_slice(0, fixture.now_ms + 10_000, 1000) == 1000 {}
+        shard.close_entry();
+    }
+    fixture.check("half of the fields expired");
+    fixture.line("FLUSHALL");
+    fixture.free_garbage();
+    fixture.check("fields with deadlines freed");
+}
+
+fn check_streams(fixture: &mut Fixture) {
+    for number in 1..=30_000 {
+        let value = fixture.text(100);
+        fixture.line(&format!("XADD small:{} * field {value}", number % 5_000));
+        fixture.line(&format!("XADD large {number} field {value} count {number}"));
+    }
+    fixture.check("streams");
+    fixture.line("XGROUP CREATE large group 0");
+    for number in 0..10_000 {
+        fixture.line(&format!("XREADGROUP GROUP group {} COUNT 3 STREAMS large >", number % 300));
+        fixture.line(&format!("XADD small:{} IDMP {} {number} * f v", number % 50, number % 7));
+    }
+    fixture.check("pending entries and idempotent ids");
+    for number in (1..=30_000).filter(|number| number % 9 != 0) {
+        fixture.line(&format!("XACKDEL large group IDS 1 {number}"));
+    }
+    fixture.line("COPY large copy");
+    fixture.check("sparse streams");
+    fixture.line("FLUSHALL");
+    fixture.free_garbage();
+    fixture.check("streams freed");
 }

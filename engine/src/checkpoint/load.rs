@@ -209,6 +209,7 @@ impl Loader {
     }
 
     fn put(&mut self, db: u16, hash: u64, entry: Entry, offset: usize) -> Result<(), LoadError> {
+        self.shard.start_timer(db, entry.key(), entry.value().part_deadline_ms());
         let database = &mut self.shard.databases[usize::from(db)];
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
         match database.table.probe(hash, entry.key()) {

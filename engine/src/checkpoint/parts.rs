@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::hash::Hasher64;
-use crate::image::{HASH, LIST, SET, SORTED_SET, STRING};
+use crate::image::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STREAM, STRING};
 use crate::keyspace::entry::Value;
 use crate::limits::PREFETCHED_KEYS_MAX;
+use crate::value::expiring_hash::DEADLINES_ORDINAL;
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
 use crate::value::thin::ThinBytes;
 use crate::value::zset::Gathered;
-use crate::value::{Hash, List, Set};
+use crate::value::{ExpiringHash, Hash, List, Set, Stream};
 
 /// A value of which pieces are missing.
 pub struct Parts {
@@ -33,7 +34,12 @@ enum Partial {
     },
     Set(Set),
     Hash(Hash),
+    ExpiringHash(ExpiringHash),
     ZSet(Gathered),
+    Stream {
+        stream: Box<Stream>,
+        next: u64,
+    },
 }
 
 /// Why pieces do not make a value.
@@ -66,7 +72,12 @@ impl Parts {
             LIST => Partial::List { list: List::new(), next: 1, waiting: BTreeMap::new() },
             SET => Partial::Set(Set::with_room(room, limits, hasher)),
             HASH => Partial::Hash(Hash::with_room(room, limits, hasher)),
+            // At least half of its elements are fields.
+            EXPIRING_HASH => {
+                Partial::ExpiringHash(ExpiringHash::new(Hash::with_room(room / 2, limits, hasher)))
+            }
             SORTED_SET => Partial::ZSet(Gathered::with_room(room, hasher)),
+            STREAM => Partial::Stream { stream: Box::default(), next: 1 },
             _ => return Err(PartsError::Wrong("there is no such type of value")),
         };
         Ok(Parts { left: total, value })
@@ -100,7 +111,19 @@ impl Parts {
             }
             Partial::Set(set) => add_all(set, elements, reader, limits, hasher),
             Partial::Hash(hash) => add_all(hash, elements, reader, limits, hasher),
+            Partial::ExpiringHash(hash) if ordinal == DEADLINES_ORDINAL => {
+                hash.read_deadlines(elements, &mut reader, limits, hasher)?;
+                if reader.is_empty() { Ok(()) } else { Err(TRAILING) }
+            }
+            Partial::ExpiringHash(hash) => {
+                add_all(hash.fields_mut(), elements, reader, limits, hasher)
+            }
             Partial::ZSet(gathered) => add_all(gathered, elements, reader, limits, hasher),
+            Partial::Stream { stream, next } => {
+                let fits = ordinal == *next && stream.apply_all(content, limits) == Some(elements);
+                *next += 1;
+                fits.then_some(()).ok_or(PartsError::Wrong("a piece does not fit its stream"))
+            }
         }
     }
 
@@ -116,7 +139,9 @@ impl Parts {
             Partial::List { list, .. } => Value::List(list),
             Partial::Set(set) => Value::Set(set),
             Partial::Hash(hash) => Value::Hash(hash),
+            Partial::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash)),
             Partial::ZSet(gathered) => Value::ZSet(gathered.into_zset(limits, hasher)),
+            Partial::Stream { stream, .. } => Value::Stream(stream),
         })
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeErro
     let byte = reader.u8()?;
     let (kind, expires) = (byte & !EXPIRES, byte & EXPIRES != 0);
     match kind {
-        1..=5 => {
+        1..=7 => {
             let head = read_head(reader, expires)?;
             Ok(Record::Whole { head, kind, content: reader.bytes()? })
         }

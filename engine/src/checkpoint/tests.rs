@@ -49,6 +49,7 @@ impl World {
         limits.set_max_intset_entries = 16;
         limits.zset_max_listpack_entries = 8;
         limits.list_max_listpack_size = 4;
+        limits.stream_node_max_entries = 3;
         World { shards, settings, now_ms: START_MS, rng: Rng::new(seed), since: Vec::new() }
     }
 
@@ -64,7 +65,7 @@ impl World {
     fn run(&mut self, db: u16, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let args = OwnedArgs::from_words(words.iter().map(|word| word.as_bytes()));
-        let spec = table::find(words[0].as_bytes()).unwrap_or_else(|| panic!("no {}", words[0]));
+        let spec = table::find_command(args.as_args()).unwrap();
         let Run::Engine(handler) = spec.run else { panic!("the server runs {}", words[0]) };
         let mut out = Vec::new();
         let mut call = Call {
@@ -127,7 +128,7 @@ impl World {
         let (key, other) = (self.key(keys), self.key(keys));
         let (x, y) = (self.below(12), self.below(12));
         let (to, at) = (self.below(3), self.below(1500));
-        let line = match self.below(60) {
+        let line = match self.below(75) {
             0..4 => format!("SET {key} {}", self.text(40)),
             4..6 => format!("SET {key} {}", self.text(3000)),
             6 => format!("SET {key} {}", self.below(1000)),
@@ -178,6 +179,7 @@ impl World {
                 self.shard().rebuild(db, &limits).expect("what was written is read");
                 return;
             }
+            60.. => return self.act_on_parts(db, &key),
             _ => format!("FLUSHDB{}", if to == 0 { " ASYNC" } else { "" }),
         };
         if self.skips(&line) {
@@ -185,6 +187,43 @@ impl World {
         }
         self.run(db, &line);
         self.shard().free_slice(100);
+    }
+
+    /// Some commands on a value with parts of several kinds.
+    fn act_on_parts(&mut self, db: u16, key: &str) {
+        let is_stream = self.below(3) > 0;
+        for _ in 0..self.below(12) {
+            let line = if is_stream { self.stream_command(key) } else { self.field_command(key) };
+            self.run(db, &line);
+        }
+    }
+
+    fn field_command(&mut self, key: &str) -> String {
+        let (seconds, x, y) = (self.below(9), self.below(30), self.below(30));
+        match self.below(4) {
+            0 => format!("HEXPIRE {key} {seconds} FIELDS 2 e{x} e{y}"),
+            1 => format!("HPERSIST {key} FIELDS 1 e{x}"),
+            _ => format!("HSETEX {key} EX {seconds} FIELDS 2 e{x} v e{y} {}", self.text(80)),
+        }
+    }
+
+    fn stream_command(&mut self, key: &str) -> String {
+        let (group, x) = (self.below(2), self.below(6));
+        let seq = self.below(8);
+        let id = format!("{}-{seq}", self.now_ms);
+        match self.below(20) {
+            0..5 => format!("XADD {key} * f{group} {}", self.text(200)),
+            5..8 => format!("XADD {key} IDMP p{group} {x} * f v"),
+            8 | 9 => format!("XGROUP CREATE {key} g{group} 0 MKSTREAM"),
+            10..13 => format!("XREADGROUP GROUP g{group} c{x} COUNT {x} STREAMS {key} >"),
+            13 => format!("XAUTOCLAIM {key} g{group} c{x} 0 {id}"),
+            14 => format!("XACK {key} g{group} {id}"),
+            15 => format!("XDELEX {key} DELREF IDS 1 {id}"),
+            16 => format!("XTRIM {key} MAXLEN {}", x * 3),
+            17 => format!("XGROUP DELCONSUMER {key} g{group} c{x}"),
+            18 => format!("XGROUP DESTROY {key} g{x}"),
+            _ => format!("XCFGSET {key} IDMP-DURATION 3"),
+        }
     }
 
     /// Flushing as often as it is drawn would leave little to test; a few commands are errors

@@ -298,6 +298,12 @@ impl Walker {
             ValueMut::Set(set) => (set.memory_bytes() > max && set.begin_walk(), set.len()),
             ValueMut::Hash(hash) => (hash.memory_bytes() > max && hash.begin_walk(), hash.len()),
             ValueMut::ZSet(zset) => (zset.memory_bytes() > max && zset.begin_walk(), zset.len()),
+            ValueMut::Stream(stream) => {
+                (stream.memory_bytes() > max && stream.begin_walk(), stream.len() + 1)
+            }
+            ValueMut::ExpiringHash(hash) => {
+                (hash.memory_bytes() > max && hash.begin_walk(), hash.element_count())
+            }
         };
         if !begun {
             return None;
@@ -431,6 +437,8 @@ fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {
         ValueMut::Set(set) => set.next_piece(),
         ValueMut::Hash(hash) => hash.next_piece(),
         ValueMut::ZSet(zset) => zset.next_piece(),
+        ValueMut::Stream(stream) => stream.next_piece(),
+        ValueMut::ExpiringHash(hash) => hash.next_piece(),
     }
 }
 
@@ -441,5 +449,7 @@ fn end_walk(value: ValueMut<'_>, limits: &EncodingLimits) {
         ValueMut::Set(set) => set.end_walk(),
         ValueMut::Hash(hash) => hash.end_walk(),
         ValueMut::ZSet(zset) => zset.end_walk(),
+        ValueMut::Stream(stream) => stream.end_walk(),
+        ValueMut::ExpiringHash(hash) => hash.end_walk(),
     }
 }

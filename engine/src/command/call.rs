@@ -1,8 +1,9 @@
 //! One run of a command: what it is given and what it leaves.
 
-use crate::args::Args;
+use crate::args::{Args, OwnedArgs};
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Space;
+use crate::keyspace::waiters::Reading;
 use crate::limits::{REPLY_BYTES_MAX, REPLY_UNMEASURED_BYTES_MAX};
 use crate::reply::Reply;
 use crate::rng::Rng;
@@ -80,13 +81,27 @@ pub struct Block {
     /// The reply inside a transaction, where nothing waits. When its time is over, every command
     /// answers a null array.
     pub in_transaction: NothingReply,
+    /// One for each key, if they are streams.
+    pub readings: Vec<Reading>,
+    /// The words to run in place of the client's: `$` has become the id that it means now.
+    pub resolved: Option<OwnedArgs>,
 }
 
 impl Block {
     /// Pops from the first of several keys that has something.
     pub fn for_any(keys: Vec<usize>, count_at: Option<usize>, timeout_ms: u64) -> Block {
         let (served_by, in_transaction) = (ServedBy::AnyKey { count_at }, NothingReply::NullArray);
-        Block { keys, served_by, timeout_ms, in_transaction }
+        Block { keys, served_by, timeout_ms, in_transaction, readings: Vec::new(), resolved: None }
+    }
+
+    /// Reads all of several streams as soon as one has entries.
+    pub fn for_streams(
+        keys: std::ops::Range<usize>,
+        readings: Vec<Reading>,
+        timeout_ms: u64,
+    ) -> Block {
+        let served_by = ServedBy::Everything;
+        Block { served_by, readings, ..Block::for_any(keys.collect(), None, timeout_ms) }
     }
 }
 
@@ -171,6 +186,12 @@ fn read_again(handler: Handler, call: &mut Call<'_, '_>, start: usize, rng: Rng)
     call.space.set_lookups(&counted);
     debug_assert_eq!(call.reply.left_out_bytes(), 0, "it was {length} bytes long before");
     result
+}
+
+/// Refuses a reply that has become too long.
+pub fn check_reply_length(reply: &Reply<'_>) -> CommandResult {
+    let length = reply.position() + reply.left_out_bytes();
+    if length > REPLY_BYTES_MAX { Err(reply_too_long(length)) } else { Ok(()) }
 }
 
 /// The error for a reply that would be so long.

@@ -53,13 +53,14 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn listpack(call: &mut Call<'_, '_>) -> CommandResult {
     let entry = call.space.peek(call.args.at(2)).ok_or(NO_SUCH_KEY)?;
     let value = entry.value();
-    if encoding_of(value) != "listpack" {
+    if !encoding_of(value).starts_with("listpack") {
         return Err(CommandError::new("ERR Not a listpack encoded object."));
     }
     let (len, bytes) = match value {
         ValueRef::List(list) => (list.len(), list.memory_bytes()),
         ValueRef::Set(set) => (set.len(), set.memory_bytes()),
         ValueRef::Hash(hash) => (2 * hash.len(), hash.memory_bytes()),
+        ValueRef::ExpiringHash(hash) => (2 * hash.element_count(), hash.memory_bytes()),
         ValueRef::ZSet(zset) => (2 * zset.len(), zset.memory_bytes()),
         _ => return Err(SYNTAX),
     };

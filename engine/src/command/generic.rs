@@ -139,7 +139,9 @@ pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
         ValueRef::List(list) => list.encoding(),
         ValueRef::Set(set) => set.encoding(),
         ValueRef::Hash(hash) => hash.encoding(),
+        ValueRef::ExpiringHash(hash) => hash.encoding(),
         ValueRef::ZSet(zset) => zset.encoding(),
+        ValueRef::Stream(_) => "stream",
         string => string_encoding(string).unwrap_or("raw"),
     }
 }

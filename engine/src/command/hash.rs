@@ -3,11 +3,11 @@
 //! Handlers only read through the space and change through the mutators of a hash.
 
 use crate::error::{CommandError, CommandResult, NAN_OR_INFINITY, OVERFLOW, wrong_arity};
-use crate::keyspace::{Missing, Update};
+use crate::keyspace::Missing;
 use crate::number::extended::Extended;
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::value::Hash;
+use crate::value::LiveFields;
 
 use super::call::Call;
 use super::parse::{extended, integer};
@@ -17,6 +17,31 @@ use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 const HASH_VALUE_NOT_AN_INTEGER: CommandError =
     CommandError::new("ERR hash value is not an integer");
 const HASH_VALUE_NOT_A_FLOAT: CommandError = CommandError::new("ERR hash value is not a float");
+
+/// As `Space::update` for a hash of either type. `$fields` are those that `$change` looks at.
+/// The plain type is tried first, so that it pays nothing for the other.
+macro_rules! update_hash {
+    ($space:expr, $key:expr, $missing:expr, $fields:expr, |$hash:ident| $change:expr) => {
+        match $space.update::<$crate::value::Hash, _>($key, $missing, |$hash| $change) {
+            Ok(result) => Ok(result),
+            Err(_) => $crate::command::hash::out_of_line(|| {
+                match $space.delete_due_fields($key, $fields)? {
+                    true => $space.update_expiring($key, |$hash| $change),
+                    false => {
+                        $space.update::<$crate::value::Hash, _>($key, $missing, |$hash| $change)
+                    }
+                }
+            }),
+        }
+    };
+}
+pub(super) use update_hash;
+
+#[cold]
+#[inline(never)]
+pub(super) fn out_of_line<R>(run: impl FnOnce() -> R) -> R {
+    run()
+}
 
 pub fn hset(call: &mut Call<'_, '_>) -> CommandResult {
     let created = set_fields(call, "hset")?;
@@ -36,17 +61,17 @@ fn set_fields(call: &mut Call<'_, '_>, command: &str) -> Result<usize, CommandEr
     if !args.len().is_multiple_of(2) {
         return Err(wrong_arity(command));
     }
-    let set = |hash: &mut Update<'_, Hash>| {
+    let fields = || args.iter_from(2).step_by(2);
+    let created = update_hash!(call.space, args.at(1), Missing::Create, fields(), |hash| {
         hash.expect(args.len() / 2 - 1);
         (2..args.len()).step_by(2).filter(|&at| hash.set(args.at(at), args.at(at + 1))).count()
-    };
-    Ok(call.space.update(args.at(1), Missing::Create, set)?.unwrap_or(0))
+    })?;
+    Ok(created.unwrap_or(0))
 }
 
 pub fn hsetnx(call: &mut Call<'_, '_>) -> CommandResult {
     let (field, value) = (call.args.at(2), call.args.at(3));
-    let created = call.space.update(call.args.at(1), Missing::Create, |hash| {
-        let hash: &mut Update<'_, Hash> = hash;
+    let created = update_hash!(call.space, call.args.at(1), Missing::Create, [field], |hash| {
         hash.get(field).is_none() && hash.set(field, value)
     })?;
     call.reply.flag(created == Some(true));
@@ -71,7 +96,7 @@ pub fn hmget(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn hgetall(call: &mut Call<'_, '_>) -> CommandResult {
     let hash = call.space.hash(call.args.at(1))?;
-    call.reply.map(hash.map_or(0, Hash::len));
+    call.reply.map(hash.map_or(0, LiveFields::len));
     for (field, value) in hash.iter().flat_map(|hash| hash.iter()) {
         call.reply.bulk(field);
         call.reply.bulk(value);
@@ -81,23 +106,22 @@ pub fn hgetall(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn hkeys(call: &mut Call<'_, '_>) -> CommandResult {
     let hash = call.space.hash(call.args.at(1))?;
-    call.reply.array(hash.map_or(0, Hash::len));
+    call.reply.array(hash.map_or(0, LiveFields::len));
     hash.iter().flat_map(|hash| hash.iter()).for_each(|(field, _)| call.reply.bulk(field));
     Ok(())
 }
 
 pub fn hvals(call: &mut Call<'_, '_>) -> CommandResult {
     let hash = call.space.hash(call.args.at(1))?;
-    call.reply.array(hash.map_or(0, Hash::len));
+    call.reply.array(hash.map_or(0, LiveFields::len));
     hash.iter().flat_map(|hash| hash.iter()).for_each(|(_, value)| call.reply.bulk(value));
     Ok(())
 }
 
 pub fn hdel(call: &mut Call<'_, '_>) -> CommandResult {
-    let fields = call.args.iter_from(2);
-    let deleted = call.space.update(call.args.at(1), Missing::Skip, |hash| {
-        let hash: &mut Update<'_, Hash> = hash;
-        fields.filter(|field| hash.delete(field)).count()
+    let fields = || call.args.iter_from(2);
+    let deleted = update_hash!(call.space, call.args.at(1), Missing::Skip, fields(), |hash| {
+        fields().filter(|field| hash.delete(field)).count()
     })?;
     call.reply.count(deleted.unwrap_or(0));
     Ok(())
@@ -111,7 +135,7 @@ pub fn hexists(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn hlen(call: &mut Call<'_, '_>) -> CommandResult {
-    let len = call.space.hash(call.args.at(1))?.map_or(0, Hash::len);
+    let len = call.space.hash(call.args.at(1))?.map_or(0, LiveFields::len);
     call.reply.count(len);
     Ok(())
 }
@@ -126,14 +150,13 @@ pub fn hstrlen(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn hincrby(call: &mut Call<'_, '_>) -> CommandResult {
     let field = call.args.at(2);
     let by = integer(call.args.at(3))?;
-    let sum = call.space.update(call.args.at(1), Missing::Create, |hash| {
-        let hash: &mut Update<'_, Hash> = hash;
+    let sum = update_hash!(call.space, call.args.at(1), Missing::Create, [field], |hash| {
         let old = match hash.get(field) {
             Some(text) => parse_i64(text).ok_or(HASH_VALUE_NOT_AN_INTEGER)?,
             None => 0,
         };
         let sum = old.checked_add(by).ok_or(OVERFLOW)?;
-        hash.set(field, itoa::Buffer::new().format(sum).as_bytes());
+        hash.set_keeping_deadline(field, itoa::Buffer::new().format(sum).as_bytes());
         Ok::<i64, CommandError>(sum)
     })?;
     call.reply.integer(sum.transpose()?.unwrap_or(0));
@@ -146,15 +169,14 @@ pub fn hincrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
     if !by.is_finite() {
         return Err(CommandError::new("ERR value is NaN or Infinity"));
     }
-    let sum = call.space.update(call.args.at(1), Missing::Create, |hash| {
-        let hash: &mut Update<'_, Hash> = hash;
+    let sum = update_hash!(call.space, call.args.at(1), Missing::Create, [field], |hash| {
         let old = match hash.get(field) {
             Some(text) => Extended::parse(text).ok_or(HASH_VALUE_NOT_A_FLOAT)?,
             None => Extended::ZERO,
         };
         let sum = old.plus(by).ok_or(NAN_OR_INFINITY)?.print();
         hash.check_room(field.len() + sum.len())?;
-        hash.set(field, sum.as_bytes());
+        hash.set_keeping_deadline(field, sum.as_bytes());
         Ok::<String, CommandError>(sum)
     })?;
     call.reply.bulk(sum.transpose()?.unwrap_or_default().as_bytes());
@@ -165,7 +187,7 @@ pub fn hrandfield(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let Some(count) = args.get(2) else {
         let random = call.rng.next_u64();
-        let pair = call.space.hash(args.at(1))?.and_then(|hash| hash.random(random));
+        let pair = call.space.hash(args.at(1))?.and_then(|hash| hash.chooser()(random));
         call.reply.bulk_or_null(pair.map(|(field, _)| field));
         return Ok(());
     };
@@ -178,12 +200,12 @@ pub fn hrandfield(call: &mut Call<'_, '_>) -> CommandResult {
     if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(crate::error::OUT_OF_RANGE);
     }
-    let Some(hash) = call.space.hash(args.at(1))? else {
+    let Some(hash) = call.space.hash(args.at(1))?.filter(|hash| !hash.is_empty()) else {
         call.reply.array(0);
         return Ok(());
     };
     let rng = &mut *call.rng;
-    let choose = |bits| hash.random(bits);
+    let choose = hash.chooser();
     if count < 0 {
         write_pairs(&mut call.reply, random::repeated(count, rng, choose)?, with_values);
     } else {

@@ -9,6 +9,7 @@ use crate::number::parse_i64;
 use super::sort;
 use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS, PUBSUB};
 use super::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::stream::read::streams_position;
 
 /// Positions of key arguments, nearly always few.
 pub type KeyPositions = SmallVec<[u32; 8]>;
@@ -38,6 +39,7 @@ fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -
     }
     let begin = match spec.begin {
         Begin::Index(index) => index,
+        Begin::Keyword("STREAMS", _) => streams_position(args)? + 1,
         Begin::Keyword(word, from) => match find_keyword(args, word, from) {
             Some(at) => at + 1,
             None => return Some(()),

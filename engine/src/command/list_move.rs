@@ -74,7 +74,7 @@ pub fn blmove(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn wait_for_source(timeout_ms: u64) -> Block {
     let (served_by, in_transaction) = (ServedBy::Everything, NothingReply::Null);
-    Block { keys: vec![1], served_by, timeout_ms, in_transaction }
+    Block { served_by, in_transaction, ..Block::for_any(vec![1], None, timeout_ms) }
 }
 
 /// Moves an element from the list of the first key to that of the second and replies with it.

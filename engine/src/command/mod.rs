@@ -3,7 +3,7 @@
 //! - [`table`]: the one table, made of [`spec`]s; [`keys`] and [`place`] derive routing from it.
 //! - [`call`]: what a command's code is given.
 //! - The families: [`generic`], [`expiry`], [`sort`], [`string`] with [`lcs`], [`hash`],
-//!   [`set`] with [`set_store`].
+//!   [`set`] with [`set_store`], [`hash_expiry`], [`stream`].
 //! - [`memory`], [`debug`]: what keys cost and how they lie in memory.
 //! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a command in process, and the law of effects. For tests only.
@@ -14,6 +14,7 @@ pub mod expiry;
 pub mod generic;
 pub mod glob;
 pub mod hash;
+pub mod hash_expiry;
 pub mod keys;
 pub mod lcs;
 pub mod list;
@@ -27,6 +28,7 @@ pub mod set;
 pub mod set_store;
 pub mod sort;
 pub mod spec;
+pub mod stream;
 pub mod string;
 pub mod table;
 pub mod zset;

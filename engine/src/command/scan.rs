@@ -215,8 +215,9 @@ pub fn type_name(value: ValueRef<'_>) -> &'static str {
         ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => "string",
         ValueRef::List(_) => "list",
         ValueRef::Set(_) => "set",
-        ValueRef::Hash(_) => "hash",
+        ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => "hash",
         ValueRef::ZSet(_) => "zset",
+        ValueRef::Stream(_) => "stream",
     }
 }
 

@@ -119,6 +119,33 @@ impl Fixture {
         }
     }
 
+    /// Runs a command and returns its reply in one line, without the lengths.
+    pub fn run_flat(&mut self, line: &str) -> String {
+        let is_length = |line: &str| line.starts_with(['*', '$']) && !line.ends_with("-1");
+        self.run(line).lines().filter(|line| !is_length(line)).collect::<Vec<_>>().join(" ")
+    }
+
+    /// As [`Fixture::check`], with the replies of [`Fixture::run_flat`].
+    #[track_caller]
+    pub fn check_flat(&mut self, steps: &[(&str, &str)]) {
+        for (line, expected) in steps {
+            assert_eq!(self.run_flat(line), *expected, "{line}");
+        }
+    }
+
+    /// Removes all whose time is over, in small slices.
+    pub fn expire(&mut self) {
+        for shard in self.shards.held_mut() {
+            while shard.expire_slice(self.db, self.now_ms, 3) == 3 {}
+        }
+        self.check_effects().expect("expiry obeys the law of effects");
+    }
+
+    /// Makes the shard of a key one that older programs may have to read.
+    pub fn await_version(&mut self, key: &[u8]) {
+        self.shards.of_key(key).0.awaits_version = true;
+    }
+
     /// Whether there were any.
     fn check_effects(&mut self) -> Result<bool, String> {
         let mut changed = false;
@@ -171,6 +198,7 @@ fn describe(value: ValueRef<'_>) -> String {
             let pairs = hash.iter().map(|(f, v)| format!("{}={}", text(f), text(v)));
             format!("hash {}", sorted(pairs.collect()))
         }
+        ValueRef::ExpiringHash(hash) => crate::image::parts_of(hash).map(describe).collect(),
         other => {
             let mut image = Vec::new();
             crate::image::write(other, &mut image);

@@ -8,7 +8,8 @@ use crate::keyspace::key::{flush, swap};
 use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update};
 use crate::limits::{DATABASE_COUNT, PREFETCHED_KEYS_MAX};
 use crate::settings::Settings;
-use crate::value::{Hash, List, Set, ZSet};
+use crate::value::stream::Edit;
+use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
 
 use super::decode::{Change, DecodeError, Decoder, Effect};
 
@@ -176,11 +177,20 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
             && space.rename(key, to) == Ok(true))
         .then_some(()),
         Change::HashSet { field, value } => {
-            create(space, key, |hash: &mut Update<'_, Hash>| hash.set(field, value))
+            create(space, key, |hash: &mut Update<'_, Hash>| hash.set(field, value)).or_else(|| {
+                let set =
+                    space.update_expiring(key, |hash| hash.set_keeping_deadline(field, value));
+                set.ok()?.map(drop)
+            })
         }
         Change::HashDelete(field) => {
             skip(space, key, |hash: &mut Update<'_, Hash>| hash.delete(field))
+                .or_else(|| skip::<ExpiringHash>(space, key, |hash| hash.delete(field)))
         }
+        Change::HashExpire { at_ms, field } => {
+            space.expire_fields(key, &[field], at_ms).then_some(())
+        }
+        Change::HashPersist(field) => skip::<ExpiringHash>(space, key, |hash| hash.persist(field)),
         Change::SetAdd(member) => create(space, key, |set: &mut Update<'_, Set>| set.add(member)),
         Change::SetRemove(member) => {
             skip(space, key, |set: &mut Update<'_, Set>| set.remove(member))
@@ -191,9 +201,17 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
         Change::SortedSetRemove(member) => {
             skip(space, key, |zset: &mut Update<'_, ZSet>| zset.remove(member))
         }
+        Change::Stream(edit) => apply_to_stream(space, key, edit.unpack()),
         Change::FlushDatabase | Change::SwapDatabases { .. } => None,
         ref list => apply_to_list(space, key, list),
     }
+}
+
+fn apply_to_stream(space: &mut Space<'_>, key: &[u8], edit: Edit<'_>) -> Option<()> {
+    let creates = matches!(edit, Edit::Add { .. } | Edit::SetGroup { .. });
+    let missing = if creates { Missing::Create } else { Missing::Skip };
+    let fits = space.update(key, missing, |stream: &mut Update<'_, Stream>| stream.try_edit(edit));
+    fits.ok()??.then_some(())
 }
 
 fn apply_to_list(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Option<()> {

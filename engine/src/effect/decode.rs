@@ -1,5 +1,7 @@
 //! Reads a payload back, checking every length: it may come from a disk or from another node.
 
+use crate::value::stream::{Edit, Element};
+
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
 
 /// Why a payload cannot be read.
@@ -61,6 +63,8 @@ pub enum Change<'a> {
     Rename { to: &'a [u8] },
     HashSet { field: &'a [u8], value: &'a [u8] },
     HashDelete(&'a [u8]),
+    HashExpire { at_ms: i64, field: &'a [u8] },
+    HashPersist(&'a [u8]),
     ListPushFront(&'a [u8]),
     ListPushBack(&'a [u8]),
     ListPopFront(u64),
@@ -72,6 +76,17 @@ pub enum Change<'a> {
     SetRemove(&'a [u8]),
     SortedSetAdd { score: f64, member: &'a [u8] },
     SortedSetRemove(&'a [u8]),
+    Stream(PackedEdit<'a>),
+}
+
+/// The checked bytes of an edit. The edit itself would make every [`Change`] twice as large.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct PackedEdit<'a>(&'a [u8]);
+
+impl<'a> PackedEdit<'a> {
+    pub fn unpack(mut self) -> Edit<'a> {
+        Edit::take(&mut self.0).expect("the decoder has read these bytes")
+    }
 }
 
 /// The effects of a payload, in order. After an error nothing more comes.
@@ -134,6 +149,10 @@ impl<'a> Decoder<'a> {
             k if is(k, Kind::Rename) => Change::Rename { to: r.bytes()? },
             k if is(k, Kind::HashSet) => Change::HashSet { field: r.bytes()?, value: r.bytes()? },
             k if is(k, Kind::HashDelete) => Change::HashDelete(r.bytes()?),
+            k if is(k, Kind::HashExpire) => {
+                Change::HashExpire { at_ms: r.i64()?, field: r.bytes()? }
+            }
+            k if is(k, Kind::HashPersist) => Change::HashPersist(r.bytes()?),
             k if is(k, Kind::ListPushFront) => Change::ListPushFront(r.bytes()?),
             k if is(k, Kind::ListPushBack) => Change::ListPushBack(r.bytes()?),
             k if is(k, Kind::ListPopFront) => Change::ListPopFront(r.varint()?),
@@ -153,6 +172,7 @@ impl<'a> Decoder<'a> {
                 Change::SortedSetAdd { score: r.score()?, member: r.bytes()? }
             }
             k if is(k, Kind::SortedSetRemove) => Change::SortedSetRemove(r.bytes()?),
+            k if is(k, Kind::Stream) => Change::Stream(r.edit()?),
             kind => return Err(DecodeError::UnknownKind { kind, offset }),
         })
     }
@@ -216,6 +236,12 @@ impl<'a> Reader<'a> {
 
     pub fn i64(&mut self) -> Result<i64, DecodeError> {
         Ok(i64::from_le_bytes(self.fixed()?))
+    }
+
+    fn edit(&mut self) -> Result<PackedEdit<'a>, DecodeError> {
+        let mut rest = &self.bytes[self.offset..];
+        Edit::take(&mut rest).ok_or(DecodeError::Malformed { offset: self.offset })?;
+        self.take(self.bytes.len() - self.offset - rest.len()).map(PackedEdit)
     }
 
     /// A score is never NaN.

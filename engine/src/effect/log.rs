@@ -1,5 +1,7 @@
 //! The effects of one shard since its last entry was closed. Lives in the shard, so on its core.
 
+use crate::value::stream::{Edit, Element};
+
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
 
 /// An append-only buffer in the format of `FORMAT.md`.
@@ -77,6 +79,11 @@ impl Arguments<'_> {
 
     pub fn varint(self, value: u64) -> Self {
         put_varint(self.0, value);
+        self
+    }
+
+    pub fn edit(self, edit: Edit<'_>) -> Self {
+        edit.put(self.0);
         self
     }
 

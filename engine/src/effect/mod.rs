@@ -35,6 +35,8 @@ pub enum Kind {
     Rename = 12,
     HashSet = 16,
     HashDelete = 17,
+    HashExpire = 18,
+    HashPersist = 19,
     ListPushFront = 20,
     ListPushBack = 21,
     ListPopFront = 22,
@@ -46,6 +48,7 @@ pub enum Kind {
     SetRemove = 33,
     SortedSetAdd = 40,
     SortedSetRemove = 41,
+    Stream = 48,
 }
 
 /// What the effect of a small change takes beside the bytes that it names.

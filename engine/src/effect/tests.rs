@@ -25,6 +25,19 @@ fn test_vectors() {
 }
 
 #[test]
+fn deadlines_of_fields_have_the_documented_bytes() {
+    let payload = b"\x01\x12\0\x01h\x02\0\0\0\0\0\0\0\x01f\x93\x01f";
+    let changes: Vec<_> = Decoder::new(payload).map(|effect| effect.unwrap().change).collect();
+    assert_eq!(changes, [Change::HashExpire { at_ms: 2, field: b"f" }, Change::HashPersist(b"f")]);
+    let hasher = crate::hash::Hasher64::new([1, 2, 3, 4]);
+    let read = |image: &[u8]| crate::image::read(image, &Default::default(), &hasher);
+    let mut image = *b"\x07\x01\x01f\x01v\x01\0\0\0\0\0\0\0\x40\x01f";
+    assert_eq!(read(&image).unwrap().view().part_deadline_ms(), Some(2));
+    image[16] = b'g';
+    assert!(read(&image).is_err(), "a deadline without its field");
+}
+
+#[test]
 fn what_cannot_be_read_is_refused() {
     let read = |bytes: &[u8]| Decoder::new(bytes).collect::<Result<Vec<_>, _>>().map(|e| e.len());
     assert_eq!(read(b""), Ok(0));

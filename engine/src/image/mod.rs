@@ -7,14 +7,17 @@ use crate::keyspace::entry::{Value, ValueRef};
 use crate::number::parse_i64;
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
+use crate::value::stream::Element;
 use crate::value::thin::ThinBytes;
-use crate::value::{Hash, List, Set, ZSet};
+use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
 
 pub(crate) const STRING: u8 = 1;
 pub(crate) const LIST: u8 = 2;
 pub(crate) const SET: u8 = 3;
 pub(crate) const HASH: u8 = 4;
 pub(crate) const SORTED_SET: u8 = 5;
+pub(crate) const STREAM: u8 = 6;
+pub(crate) const EXPIRING_HASH: u8 = 7;
 
 /// Of a number that says how long something is, and of an integer's text.
 const LENGTH_BYTES_MAX: usize = 10;
@@ -33,6 +36,10 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
         ValueRef::Integer(_) => return LENGTH_BYTES_MAX + INTEGER_DIGITS_MAX,
         ValueRef::Embedded(text) => return text_bytes(text),
         ValueRef::Raw(text) => return text_bytes(text),
+        ValueRef::Stream(stream) => return LENGTH_BYTES_MAX + stream_bytes(stream),
+        ValueRef::ExpiringHash(hash) => {
+            return parts_of(hash).map(|part| bytes_max(part, small_bytes / 2)).sum();
+        }
         ValueRef::List(list) => (list.memory_bytes(), &|| list.iter().map(text_bytes).sum()),
         ValueRef::Set(set) => (set.memory_bytes(), &|| set.iter().map(|m| text_bytes(&m)).sum()),
         ValueRef::Hash(hash) => (hash.memory_bytes(), &|| {
@@ -47,6 +54,26 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
     LENGTH_BYTES_MAX + if bound <= small_bytes { bound } else { exact() }
 }
 
+pub(crate) fn parts_of(hash: &ExpiringHash) -> impl Iterator<Item = ValueRef<'_>> {
+    [ValueRef::Hash(hash.fields()), ValueRef::ZSet(hash.deadlines())].into_iter()
+}
+
+/// Entries share their field names in memory, so the size there bounds nothing.
+fn stream_bytes(stream: &Stream) -> usize {
+    let (mut total, mut bytes) = (0, Vec::new());
+    stream.for_each_edit(|edit| {
+        bytes.clear();
+        edit.put(&mut bytes);
+        total += bytes.len();
+    });
+    total
+}
+
+/// Whether the type came with version 3 of a cluster.
+pub(crate) fn needs_version(value: ValueRef<'_>) -> bool {
+    kind_of(value) >= STREAM
+}
+
 /// The type that an image of this value begins with.
 pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
     match value {
@@ -55,6 +82,8 @@ pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
         ValueRef::Set(_) => SET,
         ValueRef::Hash(_) => HASH,
         ValueRef::ZSet(_) => SORTED_SET,
+        ValueRef::Stream(_) => STREAM,
+        ValueRef::ExpiringHash(_) => EXPIRING_HASH,
     }
 }
 
@@ -66,6 +95,8 @@ pub(crate) fn write_content(value: ValueRef<'_>, out: &mut Vec<u8>) {
         }
         ValueRef::Embedded(bytes) => out.extend_from_slice(bytes),
         ValueRef::Raw(bytes) => out.extend_from_slice(bytes),
+        ValueRef::Stream(stream) => stream.for_each_edit(|edit| edit.put(out)),
+        ValueRef::ExpiringHash(hash) => parts_of(hash).for_each(|part| write_content(part, out)),
         ValueRef::List(list) => {
             put_varint(out, list.len() as u64);
             list.iter().for_each(|element| put_bytes(out, element));
@@ -118,6 +149,11 @@ pub(crate) fn read_content(
         });
     }
     let offset = reader.offset();
+    if kind == STREAM {
+        let mut stream = Box::<Stream>::default();
+        let is_whole = stream.apply_all(reader.rest(), limits) == Some(stream.len() as u64 + 1);
+        return is_whole.then_some(Value::Stream(stream)).ok_or(DecodeError::Malformed { offset });
+    }
     let count = reader.varint()?;
     if count == 0 {
         return Err(DecodeError::Malformed { offset });
@@ -137,13 +173,11 @@ pub(crate) fn read_content(
             }
             Value::Set(set)
         }
-        HASH => {
-            let mut hash = Hash::new();
-            for _ in 0..count {
-                let field = reader.bytes()?;
-                hash.set(field, reader.bytes()?, limits, hasher);
-            }
-            Value::Hash(hash)
+        HASH => Value::Hash(read_hash(count, &mut reader, limits, hasher)?),
+        EXPIRING_HASH => {
+            let mut hash = ExpiringHash::new(read_hash(count, &mut reader, limits, hasher)?);
+            hash.read_deadlines(reader.varint()?, &mut reader, limits, hasher)?;
+            Value::ExpiringHash(Box::new(hash))
         }
         SORTED_SET => {
             let mut zset = ZSet::new();
@@ -160,4 +194,18 @@ pub(crate) fn read_content(
     } else {
         Err(DecodeError::Malformed { offset: reader.offset() })
     }
+}
+
+fn read_hash(
+    count: u64,
+    reader: &mut Reader<'_>,
+    limits: &EncodingLimits,
+    hasher: &Hasher64,
+) -> Result<Hash, DecodeError> {
+    let mut hash = Hash::new();
+    for _ in 0..count {
+        let field = reader.bytes()?;
+        hash.set(field, reader.bytes()?, limits, hasher);
+    }
+    Ok(hash)
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::BitXorAssign;
 
 use crate::hash::Hasher64;
+use crate::value::stream::pack;
 
 use super::entry::ValueRef;
 use super::shard::Shard;
@@ -65,6 +66,13 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
         }
         ValueRef::ZSet(zset) => zset.iter().for_each(|(member, score)| {
             sum ^= Digest::of(&[b"zset", member, &score.to_bits().to_le_bytes()]);
+        }),
+        ValueRef::ExpiringHash(hash) => {
+            sum = digest_of_value(ValueRef::Hash(hash.fields()));
+            sum ^= digest_of_value(ValueRef::ZSet(hash.deadlines()));
+        }
+        ValueRef::Stream(stream) => stream.for_each_edit(|edit| {
+            sum = Digest::of(&[b"stream", &sum.bytes(), &pack([edit])]);
         }),
     }
     sum

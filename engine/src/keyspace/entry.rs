@@ -21,7 +21,7 @@ use crate::number::parse_i64;
 use crate::rng::Rng;
 use crate::table::alloc_size;
 use crate::value::thin::ThinBytes;
-use crate::value::{Hash, List, Set, ZSet};
+use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
 
 use super::access::AccessClock;
 
@@ -46,6 +46,8 @@ enum Kind {
     Set,
     Hash,
     ZSet,
+    Stream,
+    ExpiringHash,
 }
 
 /// A value on its way into or out of an entry.
@@ -57,6 +59,8 @@ pub enum Value {
     Set(Set),
     Hash(Hash),
     ZSet(ZSet),
+    Stream(Box<Stream>),
+    ExpiringHash(Box<ExpiringHash>),
 }
 
 #[derive(Clone, Copy)]
@@ -69,6 +73,8 @@ pub enum ValueRef<'a> {
     Set(&'a Set),
     Hash(&'a Hash),
     ZSet(&'a ZSet),
+    Stream(&'a Stream),
+    ExpiringHash(&'a ExpiringHash),
 }
 
 impl ValueRef<'_> {
@@ -83,6 +89,8 @@ impl ValueRef<'_> {
             ValueRef::Set(set) => set.memory_bytes(),
             ValueRef::Hash(hash) => hash.memory_bytes(),
             ValueRef::ZSet(zset) => zset.memory_bytes(),
+            ValueRef::Stream(stream) => stream.memory_bytes(),
+            ValueRef::ExpiringHash(hash) => hash.memory_bytes(),
         }
     }
 
@@ -96,6 +104,8 @@ impl ValueRef<'_> {
             ValueRef::Set(set) => Value::Set(set.clone()),
             ValueRef::Hash(hash) => Value::Hash(hash.clone()),
             ValueRef::ZSet(zset) => Value::ZSet(zset.clone()),
+            ValueRef::Stream(stream) => Value::Stream(Box::new(stream.clone())),
+            ValueRef::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash.clone())),
         }
     }
 }
@@ -109,6 +119,8 @@ impl Value {
             Value::Set(set) => ValueRef::Set(set),
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::ZSet(zset) => ValueRef::ZSet(zset),
+            Value::Stream(stream) => ValueRef::Stream(stream),
+            Value::ExpiringHash(hash) => ValueRef::ExpiringHash(hash),
         }
     }
 
@@ -126,6 +138,8 @@ pub enum ValueMut<'a> {
     Set(&'a mut Set),
     Hash(&'a mut Hash),
     ZSet(&'a mut ZSet),
+    Stream(&'a mut Stream),
+    ExpiringHash(&'a mut ExpiringHash),
 }
 
 impl Value {
@@ -137,6 +151,8 @@ impl Value {
             Value::Set(set) => ValueMut::Set(set),
             Value::Hash(hash) => ValueMut::Hash(hash),
             Value::ZSet(zset) => ValueMut::ZSet(zset),
+            Value::Stream(stream) => ValueMut::Stream(stream),
+            Value::ExpiringHash(hash) => ValueMut::ExpiringHash(hash),
         }
     }
 }
@@ -263,6 +279,8 @@ impl Entry {
                 Kind::Set => ValueRef::Set(&*payload.cast()),
                 Kind::Hash => ValueRef::Hash(&*payload.cast()),
                 Kind::ZSet => ValueRef::ZSet(&*payload.cast()),
+                Kind::Stream => ValueRef::Stream(&*payload.cast::<Box<Stream>>()),
+                Kind::ExpiringHash => ValueRef::ExpiringHash(&*payload.cast::<Box<ExpiringHash>>()),
             }
         }
     }
@@ -279,6 +297,10 @@ impl Entry {
                 Kind::Set => ValueMut::Set(&mut *payload.cast()),
                 Kind::Hash => ValueMut::Hash(&mut *payload.cast()),
                 Kind::ZSet => ValueMut::ZSet(&mut *payload.cast()),
+                Kind::Stream => ValueMut::Stream(&mut *payload.cast::<Box<Stream>>()),
+                Kind::ExpiringHash => {
+                    ValueMut::ExpiringHash(&mut *payload.cast::<Box<ExpiringHash>>())
+                }
             }
         }
     }
@@ -467,6 +489,10 @@ impl Entry {
                 Kind::Set => Value::Set(payload.cast::<Set>().read()),
                 Kind::Hash => Value::Hash(payload.cast::<Hash>().read()),
                 Kind::ZSet => Value::ZSet(payload.cast::<ZSet>().read()),
+                Kind::Stream => Value::Stream(payload.cast::<Box<Stream>>().read()),
+                Kind::ExpiringHash => {
+                    Value::ExpiringHash(payload.cast::<Box<ExpiringHash>>().read())
+                }
             }
         }
     }
@@ -515,6 +541,8 @@ fn kind_of(value: &Value) -> Kind {
         Value::Set(_) => Kind::Set,
         Value::Hash(_) => Kind::Hash,
         Value::ZSet(_) => Kind::ZSet,
+        Value::Stream(_) => Kind::Stream,
+        Value::ExpiringHash(_) => Kind::ExpiringHash,
     }
 }
 
@@ -534,6 +562,8 @@ unsafe fn write_value(payload: *mut u8, value: Value) {
             Value::Set(set) => payload.cast::<Set>().write(set),
             Value::Hash(hash) => payload.cast::<Hash>().write(hash),
             Value::ZSet(zset) => payload.cast::<ZSet>().write(zset),
+            Value::Stream(stream) => payload.cast::<Box<Stream>>().write(stream),
+            Value::ExpiringHash(hash) => payload.cast::<Box<ExpiringHash>>().write(hash),
         }
     }
 }

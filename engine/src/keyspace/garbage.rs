@@ -106,6 +106,8 @@ fn elements(value: ValueRef<'_>) -> usize {
         ValueRef::Set(set) => set.len(),
         ValueRef::Hash(hash) => hash.len(),
         ValueRef::ZSet(zset) => zset.len(),
+        ValueRef::Stream(stream) => stream.undrained(),
+        ValueRef::ExpiringHash(hash) => hash.element_count(),
     }
 }
 
@@ -113,6 +115,7 @@ fn elements(value: ValueRef<'_>) -> usize {
 fn undrained(value: &Value) -> usize {
     match value {
         Value::ZSet(zset) => zset.undrained(),
+        Value::ExpiringHash(hash) => hash.fields().len() + hash.deadlines().undrained(),
         _ => elements(value.view()),
     }
 }
@@ -122,6 +125,8 @@ fn drain(value: &mut Value, max: usize) -> bool {
         Value::Set(set) => set.drain_slice(max),
         Value::Hash(hash) => hash.drain_slice(max),
         Value::ZSet(zset) => zset.drain_slice(max),
+        Value::Stream(stream) => stream.drain_slice(max),
+        Value::ExpiringHash(hash) => hash.drain_slice(max),
         // A list's elements share blocks.
         Value::List(list) => list.drain_slice(max.saturating_mul(64)),
         Value::Integer(_) | Value::Raw(_) => true,

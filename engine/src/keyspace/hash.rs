@@ -41,6 +41,11 @@ impl Update<'_, Hash> {
         created
     }
 
+    /// The same: no field of a plain hash has a deadline.
+    pub fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.set(field, value)
+    }
+
     /// Deletes a field. Returns whether it was there.
     pub fn delete(&mut self, field: &[u8]) -> bool {
         let deleted = self.value.delete(field);

@@ -1,7 +1,7 @@
 //! Mutators of keys whatever their value: deletion, expiry, renaming, whole databases.
 
 use crate::effect::{EFFECT_BYTES, Kind};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, VERSION_NOT_RAISED};
 use crate::image;
 use crate::limits::EMBEDDED_STRING_BYTES_MAX;
 
@@ -59,8 +59,16 @@ impl Space<'_> {
         entry.check_copied(shard.effects.len(), key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
-    /// As [`Space::check_room`] for a whole value.
+    /// Refuses a type under this key that older programs of the cluster cannot read.
+    pub fn check_version(&mut self, key: &[u8]) -> CommandResult {
+        if self.shards.of_key(key).0.awaits_version { Err(VERSION_NOT_RAISED) } else { Ok(()) }
+    }
+
+    /// As [`Space::check_room`] for a whole value, with [`Space::check_version`] for its type.
     pub fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
+        if image::needs_version(value) {
+            self.check_version(key)?;
+        }
         let small_bytes = self.settings.entry.copied_bytes_max / 2;
         self.check_room(key, image::bytes_max(value, small_bytes))
     }
@@ -71,6 +79,9 @@ impl Space<'_> {
         let (shard, hash) = self.shard_of(from);
         let entry = shard.table(db).get(hash, from);
         let bytes = entry.map_or(0, |entry| image::bytes_max(entry.value(), small_bytes));
+        if entry.is_some_and(|entry| image::needs_version(entry.value())) {
+            self.check_version(key)?;
+        }
         self.check_room(key, bytes)
     }
 
@@ -113,6 +124,7 @@ impl Space<'_> {
             let at_ms = expires_at_ms.unwrap_or(-1);
             shard.effects.begin(Kind::Put, db, key).i64(at_ms).bytes(&bytes);
         }
+        shard.start_timer(db, key, entry.value().part_deadline_ms());
         shard.insert_entry(db, hash, entry);
         shard.key_changed(db, hash, key);
         shard.waiters.signal(db, key);
@@ -135,6 +147,7 @@ impl Space<'_> {
         let mut moved = with_key(entry, to, at_ms);
         moved.set_access(access);
         shard.renamed(db, from, to);
+        shard.start_timer(db, to, moved.value().part_deadline_ms());
         shard.insert_entry(db, to_hash, moved);
         if !shard.effects.muted() {
             shard.effects.begin(Kind::Rename, db, from).bytes(to);
@@ -208,6 +221,7 @@ pub(crate) fn flush(shard: &mut Shard, db: u16) {
     let hasher = old.table.hasher();
     shard.watched.changed_where(db, |key| old.table.get(hasher.hash(key), key).is_some());
     shard.discard_database(old);
+    shard.waiters.signal_database(db);
     if !shard.effects.muted() {
         shard.effects.begin(Kind::FlushDatabase, db, b"");
     }

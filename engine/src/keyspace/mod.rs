@@ -2,11 +2,12 @@
 //!
 //! - [`shards`]: the shards held here; [`shard`]: one of them.
 //! - [`space`]: what a command sees, and every read.
-//! - Mutators: [`key`], [`string`], [`hash`], [`set`], [`list`], [`zset`]; [`update`] is how a
-//!   collection is looked up and changed.
+//! - Mutators: [`key`], [`string`], [`hash`], [`set`], [`list`], [`zset`], [`stream`],
+//!   [`expiring_hash`]; [`update`] is how a collection is looked up and changed.
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: what is freed in slices; [`eviction`]: what goes when memory runs out, by what
 //!   [`access`] has noted.
+//! - [`timers`]: expiry inside values.
 //! - [`digest`], [`rebuild`]: data compared, and made anew from images.
 //! - [`touched`], [`watched`], [`waiters`]: who has to know of a change.
 
@@ -14,6 +15,7 @@ pub mod access;
 pub mod digest;
 pub mod entry;
 pub mod eviction;
+pub mod expiring_hash;
 pub mod garbage;
 pub mod hash;
 pub mod key;
@@ -23,7 +25,9 @@ pub mod set;
 pub mod shard;
 pub mod shards;
 pub mod space;
+pub mod stream;
 pub mod string;
+pub mod timers;
 pub mod touched;
 pub mod update;
 pub mod waiters;

@@ -40,6 +40,7 @@ impl Shard {
                 value => Entry::new(key, value, at_ms),
             };
             fresh.set_access(entry.access());
+            self.start_timer(db, key, fresh.value().part_deadline_ms());
             self.insert_entry(db, hasher.hash(key), fresh);
         }
         self.discard_database(old);

@@ -8,9 +8,10 @@ use crate::hash::Hasher64;
 use crate::limits::{DATABASE_COUNT, ENTRY_CLOSED_BYTES};
 use crate::rng::Rng;
 use crate::table::Table;
+use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
 
-use super::entry::{Entry, Value};
+use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
 use super::touched::Touched;
 use super::waiters::{Awaited, Waiters};
@@ -29,6 +30,8 @@ pub struct Database {
     pub(crate) origin: Option<u16>,
     /// The same for keys with an expiry that may be evicted.
     pub(super) eviction_cursor: u64,
+    /// Keys whose values have parts that expire, by time.
+    pub(super) timers: Option<ZSet>,
 }
 
 impl Database {
@@ -40,6 +43,7 @@ impl Database {
             expiry_cursor: 0,
             origin: None,
             eviction_cursor: 0,
+            timers: None,
         }
     }
 
@@ -62,14 +66,19 @@ impl Database {
 
     /// What the entries and the table take.
     pub fn memory_bytes(&self) -> usize {
-        self.entry_bytes + self.table.memory_bytes()
+        self.entry_bytes
+            + self.table.memory_bytes()
+            + self.timers.as_ref().map_or(0, ZSet::memory_bytes)
     }
 
     /// Takes out some `max` entries of a database that nobody will use again and gives each to
     /// `free`; true when none is left.
     pub(super) fn drain_slice(&mut self, max: usize, mut free: impl FnMut(Entry)) -> bool {
-        let Database { table, entry_bytes, .. } = self;
+        let Database { table, entry_bytes, timers, .. } = self;
         table.drain_slice(max, |entry| {
+            if let Some(timers) = timers {
+                timers.remove(entry.key());
+            }
             *entry_bytes -= entry.memory_bytes();
             free(entry);
         })
@@ -95,6 +104,9 @@ pub struct Shard {
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
+    /// Set by the server while the version of its cluster is below 3. Older programs may then have
+    /// to read this shard, so the types that they lack are refused.
+    pub awaits_version: bool,
     /// Thrown for what entries remember of their uses under an LFU policy.
     pub(super) dice: Rng,
     touched: Touched,
@@ -125,6 +137,7 @@ impl Shard {
             waiters: Waiters::default(),
             watched: Watched::default(),
             stats: ShardStats::default(),
+            awaits_version: false,
             dice: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
             open_index: 1,
@@ -245,18 +258,24 @@ impl Shard {
         Awaited::of(entry.value()).filter(|_| alive)
     }
 
-    /// Whether any key has an expiry.
+    /// Whether any key has an expiry, or a part that has one.
     pub fn has_volatile(&self) -> bool {
-        self.databases.iter().any(|database| database.volatile > 0)
+        self.databases.iter().any(|database| database.volatile > 0 || database.timers.is_some())
     }
 
     // The mutators' side.
 
     /// Every change of a key passes here, after its effect was appended.
     pub(crate) fn key_changed(&mut self, db: u16, hash: u64, key: &[u8]) {
+        self.key_changed_unwatched(hash);
+        self.watched.changed(db, key);
+    }
+
+    /// A change that fails no transaction.
+    #[inline]
+    pub(crate) fn key_changed_unwatched(&mut self, hash: u64) {
         self.stats.changes += 1;
         self.touched.mark(hash, self.open_index);
-        self.watched.changed(db, key);
     }
 
     pub(crate) fn everything_changed(&mut self) {
@@ -317,7 +336,25 @@ impl Shard {
         database.entry_bytes -= bytes;
         self.data_bytes += database.table.memory_bytes();
         self.data_bytes -= table_bytes + bytes;
+        if let ValueRef::Stream(_) | ValueRef::ExpiringHash(_) = entry.value() {
+            self.on_removed(db, key);
+        }
         Some(entry)
+    }
+
+    /// A key has lost a value that may have a timer, or blocked readers that now get an error.
+    #[cold]
+    fn on_removed(&mut self, db: u16, key: &[u8]) {
+        self.waiters.signal(db, key);
+        self.stop_timer(db, key);
+    }
+
+    /// Makes a change and counts the memory that it takes or frees.
+    pub(super) fn change_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
+        let database = &mut self.databases[usize::from(db)];
+        let before = database.memory_bytes();
+        change(database);
+        self.data_bytes = self.data_bytes + database.memory_bytes() - before;
     }
 
     /// Deletes a key whose time is over, if it is, and logs the deletion. Only leaders do this;
@@ -362,9 +399,14 @@ impl Shard {
         taken
     }
 
-    /// Deletes up to `max` keys whose time is over, in up to `max` segments due. Returns how many
-    /// keys and segments were looked at, at most `max`.
+    /// Deletes keys and parts of values whose time is over. Returns how many of them and of the
+    /// table's segments were looked at, at most `max`.
     pub fn expire_slice(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
+        let work = self.expire_keys(db, now_ms, max);
+        work + self.expire_parts(db, now_ms, max - work)
+    }
+
+    fn expire_keys(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
         let place = usize::from(db);
         if self.databases[place].volatile == 0 {
             return 0;
@@ -413,6 +455,11 @@ impl Shard {
 
     /// Drops the value that a key had: now if that is quick, else in slices later.
     pub(crate) fn discard(&mut self, db: u16, key: &[u8], value: Value) {
+        match value {
+            Value::Raw(text) if self.walker.is_none() => return drop(text),
+            Value::Stream(_) | Value::ExpiringHash(_) => self.on_removed(db, key),
+            _ => {}
+        }
         let kept = match &mut self.walker {
             Some(walker) => walker.keep(&self.databases[usize::from(db)], key, value),
             None => Some(value),
@@ -473,6 +520,11 @@ impl Shard {
         for database in &self.databases {
             let bytes: usize = database.table.iter().map(Entry::memory_bytes).sum();
             assert_eq!(bytes, database.entry_bytes);
+            for entry in database.table.iter() {
+                let Some(at_ms) = entry.value().part_deadline_ms() else { continue };
+                let timer = database.timers.as_ref().and_then(|timers| timers.score(entry.key()));
+                assert!(timer.is_some_and(|timer_ms| timer_ms <= at_ms as f64));
+            }
         }
         let bytes: usize = self.databases.iter().map(Database::memory_bytes).sum();
         assert_eq!(bytes, self.data_bytes);

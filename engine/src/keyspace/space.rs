@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use crate::error::{CommandError, WRONG_TYPE};
 use crate::settings::Settings;
-use crate::value::{Hash, List, Set, ZSet};
+use crate::value::{List, LiveFields, Set, Stream, ZSet};
 
 use super::access::AccessClock;
 use super::entry::{Entry, ValueRef};
@@ -193,10 +193,20 @@ impl<'a> Space<'a> {
         }
     }
 
-    pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
+    pub fn hash(&mut self, key: &[u8]) -> Result<Option<LiveFields<'_>>, CommandError> {
+        let now_ms = self.now_ms;
         match self.read(key).map(Entry::value) {
             None => Ok(None),
-            Some(ValueRef::Hash(hash)) => Ok(Some(hash)),
+            Some(ValueRef::Hash(hash)) => Ok(Some(hash.into())),
+            Some(ValueRef::ExpiringHash(hash)) => Ok(Some(hash.live(now_ms))),
+            Some(_) => Err(WRONG_TYPE),
+        }
+    }
+
+    pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
+        match self.read(key).map(Entry::value) {
+            None => Ok(None),
+            Some(ValueRef::Stream(stream)) => Ok(Some(stream)),
             Some(_) => Err(WRONG_TYPE),
         }
     }

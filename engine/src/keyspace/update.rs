@@ -21,6 +21,11 @@ pub enum Missing {
 
 /// A collection type that lives in an entry.
 pub trait Collection: Sized {
+    /// Whether WATCH sees every change, or only those that call [`Update::touch`].
+    const WATCHED_WHOLE: bool = true;
+    /// Whether an update counts as an access for eviction.
+    const NOTES_ACCESS: bool = true;
+
     fn empty() -> Value;
     fn of(value: ValueMut<'_>) -> Option<&mut Self>;
     fn len(&self) -> usize;
@@ -28,6 +33,10 @@ pub trait Collection: Sized {
     fn memory_bytes(&self) -> usize;
     fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+    /// The earliest deadline of its parts.
+    fn part_deadline_ms(&self) -> Option<i64> {
+        None
     }
 }
 
@@ -118,7 +127,7 @@ impl Space<'_> {
         shard.before_change(db, hash, key);
         let Shard { databases, effects, dice, .. } = shard;
         let Some(found) = databases[db_index].table.get_mut(hash, key) else { return Ok(None) };
-        if known {
+        if known && V::NOTES_ACCESS {
             found.note_use(clock, dice);
         }
         let value = V::of(found.value_mut()).ok_or(WRONG_TYPE)?;
@@ -129,6 +138,9 @@ impl Space<'_> {
         let result = change(&mut update);
         let Update { changes, touched, .. } = update;
         let (empty, after) = (update.value.is_empty(), update.value.memory_bytes() as isize);
+        if let at_ms @ Some(_) = update.value.part_deadline_ms() {
+            shard.start_timer(db, key, at_ms);
+        }
         shard.entry_grew(db, after - before);
         if empty && let Some(entry) = shard.remove_entry(db, hash, key) {
             shard.discard_entry(db, entry);
@@ -137,7 +149,10 @@ impl Space<'_> {
             shard.watched.changed(db, key);
         }
         if changes > 0 {
-            shard.key_changed(db, hash, key);
+            match V::WATCHED_WHOLE || touched || !known {
+                true => shard.key_changed(db, hash, key),
+                false => shard.key_changed_unwatched(hash),
+            }
             if !empty {
                 shard.waiters.signal(db, key);
             }

@@ -1,9 +1,11 @@
 //! Clients that wait for a key (BLPOP, BZPOPMIN …), first come first served. Lives in a shard.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use super::entry::ValueRef;
 use crate::table::alloc_size;
+use crate::value::stream::Id;
 
 /// The type of value that serves a waiter: a key that is given another one leaves it waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,6 +23,14 @@ impl Awaited {
             _ => None,
         }
     }
+}
+
+/// The entries that a blocked reader of a stream waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reading {
+    After(Id),
+    /// Those that this group has not read.
+    Group(Arc<[u8]>),
 }
 
 /// A blocked client as its own core knows it.

@@ -15,6 +15,9 @@ pub struct EncodingLimits {
     pub list_max_listpack_size: i64,
     /// A list's item of so many bytes has a node of its own (DEBUG QUICKLIST-PACKED-THRESHOLD).
     pub list_packed_threshold_bytes: usize,
+    /// Bounds of a node of a stream; 0 for none.
+    pub stream_node_max_entries: usize,
+    pub stream_node_max_bytes: usize,
 }
 
 impl Default for EncodingLimits {
@@ -29,6 +32,8 @@ impl Default for EncodingLimits {
             zset_max_listpack_value: 64,
             list_max_listpack_size: -2,
             list_packed_threshold_bytes: LIST_PACKED_THRESHOLD_BYTES,
+            stream_node_max_entries: 100,
+            stream_node_max_bytes: 4096,
         }
     }
 }

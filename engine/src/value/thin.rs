@@ -169,7 +169,8 @@ impl ThinBytes {
     /// Gives memory back when less than half the block is in use.
     pub fn shrink_if_sparse(&mut self) {
         if self.capacity() > 32 && self.len() < self.capacity() / 2 {
-            self.shrink_to_fit();
+            // A copy, because the allocator shrinks to half a block in place and frees nothing.
+            *self = Self::from(&self[..]);
         }
     }
 

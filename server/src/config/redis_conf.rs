@@ -41,7 +41,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("shutdown-", ""),
     ("slave-", "--nodes or --join form a cluster"),
     ("socket-mark-id", ""),
-    ("stream-", "there are no streams yet"),
+    ("stream-idmp-", "XCFGSET sets it for each stream"),
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "it is as long as the system lets it be"),
     ("tls-", "there is no TLS yet"),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Parser;
-use tests::differential::generate::{families, seed_steps};
+use tests::differential::generate::{families, families_of, seed_steps};
 use tests::differential::known::KNOWN;
 use tests::differential::run::{Counts, Difference, run_and_shrink};
 use tests::differential::servers::Servers;
@@ -55,6 +55,8 @@ fn main() -> Result<ExitCode> {
     }
     let first = flags.seed.unwrap_or_else(|| RandomState::new().hash_one(0) >> 24);
     let mut servers = Servers::start(&flags.redis, flags.cores, flags.restart)?;
+    let all = families_of(servers.redis.version());
+    let chosen = if flags.family.is_empty() { &all } else { &flags.family };
     let since = Instant::now();
     let mut counts = Counts::default();
     let mut seed = first;
@@ -66,7 +68,7 @@ fn main() -> Result<ExitCode> {
         if !goes_on {
             break;
         }
-        let steps = seed_steps(seed, SEED_COMMANDS, &flags.family);
+        let steps = seed_steps(seed, SEED_COMMANDS, chosen);
         if flags.print {
             steps.iter().flat_map(|step| &step.commands).for_each(|c| println!("{}", show(c)));
         }

@@ -4,6 +4,7 @@
 use super::known;
 use super::resp::Node;
 use super::step::{Words, lower, name};
+use super::times;
 
 /// How the replies of a command are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +14,10 @@ pub enum Rule {
     Unordered(usize),
     /// Integers above 0 may differ by this much.
     Time(i64),
+    /// The same for each integer of an array.
+    Times(i64),
+    /// The same for the times of pending entries and consumers.
+    StreamTimes,
     /// Shape only; what is chosen must be there.
     Chance,
 }
@@ -31,6 +36,9 @@ pub fn rule(words: &Words) -> Rule {
         "object" if words.get(1).is_some_and(|word| lower(word) == "idletime") => {
             Rule::Time(SECONDS_OFF_MAX)
         }
+        "httl" | "hexpiretime" => Rule::Times(SECONDS_OFF_MAX),
+        "hpttl" | "hpexpiretime" => Rule::Times(SECONDS_OFF_MAX * 1000),
+        "xinfo" | "xpending" => Rule::StreamTimes,
         "sort" | "sort_ro" => sort_rule(words),
         "srandmember" | "hrandfield" | "zrandmember" | "randomkey" | "spop" => Rule::Chance,
         _ => Rule::Exact,
@@ -101,6 +109,10 @@ impl Comparer {
                 Rule::Exact => false,
                 Rule::Unordered(step) => sorted(redis, step) == sorted(ours, step),
                 Rule::Time(off_max) => close(redis, ours, off_max),
+                Rule::Times(off_max) => times::same(redis, ours, off_max, |_, _| true),
+                Rule::StreamTimes => {
+                    times::same(redis, ours, SECONDS_OFF_MAX * 1000, times::of_streams)
+                }
                 Rule::Chance => same_shape(redis, ours) && self.is_choice(words, ours),
             };
         same || self.is_known(words, redis, ours)
@@ -163,7 +175,7 @@ fn sorted(node: &Node, step: usize) -> Node {
     }
 }
 
-fn close(a: &Node, b: &Node, off_max: i64) -> bool {
+pub(super) fn close(a: &Node, b: &Node, off_max: i64) -> bool {
     let number = |node: &Node| -> Option<i64> {
         let text = std::str::from_utf8(node.text()?).ok()?;
         text.parse().ok()

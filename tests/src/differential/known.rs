@@ -20,6 +20,30 @@ const NEVER: Version = (u32::MAX, 0);
 pub static KNOWN: &[Known] = &[
     Known {
         versions: (ALWAYS, NEVER),
+        why: "XREAD with an odd number of keys and ids: the error has the text of 7.2",
+        applies: |_, redis, ours| {
+            [redis, ours].iter().all(
+                |node| matches!(node, Node::Line(line) if line.starts_with(b"-ERR Unbalanced")),
+            )
+        },
+    },
+    Known {
+        versions: ((7, 4), NEVER),
+        why: "listpackex: Redis converts a hash even where the command sets no deadline",
+        applies: |words, redis, ours| {
+            is_encoding(words) && is(redis, "listpackex") && is(ours, "listpack")
+        },
+    },
+    Known {
+        versions: ((8, 6), NEVER),
+        why: "XINFO STREAM tells of idempotent ids only once the stream has used them",
+        applies: |words, redis, ours| {
+            let has_them = |node: &Node| node.leaves().contains(&b"idmp-duration".to_vec());
+            name(words) == "xinfo" && has_them(redis) && !has_them(ours) && !ours.is_error()
+        },
+    },
+    Known {
+        versions: (ALWAYS, NEVER),
         why: "embstr: a short string changed in place is raw; ours is not once it was moved or \
               copied. Redis 8 moreover counts the key in, ours is up to 44 bytes as in Redis 7",
         applies: |words, redis, ours| is_encoding(words) && is(redis, "raw") && is(ours, "embstr"),

@@ -11,6 +11,7 @@
 //! - [`resp`]: replies as trees, a pipelining connection.
 //! - [`servers`]: starts both servers.
 //! - [`compare`]: when two replies are the same. [`known`]: the differences that are meant.
+//! - [`times`]: replies with times inside.
 //! - [`run`]: sends steps to both and finds the first difference. [`state`]: all keys of both.
 //! - [`shrink`]: fewer steps with a difference.
 
@@ -24,3 +25,4 @@ pub mod servers;
 pub mod shrink;
 pub mod state;
 pub mod step;
+pub mod times;

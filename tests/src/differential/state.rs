@@ -52,10 +52,14 @@ fn questions_of(kind: &Node, key: &[u8], look: Look) -> Vec<Words> {
         Some(b"list") => words!["LRANGE", key, "0", "-1"],
         Some(b"set") => words!["SMEMBERS", key],
         Some(b"zset") => words!["ZRANGE", key, "0", "-1", "WITHSCORES"],
+        Some(b"stream") => words!["XRANGE", key, "-", "+"],
         _ => words!["GET", key],
     };
     let mut questions =
         vec![words!["TYPE", key], words!["PTTL", key], words!["PEXPIRETIME", key], content];
+    if kind.text() == Some(b"stream") {
+        questions.push(words!["XPENDING", key, "g", "-", "+", "1000"]);
+    }
     if look == Look::Whole {
         questions.push(words!["OBJECT", "ENCODING", key]);
     }

@@ -5,6 +5,7 @@ use engine::hash::Hasher64;
 use engine::image;
 use engine::keyspace::Value;
 use engine::value::limits::EncodingLimits;
+use engine::value::stream::{Delivery, Edit, Ids};
 use replication::group::NodeId;
 use replication::release::Transaction;
 use replication::release::resolve::Content;
@@ -99,6 +100,10 @@ impl Words {
                 format!("HSET {key} {} {}", text(field), text(value))
             }
             Change::HashDelete(field) => format!("HDEL {key} {}", text(field)),
+            Change::HashExpire { at_ms, field } => {
+                format!("HPEXPIREAT {key} {at_ms} {}", text(field))
+            }
+            Change::HashPersist(field) => format!("HPERSIST {key} {}", text(field)),
             Change::ListPushFront(element) => format!("LPUSH {key} {}", text(element)),
             Change::ListPushBack(element) => format!("RPUSH {key} {}", text(element)),
             Change::ListPopFront(count) => format!("LPOP {key} {count}"),
@@ -114,6 +119,49 @@ impl Words {
                 format!("ZADD {key} {score} {}", text(member))
             }
             Change::SortedSetRemove(member) => format!("ZREM {key} {}", text(member)),
+            Change::Stream(edit) => self.edit(key, edit.unpack()),
+        }
+    }
+
+    fn edit(self, key: &str, edit: Edit<'_>) -> String {
+        let text = |bytes| self.text(bytes);
+        let list = |ids: Ids<'_>| spaced(ids.iter().map(|id| id.to_string()));
+        match edit {
+            Edit::Add { id, fields, values } => {
+                let words = fields.iter().zip(values.iter()).flat_map(<[_; 2]>::from);
+                format!("XADD {key} {id}{}", spaced(words.map(|word| self.text(&word.to_vec()))))
+            }
+            Edit::Trim { count } => format!("XTRIM {key} the oldest {count}"),
+            Edit::Remove { ids } => format!("XDEL {key}{}", list(ids)),
+            Edit::SetCounters { last_id, max_deleted_id, entries_added } => format!(
+                "XSETID {key} {last_id} ENTRIESADDED {entries_added} MAXDELETEDID {max_deleted_id}"
+            ),
+            Edit::SetGroup { group, last_id, entries_read } => {
+                format!("XGROUP SETID {key} {} {last_id} ENTRIESREAD {entries_read}", text(group))
+            }
+            Edit::RemoveGroup { group } => format!("XGROUP DESTROY {key} {}", text(group)),
+            Edit::SetConsumer { group, consumer, seen_ms, active_ms, deliveries } => {
+                let one =
+                    |Delivery { id, at_ms, count }| format!("{id} TIME {at_ms} RETRYCOUNT {count}");
+                let (group, consumer) = (text(group), text(consumer));
+                let pending = spaced(deliveries.iter().map(one));
+                format!(
+                    "XCLAIM {key} {group} {consumer} seen {seen_ms} active {active_ms}{pending}"
+                )
+            }
+            Edit::RemoveConsumer { group, consumer } => {
+                format!("XGROUP DELCONSUMER {key} {} {}", text(group), text(consumer))
+            }
+            Edit::Acknowledge { group, ids } => format!("XACK {key} {}{}", text(group), list(ids)),
+            Edit::AcknowledgeEverywhere { ids } => format!("XACK {key} in all groups{}", list(ids)),
+            Edit::SetIdempotence { duration_s, len_max, added, duplicates } => format!(
+                "XCFGSET {key} IDMP-DURATION {duration_s} IDMP-MAXSIZE {len_max} added {added} \
+                 duplicates {duplicates}"
+            ),
+            Edit::Remember { producer, name, id } => {
+                format!("XIDMPRECORD {key} {} {} {id}", text(producer), text(name))
+            }
+            Edit::Forget { count } => format!("XIDMPRECORD {key} without the oldest {count}"),
         }
     }
 
@@ -132,10 +180,19 @@ impl Words {
             Ok(Value::List(list)) => format!("list of {}", list.len()),
             Ok(Value::Set(set)) => format!("set of {}", set.len()),
             Ok(Value::Hash(hash)) => format!("hash of {}", hash.len()),
+            Ok(Value::ExpiringHash(hash)) => {
+                format!("hash of {} with {} deadlines", hash.fields().len(), hash.deadlines().len())
+            }
             Ok(Value::ZSet(zset)) => format!("sorted set of {}", zset.len()),
+            Ok(Value::Stream(stream)) => format!("stream of {}", stream.len()),
             Err(error) => format!("UNREADABLE VALUE: {error}"),
         }
     }
+}
+
+/// Each word behind a space.
+fn spaced(words: impl Iterator<Item = String>) -> String {
+    words.fold(String::new(), |line, word| line + " " + &word)
 }
 
 #[cfg(test)]
@@ -154,6 +211,8 @@ mod tests {
         assert_eq!(describe_payload(b"\x01\x0a\x03\x00", 64), ["db3 FLUSHDB"]);
         let put = b"\x01\x09\x00\x01l\xff\xff\xff\xff\xff\xff\xff\xff\x06\x02\x02\x01a\x01b";
         assert_eq!(describe_payload(put, 64), ["db0 PUT \"l\" list of 2"]);
+        let add = b"\x01\x30\x00\x01s\x01\x05\x02\x02\x09f\x02\x00\xff";
+        assert_eq!(describe_payload(add, 64), ["db0 XADD \"s\" 5-2 \"f\" \"-1\""]);
         let broken = describe_payload(b"\x01\x02\x00\x01k\x7fa", 64);
         assert!(broken[0].starts_with("UNREADABLE: malformed effect"), "{broken:?}");
     }

@@ -7,12 +7,14 @@ mod admin;
 mod debug;
 mod generic;
 mod hash;
+mod hash_expiry;
 mod list;
 mod pubsub;
 mod redis;
 mod row;
 mod server;
 mod set;
+mod stream;
 mod string;
 pub mod syntax;
 mod transaction;
@@ -35,10 +37,12 @@ static FAMILIES: &[&[CommandSpec]] = &[
     generic::COMMANDS,
     string::COMMANDS,
     hash::COMMANDS,
+    hash_expiry::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     zset::COMMANDS,
     zset_range::COMMANDS,
+    stream::COMMANDS,
     server::COMMANDS,
     transaction::COMMANDS,
     pubsub::COMMANDS,

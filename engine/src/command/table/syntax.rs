@@ -211,7 +211,7 @@ impl Parser<'_> {
             "[" => Ok(Argument { optional: true, ..self.group("]")? }),
             "|" | "]" | ")" | "..." => Err(format!("{symbol:?} is not expected")),
             _ if symbol.contains('=') => {
-                let (token, name) = symbol.split_once('=').unwrap_or((symbol, symbol));
+                let (token, name) = symbol.rsplit_once('=').unwrap_or((symbol, symbol));
                 Ok(pure_token(token, name))
             }
             _ if symbol.starts_with(|c: char| c.is_ascii_uppercase()) => {

@@ -524,6 +524,8 @@ static PACKED: &[Setting] = &[
     packed!("zset-max-ziplist-entries", zset_max_listpack_entries, of "zset-max-listpack-entries"),
     packed!("zset-max-listpack-value", zset_max_listpack_value, "Longest one in it, in bytes"),
     packed!("zset-max-ziplist-value", zset_max_listpack_value, of "zset-max-listpack-value"),
+    packed!("stream-node-max-entries", stream_node_max_entries, "Most entries in a stream's node"),
+    packed!("stream-node-max-bytes", stream_node_max_bytes, "Largest such node; 0 for 64 KiB"),
 ];
 
 fn policy(value: &str) -> Result<Policy, SetError> {

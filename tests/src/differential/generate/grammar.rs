@@ -10,7 +10,7 @@
 //! | `+( … )` | itself one to five times, at times many more |
 
 use crate::differential::random::Random;
-use crate::differential::step::{Words, name};
+use crate::differential::step::{Words, lower, name};
 
 use super::values;
 
@@ -110,7 +110,7 @@ pub fn spoil(words: &mut Words, random: &mut Random) {
     // What waits, answers or grows as far as a number says, or ends in so many milliseconds, keeps
     // its numbers. So does what versions of Redis read differently.
     let name = name(words);
-    let careful = name.starts_with(['b', 'p'])
+    let careful = name.starts_with(['b', 'p', 'x'])
         || [
             "sort",
             "rand",
@@ -125,7 +125,7 @@ pub fn spoil(words: &mut Words, random: &mut Random) {
         ]
         .iter()
         .any(|part| name.contains(part))
-        || words.iter().any(|word| word.eq_ignore_ascii_case(b"px"));
+        || words.iter().any(|word| matches!(lower(word).as_str(), "px" | "fields"));
     if words.len() < 2 || !random.percent(4) {
         return;
     }

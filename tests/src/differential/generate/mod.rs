@@ -8,9 +8,11 @@
 
 mod generic;
 pub mod grammar;
+mod hash_expiry;
 mod hashes;
 mod lists;
 mod sets;
+mod streams;
 mod strings;
 mod transactions;
 mod values;
@@ -34,7 +36,21 @@ static FAMILIES: &[&Family] = &[
     &lists::FAMILY,
     &sets::FAMILY,
     &zsets::FAMILY,
+    &streams::FAMILY,
+    &streams::NEWER,
+    &streams::IDEMPOTENT,
+    &hash_expiry::FAMILY,
 ];
+
+/// The families that need more than Redis 7.0, with the first version to compare them with.
+const SINCE: &[(&str, (u32, u32))] =
+    &[("hash-expiry", (8, 2)), ("streams-8.2", (8, 2)), ("streams-8.6", (8, 6))];
+
+/// The names of the families that a version of Redis has.
+pub fn families_of(version: (u32, u32)) -> Vec<String> {
+    let has = |family: &&str| SINCE.iter().all(|(name, since)| name != family || version >= *since);
+    families().into_iter().filter(has).map(str::to_owned).collect()
+}
 
 /// The families' names.
 pub fn families() -> Vec<&'static str> {

@@ -45,7 +45,8 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "odd" => edge(random),
         // None of these is a cursor.
         "cursor" => text(random, &["abc", "1.5", "99999999999999999999", "1x"], &["-", "+"]),
-        other => panic!("no kind of value is named {other}"),
+        other => super::streams::value(other, random)
+            .unwrap_or_else(|| panic!("no kind of value is named {other}")),
     };
     out.push(word);
 }

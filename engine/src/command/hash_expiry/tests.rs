@@ -1,0 +1,103 @@
+//! Cases that need a set clock. The differential run compares the rest with Redis.
+
+use crate::command::testing::Fixture;
+
+/// In `h` the field `a` is over, and `b` and `c` are not.
+fn with_due_field() -> Fixture {
+    let mut fixture = Fixture::new(3);
+    fixture.run("HSET h a 1 b 2 c 3");
+    fixture.run("HPEXPIRE h 10 FIELDS 1 a");
+    fixture.run("HPEXPIRE h 1012 FIELDS 1 b");
+    fixture.advance_ms(10);
+    fixture.expire();
+    fixture.check_flat(&[("HGET h a", "1")]);
+    fixture.advance_ms(1);
+    fixture
+}
+
+#[test]
+fn due_field_is_absent_for_every_command() {
+    for step in [
+        ("HMGET h a b", "$-1 2"),
+        ("HGETALL h", "b 2 c 3"),
+        ("HSCAN h 0", "0 b 2 c 3"),
+        ("HRANDFIELD h 9", "b c"),
+        ("HLEN h", ":2"),
+        ("HEXISTS h a", ":0"),
+        ("HSTRLEN h a", ":0"),
+        ("HPTTL h FIELDS 3 a b c", ":-2 :1001 :-1"),
+        ("HTTL h FIELDS 1 b", ":2"),
+        ("HPERSIST h FIELDS 3 a b b", ":-2 :1 :-1"),
+        ("HEXPIRE h 9 FIELDS 1 a", ":-2"),
+        ("HGETDEL h FIELDS 3 a b b", "$-1 2 $-1"),
+        ("HSETEX h FXX FIELDS 1 a 5", ":0"),
+        ("HDEL h a", ":0"),
+    ] {
+        with_due_field().check_flat(&[step]);
+    }
+    assert!(!with_due_field().run("HRANDFIELD h -99").contains('a'));
+    for line in ["HSET h a 1", "HSETNX h a 1", "HINCRBY h a 1", "HSETEX h KEEPTTL FIELDS 1 a 1"] {
+        with_due_field().check_flat(&[(line, ":1"), ("HTTL h FIELDS 1 a", ":-1")]);
+    }
+}
+
+#[test]
+fn hash_of_due_fields_is_replaced_by_a_write() {
+    let mut fixture = Fixture::new(1);
+    fixture.run("HSETEX h PX 1 FIELDS 1 a 1");
+    fixture.run("EXPIRE h 100");
+    fixture.advance_ms(2);
+    fixture.check_flat(&[("HRANDFIELD h", "$-1"), ("HRANDFIELD h -2", ""), ("HLEN h", ":0")]);
+    fixture.check_flat(&[("HINCRBY h a 5", ":5"), ("TTL h", ":-1")]);
+}
+
+#[test]
+fn fields_expire_unread_wherever_their_key_has_gone() {
+    for line in ["HLEN h", "RENAME h {h}2", "RENAME h b", "COPY h a", "MOVE h 1", "SWAPDB 0 1"] {
+        let mut fixture = Fixture::new(3);
+        (1..40).for_each(|n| drop(fixture.run(&format!("HSETEX h PX {} FIELDS 1 {n} v", 40 - n))));
+        fixture.run(line);
+        for db in [0, 1, 0, 1] {
+            fixture.advance_ms(15);
+            fixture.db = db;
+            fixture.expire();
+        }
+        for shard in fixture.shards().held() {
+            assert!(shard.database(0).is_empty() && shard.database(1).is_empty(), "{line}");
+            assert!(!shard.has_volatile(), "{line}");
+        }
+    }
+}
+
+#[test]
+fn removed_hash_leaves_no_timer() {
+    for line in ["DEL h", "SET h v", "HDEL h a b c", "FLUSHDB"] {
+        let mut fixture = with_due_field();
+        fixture.run(line);
+        assert!(!fixture.shards().held().any(|shard| shard.has_volatile()), "{line}");
+    }
+}
+
+/// The replies are those of Valkey 9.1.
+#[test]
+fn hsetex_takes_conditions_on_the_key() {
+    Fixture::new(1).check_flat(&[
+        ("HSETEX h XX FIELDS 1 a 1", ":0"),
+        ("HSETEX h NX FIELDS 1 a 1", ":1"),
+        ("HSETEX h NX FIELDS 1 b 1", ":0"),
+        ("HSETEX h XX FNX FIELDS 1 b 1", ":1"),
+    ]);
+}
+
+#[test]
+fn shard_that_awaits_the_version_gets_no_deadline() {
+    let mut fixture = with_due_field();
+    assert_ne!(fixture.shards().shard_of(b"h"), fixture.shards().shard_of(b"b"));
+    fixture.await_version(b"b");
+    fixture.run("HSETEX b FIELDS 1 f 1");
+    let (get, set) = ("HGETEX b EX 9 FIELDS 1 f", "HSETEX b EX 9 FIELDS 1 f 2");
+    for line in ["HEXPIRE b 9 FIELDS 1 f", get, set, "RENAME h b", "COPY h b REPLACE"] {
+        assert!(fixture.run(line).contains("raise-version"), "{line}");
+    }
+    fixture.check_flat(&[("OBJECT ENCODING b", "listpack"), ("HGETDEL b FIELDS 1 f", "1")]);
+}

@@ -1,0 +1,169 @@
+//! XCLAIM and XAUTOCLAIM: pending entries pass to another consumer.
+
+use std::collections::BTreeMap;
+
+use crate::args::Args;
+use crate::command::call::Call;
+use crate::error::{CommandError, CommandResult, SYNTAX};
+use crate::keyspace::Missing;
+use crate::number::parse_i64;
+use crate::reply::Reply;
+use crate::value::stream::{Delivery, Edit, Id, StreamEntry};
+
+use super::consume::Batch;
+use super::parse::{self, Options};
+use super::{error_with, no_key_or_group, update, write};
+
+/// XAUTOCLAIM's default COUNT, its highest, and the pending entries that it looks at for each.
+const COUNT_DEFAULT: usize = 100;
+const COUNT_MAX: i64 = i64::MAX / 16;
+const SCANNED_PER_COUNT: usize = 10;
+
+#[derive(Default)]
+struct Claim {
+    idle_ms_min: i64,
+    /// The time of delivery that claimed entries get.
+    at_ms: i64,
+    retry_count: Option<u64>,
+    force: bool,
+    just_id: bool,
+    last_id: Id,
+}
+
+impl Claim {
+    fn is_idle(&self, delivery: Delivery, now_ms: i64) -> bool {
+        self.idle_ms_min <= 0 || now_ms.saturating_sub(delivery.at_ms) >= self.idle_ms_min
+    }
+
+    /// Writes an entry that was delivered `count` times before. Returns its new state.
+    fn take(&self, entry: StreamEntry<'_>, count: u64, reply: &mut Reply<'_>) -> Delivery {
+        if self.just_id {
+            write::id(reply, entry.id)
+        } else {
+            write::entry(reply, entry)
+        }
+        let count = self.retry_count.unwrap_or(count.wrapping_add(u64::from(!self.just_id)));
+        Delivery { id: entry.id, at_ms: self.at_ms, count }
+    }
+}
+
+pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
+    let (args, now_ms, reply) = (call.args, call.space.now_ms(), &mut call.reply);
+    let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
+        let group = stream.group(args.at(2)).ok_or_else(|| no_key_or_group(args))?;
+        let (claim, ids) = parse_claim(args, now_ms)?;
+        let mut batch = Batch::new(args.at(2), args.at(3), now_ms);
+        // An id may be named twice. The second claim sees the first.
+        let mut claimed = BTreeMap::new();
+        let (head, mut len) = (reply.array_later(), 0);
+        for id in ids {
+            let before = claimed.get(&id).copied().or(group.pending(id).map(|it| it.delivery));
+            let (entry, count) = match (stream.get(id), before) {
+                _ if !batch.has_room(stream, reply) => break,
+                (Some(entry), Some(it)) if claim.is_idle(it, now_ms) => (entry, it.count),
+                (Some(entry), None) if claim.force => (entry, 1),
+                (None, Some(_)) => {
+                    batch.drop_pending(id);
+                    continue;
+                }
+                _ => continue,
+            };
+            let delivery = claim.take(entry, count, reply);
+            claimed.insert(id, delivery);
+            batch.deliver(delivery);
+            len += 1;
+        }
+        reply.finish_array(head, len);
+        if claim.last_id > group.last_id {
+            let (last_id, entries_read) = (claim.last_id, group.entries_read);
+            stream.edit(Edit::SetGroup { group: args.at(2), last_id, entries_read });
+        }
+        batch.finish(stream, true);
+        Ok(())
+    })?;
+    found.ok_or_else(|| no_key_or_group(args))
+}
+
+fn parse_claim(args: Args<'_>, now_ms: i64) -> Result<(Claim, Vec<Id>), CommandError> {
+    let mut options = Options::new(args, 4);
+    let idle_ms_min = options.integer_or("ERR Invalid min-idle-time argument for XCLAIM")?;
+    let mut claim = Claim { idle_ms_min, at_ms: now_ms, ..Claim::default() };
+    let ids: Vec<Id> = args.iter_from(options.at).map_while(|word| parse::id(word).ok()).collect();
+    options.at += ids.len();
+    while options.left() > 0 {
+        if options.accept("force", 0) {
+            claim.force = true;
+        } else if options.accept("justid", 0) {
+            claim.just_id = true;
+        } else if options.accept("idle", 1) {
+            let idle_ms = options.integer_or("ERR Invalid IDLE option argument for XCLAIM")?;
+            claim.at_ms = now_ms.saturating_sub(idle_ms);
+        } else if options.accept("time", 1) {
+            claim.at_ms = options.integer_or("ERR Invalid TIME option argument for XCLAIM")?;
+        } else if options.accept("retrycount", 1) {
+            let count = options.integer_or("ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+            claim.retry_count = u64::try_from(count).ok();
+        } else if options.accept("lastid", 1) {
+            claim.last_id = parse::id(options.word())?;
+        } else {
+            return Err(error_with("ERR Unrecognized XCLAIM option '{}'", &[options.word()]));
+        }
+    }
+    if !(0..=now_ms).contains(&claim.at_ms) {
+        claim.at_ms = now_ms;
+    }
+    Ok((claim, ids))
+}
+
+pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
+    let (args, now_ms, reply) = (call.args, call.space.now_ms(), &mut call.reply);
+    let (claim, start, mut count) = parse_autoclaim(args, now_ms)?;
+    let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
+        let group = stream.group(args.at(2)).ok_or_else(|| no_key_or_group(args))?;
+        let mut batch = Batch::new(args.at(2), args.at(3), now_ms);
+        let (scanned_max, mut cursor, mut len) = (count * SCANNED_PER_COUNT, Id::ZERO, 0);
+        reply.array(3);
+        let head = reply.position();
+        for (scanned, before) in group.pending_from(start).map(|it| it.delivery).enumerate() {
+            if count == 0 || scanned == scanned_max || !batch.has_room(stream, reply) {
+                cursor = before.id;
+                break;
+            }
+            match stream.get(before.id) {
+                None => batch.drop_pending(before.id),
+                Some(_) if !claim.is_idle(before, now_ms) => continue,
+                Some(entry) => {
+                    batch.deliver(claim.take(entry, before.count, reply));
+                    len += 1;
+                }
+            }
+            count -= 1;
+        }
+        reply.insert_at(head, |reply| {
+            write::id(reply, cursor);
+            reply.array(len);
+        });
+        write::array(reply, batch.dropped().iter(), write::id);
+        batch.finish(stream, true);
+        Ok(())
+    })?;
+    found.ok_or_else(|| no_key_or_group(args))
+}
+
+fn parse_autoclaim(args: Args<'_>, now_ms: i64) -> Result<(Claim, Id, usize), CommandError> {
+    let mut options = Options::new(args, 4);
+    let idle_ms_min = options.integer_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let mut claim = Claim { idle_ms_min, at_ms: now_ms, ..Claim::default() };
+    let (start, mut count) = (parse::start(options.word())?, COUNT_DEFAULT);
+    while options.left() > 0 {
+        if options.accept("count", 1) {
+            let given = parse_i64(options.word()).filter(|count| (1..=COUNT_MAX).contains(count));
+            count = given.ok_or(CommandError::new("ERR COUNT must be > 0"))? as usize;
+        } else if options.accept("justid", 0) {
+            claim.just_id = true;
+        } else {
+            return Err(SYNTAX);
+        }
+    }
+    Ok((claim, start, count))
+}

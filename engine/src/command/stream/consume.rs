@@ -1,0 +1,190 @@
+//! XREADGROUP, and the batch of deliveries that it shares with the claims.
+
+use smallvec::SmallVec;
+
+use crate::command::call::{Block, Call, check_reply_length};
+use crate::effect::EFFECT_BYTES;
+use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Missing;
+use crate::keyspace::waiters::Reading;
+use crate::limits::REPLY_BYTES_MAX;
+use crate::reply::Reply;
+use crate::value::stream::{Delivery, Edit, Element, Id, Ids, Sequence, UNKNOWN};
+
+use super::read::Read;
+use super::{StreamUpdate, error_with, parse, update, write};
+
+pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
+    let now_ms = call.space.now_ms();
+    let read = Read::parse(call.args, now_ms)?;
+    let (group, consumer) =
+        read.reader.ok_or(CommandError::new("ERR Missing GROUP option for XREADGROUP"))?;
+    let mut starts: SmallVec<[Option<Id>; 4]> = SmallVec::new();
+    for (key, id) in read.streams() {
+        if call.space.stream(key)?.and_then(|stream| stream.group(group)).is_none() {
+            return Err(error_with(
+                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
+                &[key, group],
+            ));
+        }
+        starts.push(parse_start(id)?);
+        // The effects repeat both names for each key.
+        let names_bytes = 2 * group.len() + consumer.len() + 2 * EFFECT_BYTES;
+        call.space.check_room(key, names_bytes.saturating_mul(read.keys.len()))?;
+    }
+    let reply = &mut call.reply;
+    check_reply_length(reply)?;
+    let (head, mut served) = (reply.array_later(), 0);
+    for ((key, _), start) in read.streams().zip(starts) {
+        update(&mut call.space, key, Missing::Skip, |stream| {
+            let mut batch = Batch::new(group, consumer, now_ms);
+            let has_news = stream.group(group).is_some_and(|it| stream.top_id() > it.last_id);
+            if (has_news || start.is_some()) && batch.has_room(stream, reply) {
+                served += 1;
+                write::stream_name(reply, key);
+                let entries = reply.array_later();
+                let len = match start {
+                    None => deliver_new(stream, &read, &mut batch, reply),
+                    Some(start) => deliver_again(stream, start, read.count, &mut batch, reply),
+                };
+                reply.finish_array(entries, len);
+            }
+            if stream.has_room(0) || !batch.deliveries.is_empty() {
+                batch.finish(stream, start.is_none());
+            }
+            Ok(())
+        })?;
+    }
+    match read.timeout_ms {
+        _ if served > 0 => write::finish_streams(reply, head, served),
+        None => reply.null_array(),
+        Some(timeout_ms) => {
+            let readings = vec![Reading::Group(group.into()); read.keys.len()];
+            call.block = Some(Block::for_streams(read.keys, readings, timeout_ms));
+        }
+    }
+    Ok(())
+}
+
+/// The first id of the consumer's history, or `None` for new entries.
+fn parse_start(id: &[u8]) -> Result<Option<Id>, CommandError> {
+    match id {
+        b">" => Ok(None),
+        b"$" | b"+" => Err(error_with(
+            "ERR The {} ID is meaningless in the context of XREADGROUP: you want to read the \
+             history of this consumer by specifying a proper ID, or use the > ID to get new \
+             messages. The {} ID would just return an empty result set.",
+            &[id, id],
+        )),
+        // Redis, too, reads the highest id as `>`.
+        _ => Ok(parse::id(id)?.next()),
+    }
+}
+
+/// Returns the number of entries in the reply.
+fn deliver_new(
+    stream: &mut StreamUpdate<'_>,
+    read: &Read<'_>,
+    batch: &mut Batch<'_>,
+    reply: &mut Reply<'_>,
+) -> usize {
+    let Some(group) = stream.group(batch.group) else { return 0 };
+    let (mut last_id, mut entries_read, mut len) = (group.last_id, group.entries_read, 0);
+    for entry in stream.entries_after(last_id).take(read.count) {
+        entries_read = stream.entries_read_at(entry.id, last_id, entries_read);
+        last_id = entry.id;
+        len += 1;
+        write::entry(reply, entry);
+        if !read.no_ack {
+            batch.deliver(Delivery { id: entry.id, at_ms: batch.now_ms, count: 1 });
+        }
+        if !batch.has_room(stream, reply) {
+            break;
+        }
+    }
+    stream.edit(Edit::SetGroup { group: batch.group, last_id, entries_read });
+    len
+}
+
+/// Delivers pending entries of the consumer. Returns the number of entries in the reply.
+fn deliver_again(
+    stream: &StreamUpdate<'_>,
+    start: Id,
+    count: usize,
+    batch: &mut Batch<'_>,
+    reply: &mut Reply<'_>,
+) -> usize {
+    let Some(group) = stream.group(batch.group) else { return 0 };
+    let Some(consumer) = group.consumer(batch.consumer) else { return 0 };
+    let mut len = 0;
+    for pending in group.pending_of(consumer, start).take(count) {
+        let Delivery { id, count, .. } = pending.delivery;
+        len += 1;
+        if let Some(entry) = stream.get(id) {
+            write::entry(reply, entry);
+            batch.deliver(Delivery { id, at_ms: batch.now_ms, count: count.wrapping_add(1) });
+        } else {
+            reply.array(2);
+            write::id(reply, id);
+            reply.null_array();
+        }
+        if !batch.has_room(stream, reply) {
+            break;
+        }
+    }
+    len
+}
+
+/// The changes of one command to the pending entries, for one consumer.
+pub(super) struct Batch<'a> {
+    group: &'a [u8],
+    consumer: &'a [u8],
+    now_ms: i64,
+    deliveries: Vec<u8>,
+    dropped: Vec<u8>,
+}
+
+impl<'a> Batch<'a> {
+    pub fn new(group: &'a [u8], consumer: &'a [u8], now_ms: i64) -> Batch<'a> {
+        Batch { group, consumer, now_ms, deliveries: Vec::new(), dropped: Vec::new() }
+    }
+
+    pub fn deliver(&mut self, delivery: Delivery) {
+        self.deliveries.reserve(size_of::<Delivery>());
+        delivery.put(&mut self.deliveries);
+    }
+
+    /// Takes a deleted entry from the pending ones.
+    pub fn drop_pending(&mut self, id: Id) {
+        id.put(&mut self.dropped);
+    }
+
+    pub fn dropped(&self) -> Ids<'_> {
+        Ids::new(&self.dropped)
+    }
+
+    /// Whether the reply and the log's entry take one more. If not, the command ends as at COUNT.
+    pub fn has_room(&self, stream: &StreamUpdate<'_>, reply: &Reply<'_>) -> bool {
+        reply.position() <= REPLY_BYTES_MAX
+            && stream.has_room(self.deliveries.len() + self.dropped.len())
+    }
+
+    /// Makes the changes, and notes that the consumer was seen. `are_new`: the deliveries count as
+    /// its activity.
+    pub fn finish(self, stream: &mut StreamUpdate<'_>, are_new: bool) {
+        let Batch { group, consumer, now_ms, .. } = self;
+        let before = stream.group(group).and_then(|group| group.consumer(consumer));
+        let has_deliveries = !self.deliveries.is_empty();
+        if has_deliveries || before.is_none_or(|before| before.seen_ms != now_ms) {
+            let active_ms = match are_new && has_deliveries {
+                true => now_ms,
+                false => before.map_or(UNKNOWN, |before| before.active_ms),
+            };
+            let (seen_ms, deliveries) = (now_ms, Sequence::new(&self.deliveries));
+            stream.edit(Edit::SetConsumer { group, consumer, seen_ms, active_ms, deliveries });
+        }
+        if !self.dropped.is_empty() {
+            stream.edit(Edit::Acknowledge { group, ids: self.dropped() });
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Ids and options in the words of stream commands.
+
+use crate::args::Args;
+use crate::command::parse::integer;
+use crate::error::{CommandError, c_text};
+use crate::number::parse_i64;
+use crate::value::stream::Id;
+
+const INVALID_ID: CommandError =
+    CommandError::new("ERR Invalid stream ID specified as stream command argument");
+
+/// Redis refuses a longer id.
+const ID_BYTES_MAX: usize = 127;
+
+/// The words of a command, read from left to right.
+pub struct Options<'a> {
+    args: Args<'a>,
+    pub at: usize,
+}
+
+impl<'a> Options<'a> {
+    pub fn new(args: Args<'a>, at: usize) -> Options<'a> {
+        Options { args, at }
+    }
+
+    pub fn left(&self) -> usize {
+        self.args.len().saturating_sub(self.at)
+    }
+
+    /// Passes the next word if it is this option and so many words follow it.
+    pub fn accept(&mut self, name: &str, following: usize) -> bool {
+        let is_next = self.left() > following && self.args.is(self.at, name);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// The next word, which must be there.
+    pub fn word(&mut self) -> &'a [u8] {
+        self.at += 1;
+        self.args.at(self.at - 1)
+    }
+
+    /// The next word as an integer; the error is for a negative one.
+    pub fn unsigned(&mut self, error: &'static str) -> Result<u64, CommandError> {
+        u64::try_from(integer(self.word())?).map_err(|_| CommandError::new(error))
+    }
+
+    /// The next word as an integer; the error is for any other word.
+    pub fn integer_or(&mut self, error: &'static str) -> Result<i64, CommandError> {
+        parse_i64(self.word()).ok_or(CommandError::new(error))
+    }
+
+    /// Passes KEEPREF, DELREF or ACKED, unless one of them was given before.
+    pub fn accept_references(&mut self, given: &mut Option<References>) -> bool {
+        use References::{Acknowledged, Delete, Keep};
+        if given.is_some() {
+            return false;
+        }
+        let names = [("keepref", Keep), ("delref", Delete), ("acked", Acknowledged)];
+        *given = names.into_iter().find(|(name, _)| self.accept(name, 0)).map(|(_, rule)| rule);
+        given.is_some()
+    }
+}
+
+/// The rule for deleting an entry that groups still refer to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum References {
+    /// It goes and stays pending.
+    #[default]
+    Keep,
+    /// It goes from the pending entries too.
+    Delete,
+    /// It stays until all groups have read and acknowledged it.
+    Acknowledged,
+}
+
+/// `ms` or `ms-seq`.
+pub fn id(text: &[u8]) -> Result<Id, CommandError> {
+    id_with(text, 0)
+}
+
+/// As [`id`], or `-` or `+`.
+pub fn bound(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+    match text {
+        b"-" => Ok(Id::ZERO),
+        b"+" => Ok(Id::MAX),
+        _ => id_with(text, missing_seq),
+    }
+}
+
+/// The first id of a range; `(` excludes the one that is named.
+pub fn start(text: &[u8]) -> Result<Id, CommandError> {
+    let Some(excluded) = text.strip_prefix(b"(") else { return bound(text, 0) };
+    id(excluded)?.next().ok_or(CommandError::new("ERR invalid start ID for the interval"))
+}
+
+/// The last id of a range.
+pub fn end(text: &[u8]) -> Result<Id, CommandError> {
+    let Some(excluded) = text.strip_prefix(b"(") else { return bound(text, u64::MAX) };
+    let end = id_with(excluded, u64::MAX)?.previous();
+    end.ok_or(CommandError::new("ERR invalid end ID for the interval"))
+}
+
+/// The milliseconds of `ms-*`.
+pub fn partial_id(text: &[u8]) -> Option<u64> {
+    let (ms, seq) = split(text)?;
+    number(ms).filter(|_| seq == Some(b"*"))
+}
+
+fn id_with(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+    let (ms, seq) = split(text).ok_or(INVALID_ID)?;
+    let (ms, seq) = number(ms).zip(seq.map_or(Some(missing_seq), number)).ok_or(INVALID_ID)?;
+    Ok(Id { ms, seq })
+}
+
+fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
+    let mut parts = c_text(text).splitn(2, |byte| *byte == b'-');
+    (text.len() <= ID_BYTES_MAX).then_some((parts.next()?, parts.next()))
+}
+
+/// Like Redis, takes spaces, a plus and zeros before the digits.
+fn number(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
+}

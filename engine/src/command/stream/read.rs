@@ -1,0 +1,178 @@
+//! Reads of entries: XLEN, XRANGE, XREVRANGE and XREAD, with the words that XREADGROUP shares.
+
+use std::ops::Range;
+
+use crate::args::{Args, OwnedArgs};
+use crate::command::call::{Block, Call, check_reply_length};
+use crate::command::parse::integer;
+use crate::error::{CommandError, CommandResult, SYNTAX, TIMEOUT_NEGATIVE};
+use crate::keyspace::waiters::Reading;
+use crate::value::Stream;
+use crate::value::stream::Id;
+
+use super::parse::{self, Options};
+use super::{error_with, write};
+
+pub fn xlen(call: &mut Call<'_, '_>) -> CommandResult {
+    let len = call.space.stream(call.args.at(1))?.map_or(0, Stream::len);
+    call.reply.count(len);
+    Ok(())
+}
+
+pub fn xrange(call: &mut Call<'_, '_>) -> CommandResult {
+    range(call, false)
+}
+
+pub fn xrevrange(call: &mut Call<'_, '_>) -> CommandResult {
+    range(call, true)
+}
+
+fn range(call: &mut Call<'_, '_>, descending: bool) -> CommandResult {
+    let (start, end) = if descending { (3, 2) } else { (2, 3) };
+    let (start, end) = (parse::start(call.args.at(start))?, parse::end(call.args.at(end))?);
+    let (mut options, mut count) = (Options::new(call.args, 4), usize::MAX);
+    while options.accept("count", 1) {
+        count = integer(options.word())?.max(0) as usize;
+    }
+    if options.left() > 0 {
+        return Err(SYNTAX);
+    }
+    match call.space.stream(call.args.at(1))? {
+        None => call.reply.array(0),
+        Some(_) if count == 0 => call.reply.null_array(),
+        Some(stream) if descending => {
+            let entries = stream.entries_down_from(end).take_while(|entry| entry.id >= start);
+            write::array(&mut call.reply, entries.take(count), write::entry);
+        }
+        Some(stream) => {
+            let entries = stream.entries_from(start).take_while(|entry| entry.id <= end);
+            write::array(&mut call.reply, entries.take(count), write::entry);
+        }
+    }
+    Ok(())
+}
+
+pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
+    let read = Read::parse(call.args, call.space.now_ms())?;
+    let (head, mut served, mut unserved) = (call.reply.array_later(), 0, Vec::new());
+    for (key, id) in read.streams() {
+        let stream = call.space.stream(key)?;
+        let after = resolve(id, stream)?;
+        let Some(stream) = stream.filter(|stream| stream.top_id() > after) else {
+            unserved.push(after);
+            continue;
+        };
+        served += 1;
+        // A key may be named again and again. The reply is refused once it is too long.
+        check_reply_length(&call.reply)?;
+        write::stream_name(&mut call.reply, key);
+        write::array(&mut call.reply, stream.entries_after(after).take(read.count), write::entry);
+    }
+    match read.timeout_ms {
+        _ if served > 0 => write::finish_streams(&mut call.reply, head, served),
+        None => call.reply.null_array(),
+        Some(timeout_ms) => {
+            let readings = unserved.iter().copied().map(Reading::After).collect();
+            let block = Block::for_streams(read.keys.clone(), readings, timeout_ms);
+            call.block = Some(Block { resolved: read.with_ids(&unserved), ..block });
+        }
+    }
+    Ok(())
+}
+
+/// The id above which XREAD reads.
+fn resolve(id: &[u8], stream: Option<&Stream>) -> Result<Id, CommandError> {
+    match id {
+        b"$" => Ok(stream.map_or(Id::ZERO, Stream::last_id)),
+        b"+" => Ok(stream.and_then(|stream| stream.top_id().previous()).unwrap_or(Id::ZERO)),
+        b">" => Err(CommandError::new(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
+             <consumer> option.",
+        )),
+        _ => parse::id(id),
+    }
+}
+
+/// The position of BLOCK's time in XREAD or XREADGROUP.
+pub fn timeout_position(args: Args<'_>) -> Option<usize> {
+    Read::parse(args, 0).ok()?.timeout_at
+}
+
+/// The position of STREAMS. A group or a consumer may have that name too.
+pub fn streams_position(args: Args<'_>) -> Option<usize> {
+    Some(Read::parse(args, 0).ok()?.keys.start - 1)
+}
+
+/// The words of XREAD or XREADGROUP.
+pub(super) struct Read<'a> {
+    args: Args<'a>,
+    /// Positions of the keys. As many ids follow them.
+    pub keys: Range<usize>,
+    /// BLOCK's time; 0 for ever.
+    pub timeout_ms: Option<u64>,
+    /// Position of that word, if there is one.
+    timeout_at: Option<usize>,
+    pub count: usize,
+    /// A group and a consumer.
+    pub reader: Option<(&'a [u8], &'a [u8])>,
+    pub no_ack: bool,
+}
+
+impl<'a> Read<'a> {
+    pub fn parse(args: Args<'a>, now_ms: i64) -> Result<Read<'a>, CommandError> {
+        let has_group = !args.is(0, "xread");
+        let check_group = |option: &[u8]| {
+            let text =
+                "ERR The {} option is only supported by XREADGROUP. You called XREAD instead.";
+            if has_group { Ok(()) } else { Err(error_with(text, &[option])) }
+        };
+        let mut options = Options::new(args, 1);
+        let (mut timeout_ms, mut timeout_at) = (None, None);
+        let (mut count, mut reader, mut no_ack) = (0, None, false);
+        while !options.accept("streams", 1) {
+            if options.accept("group", 2) {
+                check_group(b"GROUP")?;
+                reader = Some((options.word(), options.word()));
+            } else if options.accept("count", 1) {
+                count = integer(options.word())?;
+            } else if options.accept("block", 1) {
+                timeout_at = Some(options.at);
+                timeout_ms = Some(parse_timeout(&mut options, now_ms)?);
+            } else if options.accept("noack", 0) {
+                check_group(b"NOACK")?;
+                no_ack = true;
+            } else {
+                return Err(SYNTAX);
+            }
+        }
+        if !options.left().is_multiple_of(2) {
+            return Err(error_with(
+                "ERR Unbalanced '{}' list of streams: for each stream key an ID or '{}' must be \
+                 specified.",
+                if has_group { &[b"xreadgroup", b">"] } else { &[b"xread", b"$"] },
+            ));
+        }
+        let keys = options.at..options.at + options.left() / 2;
+        let count = if count > 0 { count as usize } else { usize::MAX };
+        Ok(Read { args, keys, timeout_ms, timeout_at, count, reader, no_ack })
+    }
+
+    /// Each key with its id.
+    pub fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.args.iter_from(self.keys.start).zip(self.args.iter_from(self.keys.end))
+    }
+
+    /// The command with these ids, if the meaning of its own changes as entries are added.
+    fn with_ids(&self, ids: &[Id]) -> Option<OwnedArgs> {
+        self.streams().find(|(_, id)| matches!(*id, b"$" | b"+"))?;
+        let mut command = OwnedArgs::from_words(self.args.iter_from(0).take(self.keys.end));
+        ids.iter().for_each(|id| command.push(id.to_string().as_bytes()));
+        Some(command)
+    }
+}
+
+fn parse_timeout(options: &mut Options<'_>, now_ms: i64) -> Result<u64, CommandError> {
+    let timeout_ms = options.integer_or("ERR timeout is not an integer or out of range")?;
+    timeout_ms.checked_add(now_ms).ok_or(CommandError::new("ERR timeout is out of range"))?;
+    u64::try_from(timeout_ms).map_err(|_| TIMEOUT_NEGATIVE)
+}

@@ -1,0 +1,114 @@
+//! Cases that need a set clock or a set limit. The differential run compares the rest with Redis.
+
+use crate::command::keys::key_positions;
+use crate::command::table;
+use crate::command::testing::Fixture;
+use crate::limits::REPLY_BYTES_MAX;
+
+fn with_group(len: usize) -> Fixture {
+    let mut fixture = Fixture::new(3);
+    fixture.run("XGROUP CREATE s g 0 MKSTREAM");
+    (1..=len).for_each(|ms| drop(fixture.run(&format!("XADD s {ms} f v"))));
+    fixture
+}
+
+#[test]
+fn automatic_ids_ascend_when_the_clock_steps_back() {
+    let mut fixture = Fixture::new(1);
+    fixture.check_flat(&[("XADD s * f v", "1767225600000-0")]);
+    fixture.advance_ms(-5);
+    fixture.check_flat(&[("XADD s * f v", "1767225600000-1")]);
+    fixture.advance_ms(6);
+    fixture.check_flat(&[("XADD s * f v", "1767225600001-0")]);
+}
+
+#[test]
+fn claims_take_entries_once_they_are_idle() {
+    let mut fixture = with_group(3);
+    fixture.run("XREADGROUP GROUP g a COUNT 2 STREAMS s >");
+    fixture.advance_ms(10);
+    fixture.run("XREADGROUP GROUP g a STREAMS s >");
+    fixture.advance_ms(5);
+    fixture.check_flat(&[
+        ("XPENDING s g IDLE 15 - + 9", "1-0 a :15 :1 2-0 a :15 :1"),
+        ("XCLAIM s g b 16 1", ""),
+        (
+            "XINFO CONSUMERS s g",
+            "name a pending :3 idle :5 inactive :5 \
+                                 name b pending :0 idle :0 inactive :-1",
+        ),
+        ("XCLAIM s g b 15 1 1", "1-0 f v"),
+        ("XAUTOCLAIM s g b 6 - JUSTID", "0-0 2-0"),
+        ("XPENDING s g - + 9", "1-0 b :0 :2 2-0 b :0 :1 3-0 a :5 :1"),
+    ]);
+}
+
+/// The replies are those of Redis 8.6.
+#[test]
+fn idempotent_ids_hold_within_their_bounds() {
+    let mut fixture = Fixture::new(3);
+    fixture.check_flat(&[
+        ("XADD s IDMP p a * f 1", "1767225600000-0"),
+        ("XADD s IDMP p a MAXLEN 0 * f 2", "1767225600000-0"),
+        ("XADD s IDMP q a * f 1", "1767225600000-1"),
+        ("XCFGSET s IDMP-DURATION 1 IDMP-MAXSIZE 2", "+OK"),
+        ("XADD s IDMP p a * f 1", "1767225600000-2"),
+        ("XADD s IDMPAUTO p * f 1 g 2", "1767225600000-3"),
+        ("XADD s IDMPAUTO p * g 2 f 1", "1767225600000-3"),
+        ("XADD s IDMPAUTO p * f 2 g 1", "1767225600000-4"),
+        ("XADD s IDMP p a * f 1", "1767225600000-5"),
+        ("RENAME s t", "+OK"),
+    ]);
+    fixture.advance_ms(1000);
+    fixture.expire();
+    fixture.check_flat(&[("XADD t IDMP p a * f 1", "1767225600000-5")]);
+    fixture.advance_ms(1);
+    fixture.check_flat(&[("XADD t IDMP p a * f 1", "1767225601001-0")]);
+    fixture.advance_ms(1001);
+    fixture.expire();
+    let counters = "pids-tracked :0 iids-tracked :0 iids-added :7 iids-duplicates :3";
+    assert!(fixture.run_flat("XINFO STREAM t").contains(counters));
+    assert!(!fixture.shards().held().any(|shard| shard.has_volatile()));
+}
+
+#[test]
+fn shard_that_awaits_the_version_gets_no_stream() {
+    let mut fixture = with_group(1);
+    assert_ne!(fixture.shards().shard_of(b"s"), fixture.shards().shard_of(b"a"));
+    fixture.await_version(b"a");
+    for line in ["XADD a * f v", "XGROUP CREATE a g $ MKSTREAM", "COPY s a", "RENAME s a"] {
+        assert!(fixture.run(line).contains("raise-version"), "{line}");
+    }
+    fixture.check_flat(&[("EXISTS a", ":0"), ("XLEN s", ":1")]);
+}
+
+#[test]
+fn delivery_ends_early_when_the_log_entry_is_full() {
+    let mut fixture = with_group(100);
+    fixture.settings.entry.copied_bytes_max = 300;
+    let delivered = fixture.run("XREADGROUP GROUP g c STREAMS s >").matches("-0").count();
+    assert!((1..100).contains(&delivered));
+    let summary = format!(":{delivered} 1-0 {delivered}-0 c {delivered}");
+    fixture.check_flat(&[("XPENDING s g", &summary)]);
+}
+
+#[test]
+fn repeated_keys_and_ids_leave_the_reply_bounded() {
+    let (mut fixture, value_bytes) = (with_group(0), 100_000);
+    let times = 2 * REPLY_BYTES_MAX / value_bytes;
+    fixture.run(&format!("XADD s 1 f {}", "v".repeat(value_bytes)));
+    let streams = format!("STREAMS{}{}", " s".repeat(times), " 0".repeat(times));
+    assert!(fixture.run(&format!("XREAD {streams}")).starts_with("-ERR a reply has"));
+    let claim = format!("XCLAIM s g c 0{} FORCE", " 1".repeat(times));
+    for line in [claim, format!("XREADGROUP GROUP g c {streams}")] {
+        assert!(fixture.run(&line).len().abs_diff(REPLY_BYTES_MAX) < 2 * value_bytes);
+    }
+}
+
+#[test]
+fn keys_are_found_behind_a_consumer_named_streams() {
+    let words = "xreadgroup count 1 group g streams streams a b > >".split(' ');
+    let args = crate::args::OwnedArgs::from_words(words.map(str::as_bytes));
+    let positions = key_positions(table::find(b"xreadgroup").unwrap(), args.as_args());
+    assert_eq!(positions.unwrap()[..], [7, 8]);
+}

@@ -1,0 +1,96 @@
+//! Rows of the command table: fields of hashes that expire.
+
+use super::row::commands;
+use crate::command::hash_expiry;
+
+commands! {
+    "hexpire" "key seconds:int [NX | XX | GT | LT]:condition FIELDS (numfields:int \
+               field...):fields" {
+        summary: "Lets fields of a hash expire in so many seconds.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash_expiry::hexpire), place: Primary,
+        frees: Nothing,
+    }
+    "hpexpire" "key milliseconds:int [NX | XX | GT | LT]:condition FIELDS (numfields:int \
+                field...):fields" {
+        summary: "Lets fields of a hash expire in so many milliseconds.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash_expiry::hpexpire), place: Primary,
+        frees: Nothing,
+    }
+    "hexpireat" "key unix-time-seconds:unix-time [NX | XX | GT | LT]:condition FIELDS (numfields:int \
+                 field...):fields" {
+        summary: "Lets fields of a hash expire at a Unix time in seconds.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash_expiry::hexpireat), place: Primary,
+        frees: Nothing,
+    }
+    "hpexpireat" "key unix-time-milliseconds:unix-time [NX | XX | GT | LT]:condition FIELDS \
+                  (numfields:int field...):fields" {
+        summary: "Lets fields of a hash expire at a Unix time in milliseconds.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -6, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash_expiry::hpexpireat), place: Primary,
+        frees: Nothing,
+    }
+    "httl" "key FIELDS (numfields:int field...):fields" {
+        summary: "Returns the seconds until fields of a hash expire.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash_expiry::httl), place: Read,
+        tips: ["nondeterministic_output"],
+    }
+    "hpttl" "key FIELDS (numfields:int field...):fields" {
+        summary: "Returns the milliseconds until fields of a hash expire.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash_expiry::hpttl), place: Read,
+        tips: ["nondeterministic_output"],
+    }
+    "hexpiretime" "key FIELDS (numfields:int field...):fields" {
+        summary: "Returns the Unix times in seconds at which fields of a hash expire.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash_expiry::hexpiretime), place: Read,
+    }
+    "hpexpiretime" "key FIELDS (numfields:int field...):fields" {
+        summary: "Returns the Unix times in milliseconds at which fields of a hash expire.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [READONLY FAST], acl: [HASH], keys: [one(1) [RO ACCESS]],
+        run: Engine(hash_expiry::hpexpiretime), place: Read,
+    }
+    "hpersist" "key FIELDS (numfields:int field...):fields" {
+        summary: "Removes the deadlines of fields of a hash.",
+        group: "hash", since: "7.4.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash_expiry::hpersist), place: Primary,
+        frees: Nothing,
+    }
+    "hgetdel" "key FIELDS (numfields:int field...):fields" {
+        summary: "Returns fields of a hash and deletes them.",
+        group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW ACCESS DELETE]],
+        run: Engine(hash_expiry::hgetdel), place: Primary,
+        frees: Something,
+    }
+    "hgetex" "key [EX seconds:int | PX milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT \
+              unix-time-milliseconds:unix-time | PERSIST]:expiration FIELDS (numfields:int \
+              field...):fields" {
+        summary: "Returns fields of a hash and changes their deadlines.",
+        group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
+        arity: -5, flags: [WRITE FAST], acl: [HASH], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(hash_expiry::hgetex), place: Primary,
+        frees: Nothing,
+    }
+    "hsetex" "key [NX | XX]:key-condition [FNX | FXX]:condition [EX seconds:int | PX \
+              milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time \
+              | KEEPTTL]:expiration FIELDS (numfields:int (field value):data...):fields" {
+        summary: "Sets fields of a hash and their deadlines.",
+        group: "hash", since: "8.0.0", cost: "O(N), N the number of fields named",
+        arity: -6, flags: [WRITE DENYOOM FAST BRIEF], acl: [HASH], keys: [one(1) [RW UPDATE]],
+        run: Engine(hash_expiry::hsetex), place: Primary,
+    }
+}

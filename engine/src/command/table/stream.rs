@@ -1,0 +1,245 @@
+//! Rows of the command table: streams.
+
+use super::row::commands;
+use crate::command::generic;
+use crate::command::spec::{Begin, Find};
+use crate::command::stream::{add, claim, consume, delete, group, info, read, trim};
+
+/// The first half of the words behind STREAMS.
+const HALF: Find = Find::Range { last: -1, step: 1, limit: 2 };
+
+commands! {
+    "xadd" "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED]:condition [IDMPAUTO pid | IDMP (pid \
+            iid):named]:idmp [(MAXLEN | MINID):strategy [==equal | ~=approximately]:operator \
+            threshold [LIMIT count:int]]:trim (*=auto-id | id):id-selector (field value):data..." {
+        summary: "Appends an entry to a stream.",
+        group: "stream", since: "5.0.0", cost: "O(1), and O(N) for N trimmed entries",
+        arity: -5, flags: [WRITE DENYOOM FAST], acl: [STREAM],
+        keys: [one(1) [RW UPDATE].note("UPDATE, because the command may trim the stream")],
+        run: Engine(add::xadd), place: Primary,
+        tips: ["nondeterministic_output"],
+    }
+    "xtrim" "key ((MAXLEN | MINID):strategy [==equal | ~=approximately]:operator threshold \
+             [LIMIT count:int] [KEEPREF | DELREF | ACKED]:condition):trim" {
+        summary: "Removes the oldest entries of a stream.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of entries removed",
+        arity: -4, flags: [WRITE BRIEF], acl: [STREAM], keys: [one(1) [RW DELETE]],
+        run: Engine(trim::xtrim), place: Primary,
+        frees: Something,
+        tips: ["nondeterministic_output"],
+    }
+    "xdel" "key id..." {
+        summary: "Deletes entries of a stream.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of ids",
+        arity: -3, flags: [WRITE FAST BRIEF], acl: [STREAM], keys: [one(1) [RW DELETE]],
+        run: Engine(delete::xdel), place: Primary,
+        frees: Something,
+    }
+    "xdelex" "key [KEEPREF | DELREF | ACKED]:condition IDS (numids:int id...):ids" {
+        summary: "Deletes entries of a stream, with a rule for those that groups refer to.",
+        group: "stream", since: "8.2.0", cost: "O(N), N the number of ids",
+        arity: -5, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW DELETE]],
+        run: Engine(delete::xdelex), place: Primary,
+        frees: Something,
+    }
+    "xack" "key group id..." {
+        summary: "Acknowledges pending entries of a group.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of ids",
+        arity: -4, flags: [WRITE FAST BRIEF], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        run: Engine(delete::xack), place: Primary,
+        frees: Something,
+    }
+    "xackdel" "key group [KEEPREF | DELREF | ACKED]:condition IDS (numids:int id...):ids" {
+        summary: "Acknowledges pending entries of a group and deletes them.",
+        group: "stream", since: "8.2.0", cost: "O(N), N the number of ids",
+        arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW UPDATE DELETE]],
+        run: Engine(delete::xackdel), place: Primary,
+        frees: Something,
+    }
+    "xsetid" "key last-id [ENTRIESADDED entries-added:int] [MAXDELETEDID max-deleted-id]" {
+        summary: "Sets the last id and the counters of a stream.",
+        group: "stream", since: "5.0.0", cost: "O(1)",
+        arity: -3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        run: Engine(add::xsetid), place: Primary,
+    }
+    "xcfgset" "key [IDMP-DURATION duration:int] [IDMP-MAXSIZE maxsize:int]" {
+        summary: "Sets the bounds of the idempotent ids of a stream.",
+        group: "stream", since: "8.6.0", cost: "O(N), N the number of idempotent ids cleared",
+        arity: -2, flags: [WRITE FAST BRIEF], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        run: Engine(add::xcfgset), place: Primary,
+        frees: Nothing,
+    }
+    "xlen" "key" {
+        summary: "Counts the entries of a stream.",
+        group: "stream", since: "5.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY FAST], acl: [STREAM], keys: [one(1) [RO]],
+        run: Engine(read::xlen), place: Read,
+    }
+    "xrange" "key start end [COUNT count:int]" {
+        summary: "Returns the entries between two ids.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
+        arity: -4, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
+        run: Engine(read::xrange), place: Read,
+    }
+    "xrevrange" "key end start [COUNT count:int]" {
+        summary: "Returns the entries between two ids, newest first.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
+        arity: -4, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
+        run: Engine(read::xrevrange), place: Read,
+    }
+    "xread" "[COUNT count:int] [BLOCK milliseconds:int] STREAMS (key... id...):streams" {
+        summary: "Returns the entries above an id of each stream, and may wait for some.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
+        arity: -4, flags: [READONLY BLOCKING], acl: [STREAM],
+        keys: [new(Begin::Keyword("STREAMS", 1), HALF) [RO ACCESS]],
+        run: Engine(read::xread), place: Primary,
+        timeout: Millis(read::timeout_position),
+    }
+    "xreadgroup" "GROUP (group consumer):group-block [COUNT count:int] [BLOCK milliseconds:int] \
+                  [NOACK] STREAMS (key... id...):streams" {
+        summary: "Delivers new or pending entries to a consumer, and may wait for some.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
+        arity: -7, flags: [WRITE BLOCKING], acl: [STREAM],
+        keys: [new(Begin::Keyword("STREAMS", 4), HALF) [RO ACCESS]],
+        run: Engine(consume::xreadgroup), place: Primary,
+        frees: Something,
+        timeout: Millis(read::timeout_position),
+    }
+    "xpending" "key group [[IDLE min-idle-time:int] start end count:int [consumer]]:filters" {
+        summary: "Lists or sums up the pending entries of a group.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the pending entries or consumers looked at",
+        arity: -3, flags: [READONLY], acl: [STREAM], keys: [one(1) [RO ACCESS]],
+        run: Engine(info::xpending), place: Read,
+        tips: ["nondeterministic_output"],
+    }
+    "xclaim" "key group consumer min-idle-time id... [IDLE ms:int] [TIME \
+              unix-time-milliseconds:unix-time] [RETRYCOUNT count:int] [FORCE] [JUSTID] [LASTID lastid]" {
+        summary: "Passes pending entries to a consumer.",
+        group: "stream", since: "5.0.0", cost: "O(N), N the number of ids",
+        arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        run: Engine(claim::xclaim), place: Primary,
+        frees: Nothing,
+        tips: ["nondeterministic_output"],
+    }
+    "xautoclaim" "key group consumer min-idle-time start [COUNT count:int] [JUSTID]" {
+        summary: "Passes idle pending entries to a consumer, from a cursor on.",
+        group: "stream", since: "6.2.0", cost: "O(N), N the count",
+        arity: -6, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW DELETE]],
+        run: Engine(claim::xautoclaim), place: Primary,
+        frees: Nothing,
+        tips: ["nondeterministic_output"],
+    }
+    "xgroup" "" {
+        summary: "Manages consumer groups.",
+        group: "stream", since: "5.0.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "create" "key group (id | $=new-id):id-selector [MKSTREAM] [ENTRIESREAD \
+                      entries-read:int]" {
+                summary: "Creates a group that has read up to an id.",
+                group: "stream", since: "5.0.0", cost: "O(1)",
+                arity: -5, flags: [WRITE DENYOOM BRIEF], acl: [STREAM], keys: [one(2) [RW INSERT]],
+                run: Engine(group::create), place: Primary,
+                help: [
+                    "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
+                    "    Creates a group that has read up to an id.",
+                ],
+            }
+            "createconsumer" "key group consumer" {
+                summary: "Creates a consumer in a group.",
+                group: "stream", since: "6.2.0", cost: "O(1)",
+                arity: 5, flags: [WRITE DENYOOM BRIEF], acl: [STREAM], keys: [one(2) [RW INSERT]],
+                run: Engine(group::createconsumer), place: Primary,
+                help: [
+                    "CREATECONSUMER <key> <group> <consumer>",
+                    "    Creates a consumer in a group.",
+                ],
+            }
+            "delconsumer" "key group consumer" {
+                summary: "Removes a consumer with its pending entries.",
+                group: "stream", since: "5.0.0", cost: "O(N), N the number of its pending entries",
+                arity: 5, flags: [WRITE BRIEF], acl: [STREAM], keys: [one(2) [RW DELETE]],
+                run: Engine(group::delconsumer), place: Primary,
+                frees: Something,
+                help: [
+                    "DELCONSUMER <key> <group> <consumer>",
+                    "    Removes a consumer with its pending entries.",
+                ],
+            }
+            "destroy" "key group" {
+                summary: "Removes a group.",
+                group: "stream", since: "5.0.0", cost: "O(N), N the number of its pending entries",
+                arity: 4, flags: [WRITE BRIEF], acl: [STREAM], keys: [one(2) [RW DELETE]],
+                run: Engine(group::destroy), place: Primary,
+                frees: Something,
+                help: [
+                    "DESTROY <key> <group>",
+                    "    Removes a group.",
+                ],
+            }
+            "setid" "key group (id | $=new-id):id-selector [ENTRIESREAD entries-read:int]" {
+                summary: "Sets the id up to which a group has read.",
+                group: "stream", since: "5.0.0", cost: "O(1)",
+                arity: -5, flags: [WRITE BRIEF], acl: [STREAM], keys: [one(2) [RW UPDATE]],
+                run: Engine(group::setid), place: Primary,
+                frees: Nothing,
+                help: [
+                    "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
+                    "    Sets the id up to which a group has read.",
+                ],
+            }
+            "help" "" {
+                summary: "Lists the subcommands.",
+                group: "stream", since: "5.0.0", cost: "O(1)",
+                arity: 2, flags: [LOADING STALE], acl: [STREAM], keys: [],
+                run: Engine(generic::help), place: Node,
+            }
+        },
+    }
+    "xinfo" "" {
+        summary: "Describes streams, groups and consumers.",
+        group: "stream", since: "5.0.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "consumers" "key group" {
+                summary: "Lists the consumers of a group.",
+                group: "stream", since: "5.0.0", cost: "O(N), N the number of consumers",
+                arity: 4, flags: [READONLY], acl: [STREAM], keys: [one(2) [RO ACCESS]],
+                run: Engine(info::consumers), place: Read,
+                tips: ["nondeterministic_output"],
+                help: [
+                    "CONSUMERS <key> <group>",
+                    "    Lists the consumers of a group.",
+                ],
+            }
+            "groups" "key" {
+                summary: "Lists the groups of a stream.",
+                group: "stream", since: "5.0.0", cost: "O(N), N the number of groups",
+                arity: 3, flags: [READONLY], acl: [STREAM], keys: [one(2) [RO ACCESS]],
+                run: Engine(info::groups), place: Read,
+                help: [
+                    "GROUPS <key>",
+                    "    Lists the groups of a stream.",
+                ],
+            }
+            "stream" "key [FULL=full [COUNT count:int]]:full-block" {
+                summary: "Describes a stream, with FULL also its groups and consumers.",
+                group: "stream", since: "5.0.0", cost: "O(1) without FULL",
+                arity: -3, flags: [READONLY], acl: [STREAM], keys: [one(2) [RO ACCESS]],
+                run: Engine(info::stream), place: Read,
+                help: [
+                    "STREAM <key> [FULL [COUNT <count>]]",
+                    "    Describes a stream, with FULL also its groups and consumers.",
+                ],
+            }
+            "help" "" {
+                summary: "Lists the subcommands.",
+                group: "stream", since: "5.0.0", cost: "O(1)",
+                arity: 2, flags: [LOADING STALE], acl: [STREAM], keys: [],
+                run: Engine(generic::help), place: Node,
+            }
+        },
+    }
+}

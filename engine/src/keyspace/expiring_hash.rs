@@ -1,0 +1,138 @@
+//! Mutators of hashes whose fields may expire. They have the names of a plain hash's mutators.
+
+use crate::effect::Kind;
+use crate::error::CommandError;
+use crate::value::{ExpiringHash, Hash};
+
+use super::entry::{Value, ValueMut};
+use super::space::Space;
+use super::update::{Collection, Missing, Update};
+
+impl Collection for ExpiringHash {
+    const NOTES_ACCESS: bool = false;
+
+    fn empty() -> Value {
+        Value::ExpiringHash(Box::new(ExpiringHash::new(Hash::new())))
+    }
+
+    fn of(value: ValueMut<'_>) -> Option<&mut ExpiringHash> {
+        match value {
+            ValueMut::ExpiringHash(hash) => Some(hash),
+            _ => None,
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.fields().len()
+    }
+
+    fn memory_bytes(&self) -> usize {
+        ExpiringHash::memory_bytes(self)
+    }
+
+    fn part_deadline_ms(&self) -> Option<i64> {
+        self.earliest().map(|(_, at_ms)| at_ms)
+    }
+}
+
+impl Space<'_> {
+    /// Deletes those of some fields whose time is over, in a hash with deadlines. Returns whether
+    /// the key is left. It is a change of its own, because the key goes with its last field.
+    #[cold]
+    pub fn delete_due_fields<'f>(
+        &mut self,
+        key: &[u8],
+        fields: impl IntoIterator<Item = &'f [u8]>,
+    ) -> Result<bool, CommandError> {
+        let now_ms = self.now_ms();
+        let is_left = self.update_expiring(key, |hash| {
+            for field in fields {
+                if hash.deadline_ms(field).is_some_and(|at_ms| at_ms < now_ms) {
+                    hash.delete(field);
+                }
+            }
+            !hash.fields().is_empty()
+        })?;
+        Ok(is_left == Some(true))
+    }
+
+    /// Changes a hash with deadlines. Its caller has looked the key up, so this is no access.
+    #[cold]
+    pub fn update_expiring<R>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut Update<'_, ExpiringHash>) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        self.update(key, Missing::Skip, change)
+    }
+
+    /// Sets the deadline of fields in a hash of either type. Returns whether all of them exist.
+    /// The caller has checked the version.
+    pub fn expire_fields(&mut self, key: &[u8], fields: &[&[u8]], at_ms: i64) -> bool {
+        self.convert_hash(key);
+        let set =
+            self.update_expiring(key, |hash| fields.iter().all(|field| hash.expire(field, at_ms)));
+        set == Ok(Some(true))
+    }
+
+    fn convert_hash(&mut self, key: &[u8]) {
+        let db = self.db();
+        let (shard, hash) = self.shard_of(key);
+        shard.before_change(db, hash, key);
+        let Some(entry) = shard.table(db).get_mut(hash, key) else { return };
+        let before = entry.memory_bytes() as isize;
+        let ValueMut::Hash(fields) = entry.value_mut() else { return };
+        let expiring = Box::new(ExpiringHash::new(std::mem::take(fields)));
+        entry.replace_value(Value::ExpiringHash(expiring));
+        let grown = entry.memory_bytes() as isize - before;
+        shard.entry_grew(db, grown);
+    }
+}
+
+impl Update<'_, ExpiringHash> {
+    pub fn get(&self, field: &[u8]) -> Option<&[u8]> {
+        self.fields().get(field)
+    }
+
+    pub fn expect(&mut self, count: usize) {
+        self.value.fields_mut().expect(count, self.limits, self.hasher);
+    }
+
+    /// Sets a field and removes its deadline. Returns whether it is new.
+    pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.persist(field);
+        self.set_keeping_deadline(field, value)
+    }
+
+    pub fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
+        let created = self.value.fields_mut().set(field, value, self.limits, self.hasher);
+        self.emit(Kind::HashSet, |a| a.bytes(field).bytes(value));
+        created
+    }
+
+    /// Deletes a field. Returns whether it was there.
+    pub fn delete(&mut self, field: &[u8]) -> bool {
+        let deleted = self.value.delete(field);
+        if deleted {
+            self.emit(Kind::HashDelete, |a| a.bytes(field));
+        }
+        deleted
+    }
+
+    /// Removes a field's deadline. Returns whether it had one.
+    pub fn persist(&mut self, field: &[u8]) -> bool {
+        let had_one = self.value.persist(field);
+        if had_one {
+            self.emit(Kind::HashPersist, |a| a.bytes(field));
+        }
+        had_one
+    }
+
+    fn expire(&mut self, field: &[u8], at_ms: i64) -> bool {
+        let fits = self.value.set_deadline(field, at_ms, self.limits, self.hasher);
+        if fits {
+            self.emit(Kind::HashExpire, |a| a.i64(at_ms).bytes(field));
+        }
+        fits
+    }
+}

@@ -1,0 +1,123 @@
+//! Expiry inside values. Each database lists the keys that hold parts with a deadline.
+//!
+//! Invariant: such a key is listed with a time that is not after its earliest deadline.
+
+use crate::effect::{EffectLog, Kind};
+use crate::limits::{ENTRY_CLOSED_BYTES, TIMERS_PACKED_MAX};
+use crate::value::limits::EncodingLimits;
+use crate::value::stream::Edit;
+use crate::value::{ExpiringHash, Stream, ZSet};
+
+use super::entry::{ValueMut, ValueRef};
+use super::shard::{Database, Shard};
+use super::update::Collection;
+
+impl ValueRef<'_> {
+    /// The earliest deadline of its parts.
+    pub(crate) fn part_deadline_ms(self) -> Option<i64> {
+        match self {
+            ValueRef::Stream(stream) => stream.part_deadline_ms(),
+            ValueRef::ExpiringHash(hash) => hash.part_deadline_ms(),
+            _ => None,
+        }
+    }
+}
+
+impl Shard {
+    /// Lists a key whose value has this earliest deadline now.
+    pub(crate) fn start_timer(&mut self, db: u16, key: &[u8], at_ms: Option<i64>) {
+        let Some(at_ms) = at_ms else { return };
+        let limits =
+            EncodingLimits { zset_max_listpack_entries: TIMERS_PACKED_MAX, ..Default::default() };
+        self.change_database(db, |Database { timers, table, .. }| {
+            let timers = timers.get_or_insert_with(ZSet::new);
+            if timers.score(key).is_none_or(|listed_ms| listed_ms > at_ms as f64) {
+                timers.set(key, at_ms as f64, &limits, table.hasher());
+            }
+        });
+    }
+
+    pub(super) fn stop_timer(&mut self, db: u16, key: &[u8]) {
+        self.change_database(db, |database| {
+            database.timers.take_if(|timers| timers.remove(key).is_some() && timers.is_empty());
+        });
+    }
+
+    /// Removes up to `max` parts whose time is over. Returns the parts and keys looked at.
+    pub(super) fn expire_parts(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
+        let mut work = 0;
+        while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
+            let first = self.database(db).timers.as_ref().and_then(|timers| timers.iter().next());
+            let Some((key, _)) = first.filter(|(_, at_ms)| *at_ms < now_ms as f64) else { break };
+            let key = key.to_vec();
+            self.stop_timer(db, &key);
+            work += 1 + self.expire_parts_of(db, &key, now_ms, max - work);
+        }
+        work.min(max)
+    }
+
+    fn expire_parts_of(&mut self, db: u16, key: &[u8], now_ms: i64, max: usize) -> usize {
+        let hash = self.table(db).hash(key);
+        self.before_change(db, hash, key);
+        let Shard { databases, effects, .. } = self;
+        let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else { return 0 };
+        let before = entry.memory_bytes() as isize;
+        let slice = Slice { effects, db, key, now_ms, max };
+        let (count, is_watched, is_empty) = match entry.value_mut() {
+            ValueMut::Stream(stream) => (slice.expire_marks(stream), false, false),
+            ValueMut::ExpiringHash(hash) => (slice.expire_fields(hash), true, hash.is_empty()),
+            _ => return 0,
+        };
+        let (after, next_ms) = (entry.memory_bytes() as isize, entry.value().part_deadline_ms());
+        self.entry_grew(db, after - before);
+        self.start_timer(db, key, next_ms);
+        if is_empty && let Some(entry) = self.remove_entry(db, hash, key) {
+            self.discard_entry(db, entry);
+        }
+        match count {
+            0 => {}
+            _ if is_watched => self.key_changed(db, hash, key),
+            _ => self.key_changed_unwatched(hash),
+        }
+        count
+    }
+}
+
+/// The expiry of up to `max` parts of one value.
+struct Slice<'a> {
+    effects: &'a mut EffectLog,
+    db: u16,
+    key: &'a [u8],
+    now_ms: i64,
+    max: usize,
+}
+
+impl Slice<'_> {
+    fn expire_marks(self, stream: &mut Stream) -> usize {
+        let deadlines = stream.idempotence().into_iter().flat_map(|marks| marks.deadlines_ms());
+        let count = deadlines.take(self.max).take_while(|at_ms| *at_ms < self.now_ms).count();
+        let edit = Edit::Forget { count: count as u64 };
+        if count > 0 && stream.apply(edit, &EncodingLimits::default()).is_some() {
+            self.effects.begin(Kind::Stream, self.db, self.key).edit(edit);
+        }
+        count
+    }
+
+    fn expire_fields(self, hash: &mut ExpiringHash) -> usize {
+        let mut count = 0;
+        while count < self.max
+            && self.effects.len() < ENTRY_CLOSED_BYTES
+            && let Some((field, _)) = hash.earliest().filter(|(_, at_ms)| *at_ms < self.now_ms)
+        {
+            let field = field.to_vec();
+            hash.delete(&field);
+            let arguments = match count {
+                0 => self.effects.begin(Kind::HashDelete, self.db, self.key),
+                _ => self.effects.begin_same_key(Kind::HashDelete),
+            };
+            arguments.bytes(&field);
+            count += 1;
+        }
+        count
+    }
+}

@@ -1,0 +1,162 @@
+//! Idempotent ids: the names that producers gave to their recent entries (XADD IDMP).
+//!
+//! Invariant: each mark stands in both lists of its producer, and no producer is without marks.
+
+use std::sync::Arc;
+
+use crate::table::alloc_size;
+
+use super::edit::Edit;
+use super::id::Id;
+use super::sorted::{Item, Sorted, arc_bytes};
+
+#[derive(Clone)]
+pub struct Idempotence {
+    /// A mark holds for so long after the time in its entry's id.
+    pub duration_s: u64,
+    /// Marks of one producer.
+    pub len_max: u64,
+    pub added: u64,
+    pub duplicates: u64,
+    pub(super) marks: Sorted<Mark>,
+    producers: Sorted<Producer>,
+}
+
+#[derive(Clone)]
+pub(super) struct Mark {
+    pub id: Id,
+    pub producer: Arc<[u8]>,
+    pub name: Arc<[u8]>,
+}
+
+#[derive(Clone)]
+struct Producer {
+    name: Arc<[u8]>,
+    ids: Sorted<Id>,
+    names: Sorted<(Arc<[u8]>, Id)>,
+}
+
+/// With the bounds that Redis has by default.
+impl Default for Idempotence {
+    fn default() -> Idempotence {
+        let (marks, producers) = Default::default();
+        Idempotence { duration_s: 100, len_max: 100, added: 0, duplicates: 0, marks, producers }
+    }
+}
+
+impl Idempotence {
+    pub fn producer_count(&self) -> usize {
+        self.producers.len()
+    }
+
+    pub fn mark_count(&self) -> usize {
+        self.marks.len()
+    }
+
+    /// The entry that a producer added under this name, while the mark holds.
+    pub fn find(&self, producer: &[u8], name: &[u8], now_ms: i64) -> Option<Id> {
+        self.id_of(producer, name).filter(|id| now_ms <= self.expires_at_ms(*id))
+    }
+
+    /// The times at which the marks expire, ascending.
+    pub fn deadlines_ms(&self) -> impl Iterator<Item = i64> {
+        self.marks.iter().map(|mark| self.expires_at_ms(mark.id))
+    }
+
+    /// The edit that leaves all as it is, except for so many more duplicates.
+    pub fn with_duplicates(&self, more: u64) -> Edit<'static> {
+        let Idempotence { duration_s, len_max, added, .. } = *self;
+        let duplicates = self.duplicates.wrapping_add(more);
+        Edit::SetIdempotence { duration_s, len_max, added, duplicates }
+    }
+
+    fn expires_at_ms(&self, id: Id) -> i64 {
+        let at_ms = id.ms.saturating_add(self.duration_s.saturating_mul(1000));
+        i64::try_from(at_ms).unwrap_or(i64::MAX)
+    }
+
+    fn id_of(&self, producer: &[u8], name: &[u8]) -> Option<Id> {
+        self.producers.get(producer)?.names.get(name).map(|(_, id)| *id)
+    }
+
+    pub(super) fn set_bounds(&mut self, duration_s: u64, len_max: u64) {
+        if (duration_s, len_max) != (self.duration_s, self.len_max) {
+            *self = Idempotence { duration_s, len_max, ..Idempotence::default() };
+        }
+    }
+
+    pub(super) fn remember(&mut self, producer: &[u8], name: &[u8], id: Id) {
+        // The name may have expired, and XSETID may have made the id available again.
+        for replaced in self.id_of(producer, name).into_iter().chain([id]) {
+            self.forget(replaced);
+        }
+        if self.producers.get(producer).is_none() {
+            let (ids, names) = Default::default();
+            self.producers.insert(Producer { name: producer.into(), ids, names });
+        }
+        let surplus = self.producers.change(producer, |producer| {
+            let name: Arc<[u8]> = name.into();
+            producer.ids.insert(id);
+            producer.names.insert((name.clone(), id));
+            self.marks.insert(Mark { id, producer: producer.name.clone(), name });
+            producer.ids.first().copied().filter(|_| producer.ids.len() as u64 > self.len_max)
+        });
+        if let Some(oldest) = surplus.flatten() {
+            self.forget(oldest);
+        }
+        self.added = self.added.wrapping_add(1);
+    }
+
+    pub(super) fn forget_oldest(&mut self) -> Option<()> {
+        self.forget(self.marks.first()?.id);
+        Some(())
+    }
+
+    fn forget(&mut self, id: Id) {
+        let Some(mark) = self.marks.remove(&id) else { return };
+        let left = self.producers.change(&mark.producer, |producer| {
+            producer.names.remove(&mark.name);
+            producer.ids.remove(&id);
+            producer.ids.len()
+        });
+        if left == Some(0) {
+            self.producers.remove(&mark.producer);
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        alloc_size(size_of::<Self>()) + self.marks.memory_bytes() + self.producers.memory_bytes()
+    }
+}
+
+impl Item for Mark {
+    type Key = Id;
+
+    fn key(&self) -> &Id {
+        &self.id
+    }
+
+    fn owned_bytes(&self) -> usize {
+        arc_bytes(self.name.len())
+    }
+}
+
+impl Item for Producer {
+    type Key = [u8];
+
+    fn key(&self) -> &[u8] {
+        &self.name
+    }
+
+    fn owned_bytes(&self) -> usize {
+        arc_bytes(self.name.len()) + self.ids.memory_bytes() + self.names.memory_bytes()
+    }
+}
+
+impl Item for (Arc<[u8]>, Id) {
+    type Key = [u8];
+
+    fn key(&self) -> &[u8] {
+        &self.0
+    }
+}

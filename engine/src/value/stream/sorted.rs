@@ -1,0 +1,218 @@
+//! A sorted sequence in chunks that clones share. A change copies a shared chunk first, so a clone
+//! is a snapshot that costs one pointer for each chunk. Changes at both ends take constant time.
+//!
+//! Invariant: no chunk is empty, and keys ascend strictly through all chunks.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::limits::STREAM_CHUNK_LEN;
+use crate::table::alloc_size;
+
+pub(super) trait Item: Clone {
+    type Key: Ord + ?Sized;
+
+    fn key(&self) -> &Self::Key;
+
+    /// Size of the allocations that the item owns.
+    fn owned_bytes(&self) -> usize {
+        0
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Sorted<T> {
+    chunks: VecDeque<Arc<VecDeque<T>>>,
+    len: usize,
+    /// Of the chunks and all that their items own.
+    bytes: usize,
+}
+
+impl<T> Default for Sorted<T> {
+    fn default() -> Self {
+        Sorted { chunks: VecDeque::new(), len: 0, bytes: 0 }
+    }
+}
+
+/// A chunk, and an index in it.
+type Position = (usize, usize);
+
+impl<T: Item> Sorted<T> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes + alloc_size(self.chunks.capacity() * size_of::<usize>())
+    }
+
+    pub fn first(&self) -> Option<&T> {
+        self.chunks.front()?.front()
+    }
+
+    pub fn last(&self) -> Option<&T> {
+        self.chunks.back()?.back()
+    }
+
+    pub fn get(&self, key: &T::Key) -> Option<&T> {
+        self.find(key).map(|(chunk, index)| &self.chunks[chunk][index])
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    /// The items from a key on, ascending.
+    pub fn iter_from<'a>(&'a self, key: &T::Key) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        let (chunk, mut index) = self.seek(key).unwrap_or((self.chunks.len(), 0));
+        self.chunks.range(chunk..).flat_map(move |items| items.range(std::mem::take(&mut index)..))
+    }
+
+    /// The items below a key, descending.
+    pub fn iter_below<'a>(&'a self, key: &T::Key) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        let (chunk, index) = self.seek(key).unwrap_or((self.chunks.len(), 0));
+        let part = self.chunks.get(chunk).into_iter().flat_map(move |items| items.range(..index));
+        self.chunks.range(..chunk).flat_map(|items| items.iter()).chain(part).rev()
+    }
+
+    /// Returns the item that had the same key.
+    pub fn insert(&mut self, item: T) -> Option<T> {
+        let (chunk, index) = match self.seek(item.key()) {
+            Some((chunk, index)) if self.chunks[chunk][index].key() == item.key() => {
+                return Some(self.change_at((chunk, index), |old| std::mem::replace(old, item)));
+            }
+            Some(position) => self.make_room(position),
+            None => self.make_room_at_end(),
+        };
+        self.len += 1;
+        self.bytes += item.owned_bytes();
+        self.change_chunk(chunk, |items| items.insert(index, item));
+        None
+    }
+
+    /// Changes an item. Its place in the order must stay.
+    pub fn change<R>(&mut self, key: &T::Key, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+        self.find(key).map(|position| self.change_at(position, change))
+    }
+
+    pub fn change_last<R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+        self.last_position().map(|position| self.change_at(position, change))
+    }
+
+    pub fn change_each(&mut self, mut change: impl FnMut(&mut T)) {
+        for chunk in 0..self.chunks.len() {
+            for index in 0..self.chunks[chunk].len() {
+                self.change_at((chunk, index), &mut change);
+            }
+        }
+    }
+
+    pub fn remove(&mut self, key: &T::Key) -> Option<T> {
+        self.remove_at(self.find(key)?)
+    }
+
+    /// One step of freeing: `step` frees a part of the last item, or says that it has no parts
+    /// left. Returns false when the sequence is empty.
+    pub fn drain_step(&mut self, step: impl FnOnce(&mut T) -> bool) -> bool {
+        let Some(last) = self.last_position() else { return false };
+        self.change_at(last, step) || self.remove_at(last).is_some()
+    }
+
+    fn last_position(&self) -> Option<Position> {
+        self.chunks.back().map(|items| (self.chunks.len() - 1, items.len() - 1))
+    }
+
+    /// The first item whose key is not below this one.
+    fn seek(&self, key: &T::Key) -> Option<Position> {
+        if key <= self.first()?.key() {
+            return Some((0, 0));
+        }
+        if key > self.last()?.key() {
+            return None;
+        }
+        let is_below = |item: &T| item.key() < key;
+        let chunk = self.chunks.partition_point(|items| items.back().is_some_and(is_below));
+        Some((chunk, self.chunks[chunk].partition_point(is_below)))
+    }
+
+    fn find(&self, key: &T::Key) -> Option<Position> {
+        self.seek(key).filter(|&(chunk, index)| self.chunks[chunk][index].key() == key)
+    }
+
+    fn make_room(&mut self, (chunk, index): Position) -> Position {
+        const HALF: usize = STREAM_CHUNK_LEN / 2;
+        if self.chunks[chunk].len() < STREAM_CHUNK_LEN {
+            return (chunk, index);
+        }
+        let upper = self.change_chunk(chunk, |items| items.split_off(HALF));
+        self.add_chunk(chunk + 1, upper);
+        if index <= HALF { (chunk, index) } else { (chunk + 1, index - HALF) }
+    }
+
+    fn make_room_at_end(&mut self) -> Position {
+        match self.last_position() {
+            Some((chunk, index)) if index + 1 < STREAM_CHUNK_LEN => (chunk, index + 1),
+            _ => {
+                self.add_chunk(self.chunks.len(), VecDeque::with_capacity(1));
+                (self.chunks.len() - 1, 0)
+            }
+        }
+    }
+
+    fn add_chunk(&mut self, at: usize, items: VecDeque<T>) {
+        self.bytes += chunk_bytes(&items);
+        self.chunks.insert(at, Arc::new(items));
+    }
+
+    fn remove_at(&mut self, (chunk, index): Position) -> Option<T> {
+        let item = self.change_chunk(chunk, |items| remove_and_shrink(items, index))?;
+        self.len -= 1;
+        self.bytes -= item.owned_bytes();
+        if self.chunks[chunk].is_empty() {
+            self.bytes -= chunk_bytes(&self.chunks[chunk]);
+            remove_and_shrink(&mut self.chunks, chunk);
+        }
+        Some(item)
+    }
+
+    fn change_at<R>(&mut self, (chunk, index): Position, change: impl FnOnce(&mut T) -> R) -> R {
+        let (before, result, after) = self.change_chunk(chunk, |items| {
+            let item = &mut items[index];
+            (item.owned_bytes(), change(item), item.owned_bytes())
+        });
+        self.bytes = self.bytes + after - before;
+        result
+    }
+
+    /// Counts the growth of the chunk itself. The caller counts what the items own.
+    fn change_chunk<R>(&mut self, at: usize, change: impl FnOnce(&mut VecDeque<T>) -> R) -> R {
+        let owned_bytes = |items: &VecDeque<T>| items.iter().map(T::owned_bytes).sum::<usize>();
+        let chunk = &mut self.chunks[at];
+        self.bytes -= chunk_bytes(chunk);
+        if Arc::strong_count(chunk) > 1 {
+            // Copies of items have other capacities.
+            self.bytes -= owned_bytes(chunk);
+            self.bytes += owned_bytes(Arc::make_mut(chunk));
+        }
+        let result = change(Arc::make_mut(chunk));
+        self.bytes += chunk_bytes(chunk);
+        result
+    }
+}
+
+/// Size of the allocation behind an `Arc` of so many bytes.
+pub(super) const fn arc_bytes(bytes: usize) -> usize {
+    alloc_size(2 * size_of::<usize>() + bytes)
+}
+
+fn chunk_bytes<T>(items: &VecDeque<T>) -> usize {
+    arc_bytes(size_of::<VecDeque<T>>()) + alloc_size(items.capacity() * size_of::<T>())
+}
+
+fn remove_and_shrink<T>(items: &mut VecDeque<T>, index: usize) -> Option<T> {
+    let item = items.remove(index);
+    if items.capacity() > 8 && items.len() < items.capacity() / 4 {
+        items.shrink_to(items.capacity() / 4);
+    }
+    item
+}
