@@ -3,8 +3,9 @@
 //! - [`server`]: starts, kills and stops the real binary. [`client`]: speaks RESP to it.
 //! - [`cluster`]: several of them; [`network`]: each in a network of its own, cut and slowed down.
 //! - [`ports`]: those that servers are told. [`volume`]: file systems to be filled up.
-//! - [`cases`]: what many tests do with them.
+//! - [`cases`]: what many tests do with them. [`archive`]: directories of earlier programs.
 
+pub mod archive;
 pub mod cases;
 pub mod client;
 pub mod cluster;

@@ -11,6 +11,7 @@ mod network;
 mod timeouts;
 mod tokens;
 mod tunnel;
+mod upgrades;
 mod versions;
 mod waits;
 mod wiped;

@@ -22,3 +22,4 @@ mod starts;
 mod strangers;
 mod transcripts;
 mod turns;
+mod upgrades;
