@@ -3,8 +3,12 @@
 //! that does is looked for.
 
 use std::fmt::Debug;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
+use anyhow::{Result, ensure};
 use replication::fault::{Fault, plant};
 
 /// A seed whose run goes wrong while a rule is switched off, and only then.
@@ -14,16 +18,87 @@ pub struct Finding {
     pub what: String,
 }
 
+/// The planted faults of one simulator.
+pub struct Table {
+    /// The source file with the kept seeds, below the workspace.
+    pub file: &'static str,
+    pub kept: &'static [(Fault, u64)],
+    pub seeds_max: u64,
+    pub try_seed: fn(Fault, u64) -> Option<Finding>,
+}
+
+impl Table {
+    /// The first seed from `first` on that finds a fault.
+    pub fn find(&self, fault: Fault, first: u64) -> Option<Finding> {
+        (first..first + self.seeds_max).find_map(|seed| (self.try_seed)(fault, seed))
+    }
+
+    /// Replaces the kept seeds that no longer find their fault, on all processors. Each is written
+    /// to the source file at once. Returns whether every fault has a seed.
+    pub fn renew(&self) -> Result<bool> {
+        let file = Mutex::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(self.file));
+        let next = AtomicUsize::new(0);
+        let work = || {
+            let mut all_found = true;
+            while let Some((fault, kept)) = self.kept.get(next.fetch_add(1, Ordering::Relaxed)) {
+                all_found &= self.renew_one(*fault, *kept, &file)?;
+            }
+            anyhow::Ok(all_found)
+        };
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+            threads.into_iter().try_fold(true, |all_found, thread| {
+                Ok(thread.join().unwrap_or_else(|panic| resume_unwind(panic))? && all_found)
+            })
+        })
+    }
+
+    fn renew_one(&self, fault: Fault, kept: u64, file: &Mutex<PathBuf>) -> Result<bool> {
+        let Some(Finding { seed, what }) = self.find(fault, kept) else {
+            println!("{fault:?}: none of {} seeds from {kept} on finds it", self.seeds_max);
+            return Ok(false);
+        };
+        if seed != kept {
+            println!("{fault:?}: seed {kept} becomes {seed}: {what}");
+            let file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let text = std::fs::read_to_string(&*file)?;
+            let [old, new] = [kept, seed].map(|seed| format!(" {fault:?} {seed}\n"));
+            ensure!(text.contains(&old), "{} has changed since the build", self.file);
+            std::fs::write(&*file, text.replace(&old, &new))?;
+        }
+        Ok(true)
+    }
+
+    /// Fails where no seed from the kept one on finds the fault.
+    #[cfg(test)]
+    pub fn expect(&self, fault: Fault, kept: u64) {
+        use std::io::Write;
+
+        let Some(Finding { seed, what }) = self.find(fault, kept) else {
+            panic!("no seed from {kept} on finds {fault:?}; see Planted faults in docs/testing.md");
+        };
+        println!("{fault:?}: {what}");
+        if seed != kept {
+            // Not by `eprintln!`, which a test that passes keeps to itself.
+            let renew = "cargo run -p tests --bin simulate -- --renew";
+            let _ = writeln!(std::io::stderr(), "{fault:?} took seeds {kept} to {seed}: {renew}");
+        }
+    }
+}
+
 /// Makes a test of each line: its name, the fault, and the seed to begin with. `try_seed` of the
-/// module that uses this says whether a seed finds a fault; the flag, which simulator that is. So
-/// many seeds are tried.
+/// module that uses this says whether a seed finds a fault. So many seeds are tried.
 macro_rules! planted {
-    ($flag:literal, $seeds_max:literal; $($name:ident $fault:ident $seed:literal)*) => {
+    ($seeds_max:literal; $($name:ident $fault:ident $seed:literal)*) => {
         /// Each fault with the seed that found it last.
         pub const KEPT: &[(Fault, u64)] = &[$((Fault::$fault, $seed)),*];
 
         /// Seeds that are tried.
         pub const SEEDS_MAX: u64 = $seeds_max;
+
+        pub const TABLE: crate::planted::Table =
+            crate::planted::Table { file: file!(), kept: KEPT, seeds_max: SEEDS_MAX, try_seed };
 
         #[cfg(test)]
         mod found {
@@ -31,8 +106,7 @@ macro_rules! planted {
 
             $(#[test]
             fn $name() {
-                let seeds = $seed..$seed + super::SEEDS_MAX;
-                crate::planted::expect(Fault::$fault, seeds, $flag, super::try_seed);
+                super::TABLE.expect(Fault::$fault, $seed);
             })*
         }
     };
@@ -58,23 +132,4 @@ pub fn try_plan<P: Copy + Debug, O>(
         panic!("{plan:?} is not right without the fault either: {violation}");
     }
     Some(Finding { seed, what: what.to_owned() })
-}
-
-/// Fails where none of the seeds finds the fault; the first of them is the kept one.
-#[cfg(test)]
-pub fn expect(
-    fault: Fault,
-    mut seeds: std::ops::Range<u64>,
-    flag: &str,
-    try_seed: fn(Fault, u64) -> Option<Finding>,
-) {
-    let kept = seeds.start;
-    match seeds.find_map(|seed| try_seed(fault, seed)) {
-        Some(Finding { seed, what }) if seed == kept => println!("{fault:?}: {what}"),
-        Some(Finding { seed, what }) => println!("{fault:?}: keep seed {seed}: {what}"),
-        None => panic!(
-            "no seed from {kept} on finds {fault:?}; look for one to keep with: \
-             cargo run -p tests --bin simulate -- {flag}--find {fault:?}"
-        ),
-    }
 }

@@ -59,6 +59,9 @@ struct Options {
     /// made for that: one to keep in `planted.rs` of the simulator.
     #[arg(long, value_parser = fault_named)]
     find: Option<Fault>,
+    /// Replaces, in `planted.rs` of both simulators, each seed that no longer finds its fault.
+    #[arg(long, exclusive = true)]
+    renew: bool,
 }
 
 fn trouble_named(name: &str) -> Result<Trouble, String> {
@@ -79,14 +82,13 @@ fn main() -> Result<ExitCode> {
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("QUORING_LOG") {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }
+    if options.renew {
+        let all_found = sim::planted::TABLE.renew()? & cluster_sim::planted::TABLE.renew()?;
+        return Ok(if all_found { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
     if let Some(fault) = options.find {
-        let first = options.seed.unwrap_or(0);
-        let finding = match options.nodes {
-            Some(_) => (first..first + cluster_sim::planted::SEEDS_MAX)
-                .find_map(|seed| cluster_sim::planted::try_seed(fault, seed)),
-            None => (first..first + sim::planted::SEEDS_MAX)
-                .find_map(|seed| sim::planted::try_seed(fault, seed)),
-        };
+        let table = options.nodes.map_or(sim::planted::TABLE, |_| cluster_sim::planted::TABLE);
+        let finding = table.find(fault, options.seed.unwrap_or(0));
         println!("{fault:?}: {finding:?}");
         return Ok(if finding.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }

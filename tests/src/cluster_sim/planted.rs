@@ -9,7 +9,7 @@ use super::world::run;
 use crate::planted::{Finding, planted, try_plan};
 
 planted! {
-    "--nodes 3 ", 1_000;
+    5_000;
     group_answers_before_sync GroupAnswersBeforeSync 77
     lease_for_ever LeaseForEver 2913
     answers_uncommitted AnswersUncommitted 25

@@ -7,7 +7,7 @@ use super::world::{Plan, run};
 use crate::planted::{Finding, planted, try_plan};
 
 planted! {
-    "", 10_000;
+    20_000;
     reply_before_sync ReplyBeforeSync 0
     read_unreleased ReadUnreleased 19
     durable_out_of_order DurableOutOfOrder 2
