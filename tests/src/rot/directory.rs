@@ -22,7 +22,7 @@ fn write(directory: &Path, disk: &Disk) {
         let of_core = directory.join(format!("core-{core}"));
         std::fs::create_dir_all(&of_core).expect("a directory");
         for (number, bytes) in disk.log(core) {
-            std::fs::write(of_core.join(file_name(*number)), bytes).expect("a segment");
+            std::fs::write(of_core.join(file_name(*number)), &bytes[..]).expect("a segment");
         }
     }
     let checkpoints = directory.join(checkpoint_files::DIRECTORY);

@@ -1,6 +1,7 @@
 //! The purpose of each byte of the directory, read from the files by the rules of their formats.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use replication::checkpoint::catalogue::parse_name;
 use replication::log::LogIdentity;
@@ -15,6 +16,8 @@ use crate::sim::node::IDENTITY;
 /// What is summed of a segment's header.
 const SEGMENT_HEADER_BYTES: usize = 68;
 const SECTOR_BYTES: usize = 512;
+/// Zeros so close to another byte may be fields of a header.
+const NEAR_BYTES: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum File {
@@ -64,11 +67,22 @@ pub struct Flip {
 
 impl Flip {
     pub fn apply(&self, disk: &mut Disk) {
+        self.bytes_of_file(disk)[self.at] ^= 1 << self.bit;
+    }
+
+    /// Whether the byte lies deep in a run of zeros.
+    pub fn is_in_padding(&self, disk: &mut Disk) -> bool {
+        let bytes = self.bytes_of_file(disk);
+        let near = bytes.get(self.at.saturating_sub(NEAR_BYTES)..self.at + NEAR_BYTES);
+        near.is_some_and(|near| near.iter().all(|byte| *byte == 0))
+    }
+
+    fn bytes_of_file<'a>(&self, disk: &'a mut Disk) -> &'a mut [u8] {
         let bytes = match &self.file {
-            File::Segment { core, number } => disk.log(*core).get_mut(number),
+            File::Segment { core, number } => disk.log(*core).get_mut(number).map(Arc::make_mut),
             File::Checkpoint(name) => Some(disk.files.bytes_mut(name)),
         };
-        bytes.expect("it is there")[self.at] ^= 1 << self.bit;
+        bytes.expect("it is there")
     }
 }
 

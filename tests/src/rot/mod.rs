@@ -7,6 +7,7 @@
 //! Every byte is one that holds something, or lies in the same block. Of blocks of zeros that no
 //! write has reached yet it is one byte of each sector: a record begins with four bytes that are
 //! not zero, at the start of a block, and a header with eight, so no flipped bit makes one of them.
+//! The usual run takes samples of the padding, which is most of the blocks.
 //!
 //! - [`image`]: the directory. [`map`]: what each of its bytes is for. [`directory`]: the same in
 //!   real files, with those that the simulator does not have.
@@ -19,6 +20,9 @@ use std::collections::BTreeMap;
 
 use image::{Ending, Image};
 use map::{Flip, Kind, flips, flips_thinned};
+
+/// Of the zeros that fill up blocks one in so many is flipped; all with `QUORING_EVERY_BYTE`.
+const PADDING_STEP: usize = 31;
 
 /// How many flips had each outcome.
 type Counts = BTreeMap<&'static str, usize>;
@@ -83,8 +87,13 @@ fn check_one(image: &Image, flip: &Flip) -> &'static str {
 #[test]
 fn a_flip_at_any_byte_after_an_orderly_stop_is_repaired_or_refused() {
     let image = Image::small(Ending::Stopped);
-    let counts = check(&image, &flips(&image));
-    for (outcome, least) in [("refused", 2_000), ("repaired", 16_000), ("seal", 144)] {
+    let mut flips = flips(&image);
+    if std::env::var_os("QUORING_EVERY_BYTE").is_none() {
+        let mut disk = image.disk.copy();
+        flips.retain(|flip| flip.at.is_multiple_of(PADDING_STEP) || !flip.is_in_padding(&mut disk));
+    }
+    let counts = check(&image, &flips);
+    for (outcome, least) in [("refused", 2_000), ("repaired", 2_000), ("seal", 144)] {
         assert!(counts.get(outcome).is_some_and(|count| *count >= least), "{counts:?}");
     }
     assert!(!counts.contains_key("last"), "{counts:?}");

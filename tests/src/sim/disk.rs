@@ -51,8 +51,8 @@ impl Reach {
     }
 }
 
-/// One core's segments by number.
-pub type Segments = BTreeMap<u64, Vec<u8>>;
+/// One core's segments by number. Copies of a disk share a segment until one of them writes to it.
+pub type Segments = BTreeMap<u64, Arc<Vec<u8>>>;
 
 /// A log operation that has not ended.
 pub enum UnderWay {
@@ -124,7 +124,7 @@ impl Damage {
 pub struct LostSegment {
     core: u16,
     number: u64,
-    bytes: Vec<u8>,
+    bytes: Arc<Vec<u8>>,
 }
 
 /// A bit of a core's log.
@@ -256,8 +256,8 @@ impl Disk {
         recycle: Option<u64>,
     ) {
         let old = recycle.and_then(|old| self.log(core).remove(&old));
-        let mut bytes = old.unwrap_or_else(|| vec![0; size_bytes as usize]);
-        bytes[..header.len()].copy_from_slice(header.bytes());
+        let mut bytes = old.unwrap_or_else(|| Arc::new(vec![0; size_bytes as usize]));
+        Arc::make_mut(&mut bytes)[..header.len()].copy_from_slice(header.bytes());
         self.log(core).insert(number, bytes);
         self.newest.segments.retain(|(other, _)| *other != core);
         self.newest.segments.push((core, number));
@@ -274,7 +274,7 @@ impl Disk {
         }
         let bytes = log.remove(&number)?;
         if chance.is_multiple_of(3) {
-            self.log(core).insert(number, Vec::new());
+            self.log(core).insert(number, Arc::default());
         }
         Some(LostSegment { core, number, bytes })
     }
@@ -426,7 +426,7 @@ impl Disk {
 
     pub fn flip(&mut self, Bit { core, segment, at }: Bit) {
         let bytes = self.log(core).get_mut(&segment).expect("segments stay");
-        bytes[at / 8] ^= 1 << (at % 8);
+        Arc::make_mut(bytes)[at / 8] ^= 1 << (at % 8);
     }
 
     /// The power goes: each operation under way meets this damage, or any.
@@ -506,7 +506,7 @@ impl Disk {
 
     fn target(&mut self, core: u16, segment: u64, offset: u64, len: usize) -> &mut [u8] {
         let bytes = self.log(core).get_mut(&segment).expect("segments are prepared, then written");
-        &mut bytes[offset as usize..offset as usize + len]
+        &mut Arc::make_mut(bytes)[offset as usize..offset as usize + len]
     }
 }
 
