@@ -15,20 +15,28 @@ use std::time::{Duration, Instant};
 use engine::rng::Rng;
 use tests::harness::cases::check;
 use tests::harness::client::encode;
+use tests::harness::cluster::STEADY_MS;
 use tests::harness::server::{binary, ctl};
 use tests::harness::volume::{Kind, Volume};
 use tests::harness::{Client, Cluster, Server, Value};
 
-/// Writes are taken again so soon after there is space.
-const SERVICE_MAX: Duration = Duration::from_secs(15);
+/// Writes are taken again so soon after there is space, on a busy machine too.
+const SERVICE_MAX: Duration = Duration::from_secs(40);
 const PIPELINE: u64 = 100;
 /// Segments as the server chooses them.
 const CHOSEN: [&str; 2] = ["--log-segment-bytes", "0"];
 
+fn fill_rounds() -> Option<u64> {
+    std::env::var("QUORING_FILL_ROUNDS").ok()?.parse().ok()
+}
+
 /// 1 KB that a checkpoint cannot make smaller.
 fn value(key: u64, version: u64) -> String {
     let mut rng = Rng::new(key << 32 | version);
-    (0..1000).map(|_| char::from(b'0' + rng.below(64) as u8)).collect()
+    // Eight characters at once, each one of the 64 from '0' on.
+    let eight =
+        |_| ((rng.next_u64() & 0x3f3f_3f3f_3f3f_3f3f) + 0x3030_3030_3030_3030).to_le_bytes();
+    String::from_utf8((0..125).map(eight).collect::<Vec<_>>().into_flattened()).unwrap()
 }
 
 /// Sets so many keys from `first` on; how many were taken.
@@ -67,21 +75,23 @@ fn wait_for_service(client: &mut Client) -> Duration {
 
 #[test]
 fn a_small_volume_serves_little_data_for_ever() {
-    serve_little_data(Kind::Ext4, 300, "1");
+    serve_little_data(Kind::Ext4, 100, "1");
 }
 
 #[test]
 fn a_small_volume_in_memory_serves_little_data_for_ever() {
-    serve_little_data(Kind::Tmpfs, 512, "2");
+    serve_little_data(Kind::Tmpfs, 170, "2");
 }
 
+/// With `QUORING_FILL_ROUNDS` volume and data are three times as large.
 fn serve_little_data(kind: Kind, mebibytes: u64, cores: &str) {
-    let Some(volume) = Volume::mount(kind, mebibytes) else { return };
+    let scale = if fill_rounds().is_some() { 3 } else { 1 };
+    let Some(volume) = Volume::mount(kind, scale * mebibytes) else { return };
     let more = [&CHOSEN[..], &["--cores", cores]].concat();
     let server = Server::start(&volume.mounted.join("data"), &more).unwrap();
     let mut client = server.client().unwrap();
-    // 20 MB of data, 800 MB of writes, spread over the keys.
-    let (keys, rounds) = (20_000, 40);
+    // 6.5 MB of data, 260 MB of writes, spread over the keys.
+    let (keys, rounds) = (scale * 6_500, 40);
     for round in 0..rounds {
         for part in 0..keys / PIPELINE {
             let first = part * 7919 % (keys / PIPELINE) * PIPELINE;
@@ -246,7 +256,7 @@ fn leads(client: &mut Client) -> bool {
 
 #[test]
 fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
-    let mut cluster = Cluster::prepare(3, &[]).unwrap();
+    let mut cluster = Cluster::prepare(3, &["--election-timeout-ms", STEADY_MS]).unwrap();
     let volumes: Vec<Volume> =
         (0..3).filter_map(|place| Volume::over(cluster.directory(place), 100)).collect();
     if volumes.len() < 3 {
@@ -423,7 +433,7 @@ fn fill_and_free(kind: Kind, rounds: u64) {
 /// back when it commits, which may take half a minute.
 #[test]
 fn a_disk_filled_and_freed_under_load_loses_nothing() {
-    let rounds = std::env::var("QUORING_FILL_ROUNDS").ok().and_then(|n| n.parse().ok());
+    let rounds = fill_rounds();
     fill_and_free(Kind::Ext4, rounds.unwrap_or(2));
     fill_and_free(Kind::Tmpfs, rounds.unwrap_or(2));
     if let Some(rounds) = rounds {

@@ -98,14 +98,20 @@ fn write(c: u64, addresses: &Addresses, stop: &AtomicBool, done: &AtomicU64) -> 
     written
 }
 
-/// An error if the connection was closed, as one is when its node leads no more.
-fn is_there(client: &mut Client, c: u64, n: u64) -> anyhow::Result<bool> {
-    let Value::Array(pair) = client.run(&format!("MGET a:{c}:{n} b:{c}:{n}"))? else {
+/// Those of a client's writes that are not there. An error if the connection was closed, as one is
+/// when its node leads no more.
+fn missing(client: &mut Client, c: u64, numbers: &[u64]) -> anyhow::Result<Vec<u64>> {
+    let keys: String = numbers.iter().map(|n| format!(" a:{c}:{n} b:{c}:{n}")).collect();
+    let Value::Array(values) = client.run(&format!("MGET{keys}"))? else {
         panic!("MGET gives an array")
     };
-    assert_eq!(pair[0], pair[1], "half of write {n} of client {c}");
-    assert!(pair[0] == Value::Null || pair[0] == Value::bulk(&format!("v{n}")));
-    Ok(pair[0] != Value::Null)
+    assert_eq!(values.len(), 2 * numbers.len());
+    let missing = numbers.iter().zip(values.chunks(2)).filter_map(|(n, pair)| {
+        assert_eq!(pair[0], pair[1], "half of write {n} of client {c}");
+        assert!(pair[0] == Value::Null || pair[0] == Value::bulk(&format!("v{n}")));
+        (pair[0] == Value::Null).then_some(*n)
+    });
+    Ok(missing.collect())
 }
 
 /// All that was acknowledged is there, and nothing in half, on every node.
@@ -113,11 +119,11 @@ fn check(cluster: &Cluster, written: &[Written]) {
     cluster.leader().unwrap();
     cluster.await_equal().unwrap();
     let mut client = cluster.reader(0).unwrap();
-    let mut ask = |c: u64, n: u64| {
+    let mut ask = |c: u64, numbers: &[u64]| {
         let began = Instant::now();
         loop {
-            match is_there(&mut client, c, n) {
-                Ok(there) => return there,
+            match missing(&mut client, c, numbers) {
+                Ok(missing) => return missing,
                 Err(error) => assert!(began.elapsed() < FAILOVER_MAX, "{error}"),
             }
             // Closed: a busy machine has held up its node, which led.
@@ -126,11 +132,12 @@ fn check(cluster: &Cluster, written: &[Written]) {
         }
     };
     for (c, written) in written.iter().enumerate() {
-        for n in &written.acknowledged {
-            assert!(ask(c as u64, *n), "write {n} of client {c} was acknowledged");
+        for numbers in written.acknowledged.chunks(100) {
+            let lost = ask(c as u64, numbers);
+            assert!(lost.is_empty(), "writes {lost:?} of client {c} were acknowledged");
         }
-        for n in &written.in_doubt {
-            ask(c as u64, *n);
+        for numbers in written.in_doubt.chunks(100) {
+            ask(c as u64, numbers);
         }
     }
 }

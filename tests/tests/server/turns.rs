@@ -68,7 +68,7 @@ fn keys_that_expire_at_one_instant_go_at_once() {
     let server = Server::start(directory.path(), &arguments).unwrap();
     let mut client = server.client().unwrap();
     // A machine that is busy may load them too slowly: then the instant is a later one.
-    for after_s in [8, 20, 50] {
+    for after_s in [3, 8, 20, 50] {
         check(&mut client, "FLUSHALL", Value::ok());
         check(&mut client, "CONFIG RESETSTAT", Value::ok());
         load_expiring(&mut client, KEYS, after_s);

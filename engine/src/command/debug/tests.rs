@@ -18,12 +18,12 @@ const FILL: &[&str] = &[
 fn filled() -> Fixture {
     let mut fixture = Fixture::new(4);
     FILL.iter().for_each(|line| assert!(!fixture.run(line).starts_with('-'), "{line}"));
-    for n in 0..600 {
-        fixture.run(&format!("RPUSH longlist item-of-a-list-{n}"));
-        fixture.run(&format!("SADD longset member-{n}"));
-        fixture.run(&format!("HSET longhash field-{n} {n}"));
-        fixture.run(&format!("ZADD longzset {n}.25 member-{n}"));
-    }
+    // One command each: the fixture checks the law of effects after every command.
+    let many = |words: fn(u32) -> String| (0..600).map(words).collect::<String>();
+    fixture.run(&format!("RPUSH longlist{}", many(|n| format!(" item-of-a-list-{n}"))));
+    fixture.run(&format!("SADD longset{}", many(|n| format!(" member-{n}"))));
+    fixture.run(&format!("HSET longhash{}", many(|n| format!(" field-{n} {n}"))));
+    fixture.run(&format!("ZADD longzset{}", many(|n| format!(" {n}.25 member-{n}"))));
     fixture.db = 3;
     fixture.run("SET other 1");
     fixture.db = 0;

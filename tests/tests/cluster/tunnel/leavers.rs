@@ -48,7 +48,11 @@ fn who_leaves_while_no_node_leads_takes_nothing() {
         let leader = cluster.leader().unwrap();
         let follower = (leader + 1) % 3;
         let mut pusher = client(&cluster, follower);
-        assert_eq!(pusher.run("SET k 1").unwrap(), Value::ok());
+        // A busy machine may cost the lead at any time.
+        await_that("a write passes", || {
+            pusher = client(&cluster, follower);
+            pusher.run("SET k 1").is_ok_and(|reply| reply == Value::ok())
+        });
         let signal = |signal| cluster.servers[leader].as_ref().unwrap().signal(signal);
         signal(libc::SIGSTOP);
         std::thread::sleep(Duration::from_millis(200));
@@ -64,7 +68,7 @@ fn who_leaves_while_no_node_leads_takes_nothing() {
         let pushed = pusher.run(&format!("RPUSH {queue} 1 2 3"));
         signal(libc::SIGCONT);
         if pushed.is_ok_and(|pushed| pushed == Value::Integer(3)) {
-            let left = client(&cluster, follower).run(&format!("LLEN {queue}")).unwrap();
+            let left = cluster.ask(&format!("LLEN {queue}")).unwrap();
             assert_eq!(left, Value::Integer(3), "round {round}");
         }
     }

@@ -354,6 +354,9 @@ fn who_waits_for_a_key_hears_meanwhile() {
         check(&mut there, "RPUSH queue y", Value::Integer(1));
         assert_eq!(listener.read().unwrap(), words(&["queue", "y"]));
         check(&mut listener, "ECHO z", Value::bulk("z"));
+        // The leader may hear of its end only after the next round's PUBLISH.
+        drop(listener);
+        await_that("it is gone", || there.run("PUBLISH a x").unwrap() == Value::Integer(0));
     }
 }
 
