@@ -1,4 +1,4 @@
-//! Which arguments of a command are keys, from the command table's key specifications.
+//! The positions of the keys in a command, from the command table's key specifications.
 //! Source: Redis's key specifications (redis.io, "Command key specifications").
 
 use smallvec::SmallVec;
@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 use crate::args::Args;
 use crate::number::parse_i64;
 
+use super::geo::search::target_position;
 use super::sort;
 use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS, PUBSUB};
 use super::spec::{Begin, CommandSpec, Find, KeySpec};
@@ -40,6 +41,10 @@ fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -
     let begin = match spec.begin {
         Begin::Index(index) => index,
         Begin::Keyword("STREAMS", _) => streams_position(args)? + 1,
+        Begin::Keyword(word, from) if spec.is_geo_target => {
+            positions.extend(target_position(args, word, from as usize).map(|at| at as u32));
+            return Some(());
+        }
         Begin::Keyword(word, from) => match find_keyword(args, word, from) {
             Some(at) => at + 1,
             None => return Some(()),
@@ -47,7 +52,8 @@ fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -
         Begin::Unknown => return Some(()),
     };
     if begin >= args.len() {
-        return None;
+        // A list behind other keys may be empty, as the sources of PFMERGE are.
+        return (!positions.is_empty()).then_some(());
     }
     match spec.find {
         Find::Range { last, step, limit } => {

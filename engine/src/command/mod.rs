@@ -4,22 +4,30 @@
 //! - [`call`]: what a command's code is given.
 //! - The families: [`generic`], [`expiry`], [`sort`], [`string`] with [`lcs`], [`hash`],
 //!   [`set`] with [`set_store`], [`hash_expiry`], [`stream`].
+//! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
+//!   `vector`. Built on sorted sets: [`geo`].
 //! - [`memory`], [`debug`]: what keys cost and how they lie in memory.
 //! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a command in process, and the law of effects. For tests only.
 
+pub mod bitfield;
+pub mod bitmap;
 pub mod call;
+pub mod compare;
 pub mod debug;
 pub mod expiry;
 pub mod generic;
+pub mod geo;
 pub mod glob;
 pub mod hash;
 pub mod hash_expiry;
+pub mod hyperloglog;
 pub mod keys;
 pub mod lcs;
 pub mod list;
 pub mod list_move;
 pub mod memory;
+mod overlay;
 pub mod parse;
 pub mod place;
 pub mod random;
@@ -31,6 +39,7 @@ pub mod spec;
 pub mod stream;
 pub mod string;
 pub mod table;
+mod vector;
 pub mod zset;
 pub mod zset_pop;
 pub mod zset_range;

@@ -1,4 +1,4 @@
-//! What many commands parse alike.
+//! Parsers that many commands share.
 
 use crate::error::{CommandError, NOT_32_BITS, NOT_A_FLOAT, NOT_AN_INTEGER, invalid_expire};
 use crate::limits::DATABASE_COUNT;

@@ -1,4 +1,4 @@
-//! What combines several sets: intersection, union and difference, replied or stored.
+//! Combinations of sets: intersection, union and difference, replied or stored.
 //!
 //! The sets lie in several shards. Each is first looked up as a command's key (its time, its type,
 //! its access), then all are borrowed at once; nothing changes before the result stands by itself.

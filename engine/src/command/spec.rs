@@ -151,11 +151,13 @@ pub struct KeySpec {
     pub note: Option<&'static str>,
     /// The flags of one call, where they depend on its options.
     pub flags_by: Option<fn(Args<'_>) -> KeyFlags>,
+    /// The keyword competes with another for one key, as STORE and STOREDIST of GEORADIUS do.
+    pub is_geo_target: bool,
 }
 
 impl KeySpec {
     pub const fn new(begin: Begin, find: Find) -> KeySpec {
-        KeySpec { flags: &[], begin, find, note: None, flags_by: None }
+        KeySpec { flags: &[], begin, find, note: None, flags_by: None, is_geo_target: false }
     }
 
     pub const fn one(at: usize) -> KeySpec {
@@ -178,6 +180,10 @@ impl KeySpec {
 
     pub const fn sort_target() -> KeySpec {
         KeySpec::new(Begin::Unknown, Find::SortTarget)
+    }
+
+    pub const fn geo_target(keyword: &'static str, from: i32) -> KeySpec {
+        KeySpec { begin: Begin::Keyword(keyword, from), is_geo_target: true, ..KeySpec::one(0) }
     }
 
     pub const fn unknown() -> KeySpec {

@@ -7,6 +7,7 @@ use crate::keyspace::space::{StringRef, string_of};
 use crate::number::extended::Extended;
 
 use super::call::Call;
+use super::compare::Comparison;
 use super::parse::{TimeForm, extended, integer, positive_time};
 use super::spec::KeyFlags;
 
@@ -28,6 +29,27 @@ struct SetOptions {
     return_old: bool,
     keep_expiry: bool,
     expiry: Option<(TimeForm, usize)>,
+    comparison: Option<(Comparison, usize)>,
+}
+
+impl SetOptions {
+    #[inline(always)]
+    fn expiry(&self, call: &Call<'_, '_>, command: &str) -> Result<Expiry, CommandError> {
+        match self.expiry {
+            Some((form, at)) => {
+                positive_time(call.args.at(at), form, call.space.now_ms(), command).map(Expiry::At)
+            }
+            None if self.keep_expiry => Ok(Expiry::Keep),
+            None => Ok(Expiry::Clear),
+        }
+    }
+
+    /// Whether NX and XX let the key be set.
+    #[inline(always)]
+    fn admit(&self, call: &mut Call<'_, '_>, key: &[u8]) -> bool {
+        !(self.only_if_absent || self.only_if_present)
+            || call.space.contains(key) == self.only_if_present
+    }
 }
 
 pub fn set(call: &mut Call<'_, '_>) -> CommandResult {
@@ -37,21 +59,16 @@ pub fn set(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply.ok();
         return Ok(());
     }
-    let options = parse_set_options(call)?;
-    let expiry = match options.expiry {
-        Some((form, at)) => {
-            let at_ms = positive_time(call.args.at(at), form, call.space.now_ms(), "set")?;
-            Expiry::At(at_ms)
-        }
-        None if options.keep_expiry => Expiry::Keep,
-        None => Expiry::Clear,
-    };
+    let options = parse_set_options(call.args, 3)?;
+    let expiry = options.expiry(call, "set")?;
     if options.return_old {
         get(call)?;
     }
-    if (options.only_if_absent && call.space.contains(key))
-        || (options.only_if_present && !call.space.contains(key))
-    {
+    let admitted = match options.comparison {
+        Some((comparison, at)) => comparison.holds(call.space.string(key)?, call.args.at(at))?,
+        None => options.admit(call, key),
+    };
+    if !admitted {
         if !options.return_old {
             call.reply.null();
         }
@@ -65,10 +82,9 @@ pub fn set(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// SET's options; a way to give the time may come again, and the last one holds.
-fn parse_set_options(call: &Call<'_, '_>) -> Result<SetOptions, CommandError> {
-    let args = call.args;
+#[inline(always)]
+fn parse_set_options(args: Args<'_>, mut at: usize) -> Result<SetOptions, CommandError> {
     let mut options = SetOptions::default();
-    let mut at = 3;
     while at < args.len() {
         if args.is(at, "nx") && !options.only_if_present {
             options.only_if_absent = true;
@@ -83,10 +99,19 @@ fn parse_set_options(call: &Call<'_, '_>) -> Result<SetOptions, CommandError> {
         {
             at += 1;
             options.expiry = Some((form, at));
+        } else if let Some(comparison) = Comparison::from_option(args.at(at))
+            && at + 1 < args.len()
+            && options.comparison.is_none_or(|(before, _)| before == comparison)
+        {
+            at += 1;
+            options.comparison = Some((comparison, at));
         } else {
             return Err(SYNTAX);
         }
         at += 1;
+    }
+    if options.comparison.is_some() && (options.only_if_absent || options.only_if_present) {
+        return Err(SYNTAX);
     }
     Ok(options)
 }
@@ -101,8 +126,11 @@ fn time_option(args: Args<'_>, at: usize, before: Option<(TimeForm, usize)>) -> 
 
 /// SET reads the old value only if it is asked to.
 pub fn set_key_flags(args: Args<'_>) -> KeyFlags {
-    let reads = (3..args.len()).any(|at| args.is(at, "get"));
-    if reads { &["RW", "ACCESS", "UPDATE"] } else { &["OW", "UPDATE"] }
+    match parse_set_options(args, 3).unwrap_or_default() {
+        SetOptions { return_old: true, .. } => &["RW", "ACCESS", "UPDATE"],
+        SetOptions { comparison: Some(_), .. } => &["RW", "UPDATE"],
+        _ => &["OW", "UPDATE"],
+    }
 }
 
 pub fn setnx(call: &mut Call<'_, '_>) -> CommandResult {
@@ -308,6 +336,30 @@ pub fn msetnx(call: &mut Call<'_, '_>) -> CommandResult {
     }
     set_pairs(call, "msetnx")?;
     call.reply.flag(true);
+    Ok(())
+}
+
+pub fn msetex(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    let end = match integer(args.at(1)).map(i32::try_from) {
+        Ok(Ok(count @ 1..)) => 2 + 2 * count as usize,
+        _ => return Err(CommandError::new("ERR invalid numkeys value")),
+    };
+    if end > args.len() {
+        return Err(CommandError::new("ERR wrong number of key-value pairs"));
+    }
+    let options = parse_set_options(args, end)?;
+    if options.return_old || options.comparison.is_some() {
+        return Err(SYNTAX);
+    }
+    let expiry = options.expiry(call, "msetex")?;
+    let pairs = (2..end).step_by(2).map(|at| (args.at(at), args.at(at + 1)));
+    call.space.prefetch(pairs.clone().map(|(key, _)| key));
+    let admitted = pairs.clone().all(|(key, _)| options.admit(call, key));
+    if admitted {
+        pairs.for_each(|(key, value)| call.space.set_string(key, value, expiry));
+    }
+    call.reply.flag(admitted);
     Ok(())
 }
 

@@ -38,6 +38,7 @@ pub struct Fixture {
     pub db: u16,
     now_ms: i64,
     rng: Rng,
+    logged_bytes: usize,
 }
 
 impl Fixture {
@@ -57,6 +58,7 @@ impl Fixture {
             db: 0,
             now_ms: START_MS,
             rng: Rng::new(1),
+            logged_bytes: 0,
         }
     }
 
@@ -74,6 +76,13 @@ impl Fixture {
         let words: Vec<&[u8]> =
             words.map(|word| if word == "\"\"" { b"" } else { word.as_bytes() }).collect();
         String::from_utf8_lossy(&self.run_words(&words)).into_owned()
+    }
+
+    /// Runs a command and returns the length of its effects.
+    pub fn logged_bytes(&mut self, line: &str) -> usize {
+        self.logged_bytes = 0;
+        self.run(line);
+        self.logged_bytes
     }
 
     /// Runs a command and returns its reply as bytes.
@@ -156,6 +165,7 @@ impl Fixture {
             shard.close_entry();
             if !payload.is_empty() {
                 changed = true;
+                self.logged_bytes += payload.len();
                 apply(&mut self.followers, place, &self.settings, &payload)
                     .map_err(|error| format!("its effects cannot be applied: {error}"))?;
             }

@@ -18,12 +18,12 @@ const NOT_A_NUMBER: CommandError = CommandError::new("ERR resulting score is not
 
 /// ZADD's options.
 #[derive(Clone, Copy, Default)]
-struct AddOptions {
-    only_new: bool,
-    only_existing: bool,
+pub(super) struct AddOptions {
+    pub(super) only_new: bool,
+    pub(super) only_existing: bool,
     only_greater: bool,
     only_less: bool,
-    count_changed: bool,
+    pub(super) count_changed: bool,
     increment: bool,
 }
 
@@ -98,7 +98,7 @@ fn check_add_options(options: AddOptions, pairs: usize) -> CommandResult {
     Ok(())
 }
 
-fn add_pairs(
+pub(super) fn add_pairs(
     call: &mut Call<'_, '_>,
     options: AddOptions,
     pairs: &[(f64, &[u8])],

@@ -1,4 +1,4 @@
-//! What combines several sorted sets (or sets, whose members all score 1): union, intersection and
+//! Combinations of sorted sets (or sets, whose members all score 1): union, intersection and
 //! difference, replied, stored or counted.
 
 use std::collections::HashMap;

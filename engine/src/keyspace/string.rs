@@ -1,11 +1,14 @@
 //! Mutators of strings.
 
 use crate::effect::Kind;
-use crate::error::{CommandError, STRING_TOO_LONG, WRONG_TYPE};
+use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, WRONG_TYPE};
 
 use super::entry::{Entry, Replaced, ValueRef};
 use super::shard::Shard;
-use super::space::Space;
+use super::space::{Space, StringBytes, StringRef, string_of};
+
+/// A rewritten string is compared with the old one, and logged, in blocks of this size.
+const COMPARED_BYTES: usize = 16;
 
 /// What becomes of a key's expiry when its value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +101,7 @@ impl Space<'_> {
             return Ok(tail.len());
         };
         entry.note_use(clock, dice);
-        let old_len = super::space::string_of(entry.value())?.bytes().len();
+        let old_len = string_of(entry.value())?.bytes().len();
         check_length(old_len, tail.len(), max)?;
         let before = entry.memory_bytes() as isize;
         let string = entry.raw_string_mut().ok_or(WRONG_TYPE)?;
@@ -120,9 +123,64 @@ impl Space<'_> {
         offset: usize,
         bytes: &[u8],
     ) -> Result<usize, CommandError> {
+        self.patch(key, &[(offset, bytes)])
+    }
+
+    /// As [`Space::patch_string`] for any number of parts: all of them are written, or none.
+    pub fn patch_string_parts(
+        &mut self,
+        key: &[u8],
+        parts: &[(usize, impl AsRef<[u8]>)],
+    ) -> CommandResult {
+        if parts.is_empty() { Ok(()) } else { self.patch(key, parts).map(drop) }
+    }
+
+    /// Makes the string `new` and keeps its expiry. Only the differences are logged, unless it
+    /// becomes shorter.
+    pub fn rewrite_string(&mut self, key: &[u8], new: &[u8]) -> CommandResult {
+        self.check_room(key, new.len())?;
+        let old = self.peek(key).map(|entry| string_of(entry.value())).transpose()?;
+        let old = old.unwrap_or(StringRef::Bytes(b"")).bytes();
+        if new.len() < old.len() {
+            self.set_text(key, new, Expiry::Keep);
+            return Ok(());
+        }
+        let mut parts: Vec<(usize, &[u8])> = Vec::new();
+        for at in (0..new.len()).step_by(COMPARED_BYTES) {
+            let end = new.len().min(at + COMPARED_BYTES);
+            match parts.last_mut() {
+                _ if old.get(at..end) == Some(&new[at..end]) => {}
+                Some((start, bytes)) if *start + bytes.len() == at => *bytes = &new[*start..end],
+                _ => parts.push((at, &new[at..end])),
+            }
+        }
+        self.patch_string_parts(key, &parts)
+    }
+
+    /// Reads several strings at once. An absent key reads as an empty string.
+    pub fn strings<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<Vec<StringBytes<'_>>, CommandError> {
+        let live = keys.map(|key| Ok(self.string(key)?.map(|_| key)));
+        let live = live.collect::<Result<Vec<_>, CommandError>>()?;
+        let (shards, db) = (&*self.shards, self.db());
+        let find = |key: Option<&[u8]>| {
+            let table = &shards.get(shards.shard_of(key?))?.database(db).table;
+            string_of(table.get(shards.hash(key?), key?)?.value()).ok()
+        };
+        Ok(live.into_iter().map(|key| find(key).unwrap_or(StringRef::Bytes(b"")).bytes()).collect())
+    }
+
+    fn patch(
+        &mut self,
+        key: &[u8],
+        parts: &[(usize, impl AsRef<[u8]>)],
+    ) -> Result<usize, CommandError> {
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
-        check_length(offset, bytes.len(), max)?;
+        let parts = || parts.iter().map(|(offset, bytes)| (*offset, bytes.as_ref()));
+        parts().try_for_each(|(offset, bytes)| check_length(offset, bytes.len(), max))?;
         let (shard, hash) = self.shard_of(key);
         let known = shard.table(db).get(hash, key).is_some();
         if !known {
@@ -130,7 +188,9 @@ impl Space<'_> {
             entry.set_access(clock.fresh());
             shard.insert_entry(db, hash, entry);
         }
-        shard.before_patch(db, hash, key, offset..offset + bytes.len());
+        for (offset, bytes) in parts() {
+            shard.before_patch(db, hash, key, offset..offset + bytes.len());
+        }
         let Shard { databases, dice, .. } = &mut *shard;
         let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
             return Ok(0);
@@ -140,15 +200,23 @@ impl Space<'_> {
         }
         let before = entry.memory_bytes() as isize;
         let string = entry.raw_string_mut().ok_or(WRONG_TYPE)?;
-        let end = offset + bytes.len();
-        if string.len() < end {
-            string.resize(end);
+        for (offset, bytes) in parts() {
+            let end = offset + bytes.len();
+            if string.len() < end {
+                string.resize(end);
+            }
+            string[offset..end].copy_from_slice(bytes);
         }
-        string[offset..end].copy_from_slice(bytes);
         let (len, after) = (string.len(), entry.memory_bytes() as isize);
         shard.entry_grew(db, after - before);
         if !shard.effects.muted() {
-            shard.effects.begin(Kind::Patch, db, key).varint(offset as u64).bytes(bytes);
+            for (number, (offset, bytes)) in parts().enumerate() {
+                let effect = match number {
+                    0 => shard.effects.begin(Kind::Patch, db, key),
+                    _ => shard.effects.begin_same_key(Kind::Patch),
+                };
+                effect.varint(offset as u64).bytes(bytes);
+            }
         }
         shard.key_changed(db, hash, key);
         Ok(len)

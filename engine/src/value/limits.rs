@@ -6,6 +6,8 @@ pub struct EncodingLimits {
     pub hash_max_listpack_entries: usize,
     /// Longest field or value, in bytes.
     pub hash_max_listpack_value: usize,
+    /// Longest HyperLogLog in the sparse form.
+    pub hll_sparse_max_bytes: usize,
     pub set_max_intset_entries: usize,
     pub set_max_listpack_entries: usize,
     pub set_max_listpack_value: usize,
@@ -25,6 +27,7 @@ impl Default for EncodingLimits {
         Self {
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
+            hll_sparse_max_bytes: 3000,
             set_max_intset_entries: 512,
             set_max_listpack_entries: 128,
             set_max_listpack_value: 64,

@@ -20,7 +20,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("cluster-", "--nodes or --join form a cluster"),
     ("crash-", ""),
     ("dbfilename", "checkpoints take the place of dump.rdb"),
-    ("hll-", ""),
     ("ignore-warnings", ""),
     ("io-threads", "--cores says how many threads there are"),
     ("jemalloc-bg-thread", ""),

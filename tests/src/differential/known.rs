@@ -44,6 +44,30 @@ pub static KNOWN: &[Known] = &[
     },
     Known {
         versions: (ALWAYS, NEVER),
+        why: "BITCOUNT takes a start without an end, as in Valkey",
+        applies: |words, _, _| name(words) == "bitcount" && words.len() == 3,
+    },
+    Known {
+        versions: (ALWAYS, (7, 4)),
+        why: "BITCOUNT and BITPOS check their range before the key, as later versions do",
+        applies: |words, redis, ours| {
+            matches!(name(words).as_str(), "bitcount" | "bitpos")
+                && is(ours, "-ERR value is not an integer or out of range")
+                && (is(redis, ":0") || is(redis, ":-1") || redis.is_error())
+        },
+    },
+    Known {
+        versions: ((8, 0), NEVER),
+        why: "coordinates: Redis 8 prints the shortest text, 7 and Valkey print 17 decimals",
+        applies: |words, redis, ours| name(words).starts_with("geo") && near(redis, ours, 1e-16),
+    },
+    Known {
+        versions: (ALWAYS, NEVER),
+        why: "a number stays int where SETBIT or BITFIELD changes no bit of it",
+        applies: |words, redis, ours| is_encoding(words) && is(redis, "raw") && is(ours, "int"),
+    },
+    Known {
+        versions: (ALWAYS, NEVER),
         why: "embstr: a short string changed in place is raw; ours is not once it was moved or \
               copied. Redis 8 moreover counts the key in, ours is up to 44 bytes as in Redis 7",
         applies: |words, redis, ours| is_encoding(words) && is(redis, "raw") && is(ours, "embstr"),
@@ -191,14 +215,20 @@ fn same_until_nul(redis: &Node, ours: &Node, get: bool, limit: bool) -> bool {
 
 /// The same but for the way in which doubles are printed.
 fn same_doubles(redis: &Node, ours: &Node) -> bool {
+    near(redis, ours, 0.0)
+}
+
+fn near(redis: &Node, ours: &Node, margin: f64) -> bool {
     let double =
         |text: Option<&[u8]>| -> Option<f64> { std::str::from_utf8(text?).ok()?.parse().ok() };
     match (redis, ours) {
         (Node::Many(a, x), Node::Many(b, y)) => {
-            a == b && x.len() == y.len() && x.iter().zip(y).all(|(x, y)| same_doubles(x, y))
+            a == b && x.len() == y.len() && x.iter().zip(y).all(|(x, y)| near(x, y, margin))
         }
         _ if redis == ours => true,
-        _ => double(redis.text()).is_some_and(|x| double(ours.text()) == Some(x)),
+        _ => double(redis.text())
+            .zip(double(ours.text()))
+            .is_some_and(|(x, y)| x == y || (x - y).abs() <= margin),
     }
 }
 

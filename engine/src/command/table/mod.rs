@@ -4,10 +4,13 @@
 //! A new command is one row and one function. `row.rs` explains the notation.
 
 mod admin;
+mod bitmap;
 mod debug;
 mod generic;
+mod geo;
 mod hash;
 mod hash_expiry;
+mod hyperloglog;
 mod list;
 mod pubsub;
 mod redis;
@@ -36,6 +39,9 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
 static FAMILIES: &[&[CommandSpec]] = &[
     generic::COMMANDS,
     string::COMMANDS,
+    bitmap::COMMANDS,
+    hyperloglog::COMMANDS,
+    geo::COMMANDS,
     hash::COMMANDS,
     hash_expiry::COMMANDS,
     list::COMMANDS,

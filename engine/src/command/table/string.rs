@@ -1,7 +1,7 @@
 //! Rows of the command table: strings.
 
 use super::row::commands;
-use crate::command::{lcs, string};
+use crate::command::{compare, lcs, string};
 
 commands! {
     "append" "key value" {
@@ -23,6 +23,26 @@ commands! {
         arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [STRING],
         keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::decrby), place: Primary,
+    }
+    "delex" "key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE \
+             ifdne-digest]:condition" {
+        summary: "Deletes a key, depending on its value or digest.",
+        group: "string", since: "8.4.0", cost: "O(N), N the length of the string",
+        arity: -2, flags: [WRITE FAST BRIEF], acl: [STRING],
+        keys: [one(1) [RW DELETE VARIABLE_FLAGS].flags_by(compare::delex_key_flags)],
+        run: Engine(compare::delex), place: Primary, frees: Something,
+    }
+    "delifeq" "key value" {
+        summary: "Deletes a string if it has this value.",
+        group: "string", since: "9.0.0", cost: "O(N), N the length of the string",
+        arity: 3, flags: [WRITE FAST BRIEF], acl: [STRING], keys: [one(1) [RM DELETE]],
+        run: Engine(compare::delifeq), place: Primary, frees: Something,
+    }
+    "digest" "key" {
+        summary: "Returns the XXH3 hash of a string.",
+        group: "string", since: "8.4.0", cost: "O(N), N the length of the string",
+        arity: 2, flags: [READONLY FAST], acl: [STRING], keys: [one(1) [RO ACCESS]],
+        run: Engine(compare::digest), place: Read,
     }
     "get" "key" {
         summary: "Returns a string.",
@@ -84,6 +104,15 @@ commands! {
         run: Engine(string::mset), place: Primary,
         tips: ["request_policy:multi_shard", "response_policy:all_succeeded"],
     }
+    "msetex" "numkeys:int (key value):data... [NX | XX]:condition [EX seconds:int | PX \
+              milliseconds:int | EXAT unix-time-seconds:unix-time | PXAT \
+              unix-time-milliseconds:unix-time | KEEPTTL]:expiration" {
+        summary: "Sets several strings with one condition and expiry.",
+        group: "string", since: "8.4.0", cost: "O(N), N the number of keys",
+        arity: -4, flags: [WRITE DENYOOM], acl: [STRING], keys: [counted(1, 2) [OW UPDATE]],
+        run: Engine(string::msetex), place: Primary,
+        tips: ["request_policy:multi_shard", "response_policy:all_succeeded"],
+    }
     "msetnx" "(key value):data..." {
         summary: "Sets several strings at once if none of the keys exists.",
         group: "string", since: "1.0.1", cost: "O(N), N the number of keys",
@@ -96,7 +125,8 @@ commands! {
         arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [STRING], keys: [one(1) [OW UPDATE]],
         run: Engine(string::psetex), place: Primary,
     }
-    "set" "key value [NX | XX]:condition [GET] [EX seconds:int | PX milliseconds:int | EXAT \
+    "set" "key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE \
+           ifdne-digest]:condition [GET] [EX seconds:int | PX milliseconds:int | EXAT \
            unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time | \
            KEEPTTL]:expiration" {
         summary: "Sets a string, with conditions and expiry.",

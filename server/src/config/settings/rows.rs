@@ -515,6 +515,7 @@ static PACKED: &[Setting] = &[
     packed!("hash-max-ziplist-entries", hash_max_listpack_entries, of "hash-max-listpack-entries"),
     packed!("hash-max-listpack-value", hash_max_listpack_value, "Longest value in one, in bytes"),
     packed!("hash-max-ziplist-value", hash_max_listpack_value, of "hash-max-listpack-value"),
+    packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, "Longest sparse HyperLogLog, in bytes"),
     packed_lists!("list-max-listpack-size"),
     packed_lists!("list-max-ziplist-size").second_name_of("list-max-listpack-size"),
     packed!("set-max-intset-entries", set_max_intset_entries, "Most members of a set of numbers"),

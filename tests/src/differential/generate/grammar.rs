@@ -116,6 +116,7 @@ pub fn spoil(words: &mut Words, random: &mut Random) {
             "rand",
             "scan",
             "setrange",
+            "setbit",
             "lset",
             "lrem",
             "rank",

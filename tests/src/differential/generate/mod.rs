@@ -6,10 +6,13 @@
 //! - `generic`, `strings`, `hashes`, `lists`, `sets`, `zsets`: the templates, family by family.
 //! - [`transactions`]: MULTI, WATCH and their kin around the others.
 
+mod bitmaps;
 mod generic;
+mod geo;
 pub mod grammar;
 mod hash_expiry;
 mod hashes;
+mod hyperloglogs;
 mod lists;
 mod sets;
 mod streams;
@@ -32,6 +35,12 @@ pub struct Family {
 static FAMILIES: &[&Family] = &[
     &generic::FAMILY,
     &strings::FAMILY,
+    &strings::COMPARE,
+    &strings::DELIFEQ,
+    &bitmaps::FAMILY,
+    &bitmaps::NEWER,
+    &hyperloglogs::FAMILY,
+    &geo::FAMILY,
     &hashes::FAMILY,
     &lists::FAMILY,
     &sets::FAMILY,
@@ -43,8 +52,14 @@ static FAMILIES: &[&Family] = &[
 ];
 
 /// The families that need more than Redis 7.0, with the first version to compare them with.
-const SINCE: &[(&str, (u32, u32))] =
-    &[("hash-expiry", (8, 2)), ("streams-8.2", (8, 2)), ("streams-8.6", (8, 6))];
+const SINCE: &[(&str, (u32, u32))] = &[
+    ("bitmaps-8.2", (8, 2)),
+    ("compare", (8, 4)),
+    ("delifeq", (9, 0)),
+    ("hash-expiry", (8, 2)),
+    ("streams-8.2", (8, 2)),
+    ("streams-8.6", (8, 6)),
+];
 
 /// The names of the families that a version of Redis has.
 pub fn families_of(version: (u32, u32)) -> Vec<String> {
@@ -101,6 +116,10 @@ pub fn family_step(random: &mut Random, family: &Family) -> Step {
 
 /// A look at a key whose time may be over as soon as it is set: Redis counts it until then.
 fn looks_after(words: &Words) -> Option<Words> {
+    if name(words) == "pfcount" && words.len() == 2 {
+        // Redis stores the count in the value, and Quoring does not. This makes it stale in both.
+        return Some(words!["SETRANGE", words[1].clone(), "8", b"\0\0\0\0\0\0\0\x80".to_vec()]);
+    }
     let absolute = |word: &Vec<u8>| matches!(lower(word).as_str(), "exat" | "pxat");
     let key = words.get(1).filter(|_| name(words) == "set" && words.iter().any(absolute))?;
     Some(words!["EXISTS", key.clone()])
@@ -111,6 +130,7 @@ fn probe(words: &Words) -> Option<Words> {
     let key = words.get(1).cloned();
     match (name(words).as_str(), key) {
         ("randomkey", _) => Some(words!["KEYS", "*"]),
+        ("pfcount", Some(key)) if words.len() == 2 => Some(words!["PFADD", key]),
         ("srandmember", Some(key)) => Some(words!["SMEMBERS", key]),
         ("hrandfield", Some(key)) => Some(words!["HGETALL", key]),
         ("zrandmember", Some(key)) => Some(words!["ZRANGE", key, "0", "-1", "WITHSCORES"]),

@@ -40,3 +40,35 @@ pub static FAMILY: Family = Family {
         (2, "del <key>"),
     ],
 };
+
+/// The digest is that of `2`.
+pub static COMPARE: Family = Family {
+    name: "compare",
+    letter: 's',
+    templates: &[
+        (4, "set <key> ( 1 | 2 | <value> )"),
+        (
+            8,
+            "set <key> ( 1 | 2 | <value> ) ( ( ifeq | ifne ) ( 1 | 2 | <value> ) | ( ifdeq | \
+             ifdne ) fb95a7322f5da314 ) { get | keepttl | ex <seconds> }",
+        ),
+        (
+            4,
+            "delex <key> [ ( ( ifeq | ifne ) ( 1 | 2 | <value> ) | ( ifdeq | ifdne ) \
+             fb95a7322f5da314 ) ]",
+        ),
+        (3, "digest <key>"),
+        (
+            5,
+            "msetex ( 1 | 2 <key> <value> | <count> ) <key> <value> { nx | xx | keepttl | ex \
+             <seconds> | px <millis> }",
+        ),
+    ],
+};
+
+/// Only Valkey has it.
+pub static DELIFEQ: Family = Family {
+    name: "delifeq",
+    letter: 's',
+    templates: &[(1, "set <key> ( 1 | 2 | <value> )"), (1, "delifeq <key> ( 1 | 2 | <value> )")],
+};

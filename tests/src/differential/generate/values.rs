@@ -11,6 +11,20 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "keys" => return push_keys(letter, random, out),
         "any" => any_key(random),
         "anys" => return (0..random.between(1, 4)).for_each(|_| out.push(any_key(random))),
+        "bit" if random.percent(85) => random.below(200).to_string().into_bytes(),
+        "bit" => text(random, &["#0", "#3", "3000", "0"], &["-1", "4294967296", "#", "#-1", "x"]),
+        "width" if random.percent(2) => text(random, &["u64", "i65", "i0", "U8"], &["", "i"]),
+        "width" => format!("{}{}", random.pick(&['i', 'u']), random.between(1, 64)).into_bytes(),
+        "amount" => (random.between(-500, 500) << random.below(54)).to_string().into_bytes(),
+        "crowd" => {
+            let first = random.below(1_000_000);
+            let elements = first..first + random.below(1200);
+            return out.extend(elements.map(|element| element.to_string().into_bytes()));
+        }
+        // Keys with no two members at one point: Redis leaves the order of those open.
+        "geo-key" => format!("g{}", random.below(3)).into_bytes(),
+        "point" => return push_point(random, out),
+        "length" => text(random, &["5", "60", "150.5", "400", "3000", "25000"], &["0", "-1", "x"]),
         "value" => value(random),
         "member" => member(random),
         "int" => integer(random),
@@ -76,6 +90,16 @@ fn any_key(random: &mut Random) -> Vec<u8> {
         2 => vec![b'k'; 300],
         3 => b"{h}0".to_vec(),
         _ => format!("{}{}", random.pick(&['s', 'h', 'l', 't', 'z']), random.below(5)).into_bytes(),
+    }
+}
+
+/// Longitude and latitude near one of a few places, some at the edges of the map.
+fn push_point(random: &mut Random, out: &mut Words) {
+    let place =
+        *random.pick(&[[13.0, 38.0], [0.0, 0.0], [178.01, -70.0], [-178.0, -70.0], [60.0, 83.06]]);
+    for degrees in place {
+        let degrees = degrees + random.between(-2_000_000, 2_000_000) as f64 / 1e6;
+        out.push(degrees.to_string().into_bytes());
     }
 }
 

@@ -1,0 +1,120 @@
+//! GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS family.
+
+use std::ops::Bound::{Excluded, Included};
+
+use super::area::Area;
+use super::grid::Point;
+use super::query::{Form, Order, Query};
+use super::{write_distance, write_point};
+use crate::args::Args;
+use crate::command::call::Call;
+use crate::command::zset_range::store;
+use crate::error::CommandResult;
+use crate::reply::Reply;
+use crate::value::ZSet;
+
+struct Found<'a> {
+    member: &'a [u8],
+    score: f64,
+    distance_m: f64,
+    /// Members at the same distance keep the order in which they were found.
+    number: usize,
+}
+
+pub fn geosearch(call: &mut Call<'_, '_>) -> CommandResult {
+    search(call, Form::Search)
+}
+
+pub fn geosearchstore(call: &mut Call<'_, '_>) -> CommandResult {
+    search(call, Form::SearchStore)
+}
+
+pub fn georadius(call: &mut Call<'_, '_>) -> CommandResult {
+    search(call, Form::Radius { by_member: false, may_store: true })
+}
+
+pub fn georadius_ro(call: &mut Call<'_, '_>) -> CommandResult {
+    search(call, Form::Radius { by_member: false, may_store: false })
+}
+
+pub fn georadiusbymember(call: &mut Call<'_, '_>) -> CommandResult {
+    search(call, Form::Radius { by_member: true, may_store: true })
+}
+
+pub fn georadiusbymember_ro(call: &mut Call<'_, '_>) -> CommandResult {
+    search(call, Form::Radius { by_member: true, may_store: false })
+}
+
+/// The position of GEORADIUS's target, if `option` names it. The last STORE or STOREDIST holds.
+pub fn target_position(args: Args<'_>, option: &str, mut at: usize) -> Option<usize> {
+    let mut target = None;
+    while at + 1 < args.len() {
+        if args.is(at, "store") || args.is(at, "storedist") {
+            target = args.is(at, option).then_some(at + 1);
+            at += 1;
+        }
+        at += 1;
+    }
+    target
+}
+
+fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
+    let (limits, hasher) = (&call.space.settings.encoding, call.space.shards.hasher());
+    let zset = call.space.zset(call.args.at(if form == Form::SearchStore { 2 } else { 1 }))?;
+    let mut query = Query::parse(call.args, form, zset)?;
+    let found = match zset.zip(query.shape.take()) {
+        Some((zset, shape)) => find(zset, &Area { center: query.center, shape }, &query),
+        None => Vec::new(),
+    };
+    let Some(target) = query.target else {
+        call.reply.array(found.len());
+        found.iter().for_each(|found| write_found(&mut call.reply, found, &query));
+        return Ok(());
+    };
+    let mut result = ZSet::new();
+    for Found { member, score, distance_m, .. } in found {
+        let score = if query.stores_distance { distance_m / query.unit_m } else { score };
+        result.set(member, score, limits, &hasher);
+    }
+    store(call, target, result)
+}
+
+fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<Found<'a>> {
+    let candidates = area.cells().into_iter().flat_map(|cell| {
+        let scores = cell.scores();
+        zset.range(zset.ranks_by_score(Included(scores.start), Excluded(scores.end)))
+    });
+    let inside = candidates.enumerate().filter_map(|(number, (member, score))| {
+        let distance_m = area.distance_m(Point::from_score(score))?;
+        Some(Found { member, score, distance_m, number })
+    });
+    let count = query.count.unwrap_or(usize::MAX);
+    let mut found: Vec<_> = inside.take(if query.any { count } else { usize::MAX }).collect();
+    let implied = (query.count.is_some() && !query.any).then_some(Order::NearestFirst);
+    let Some(order) = query.order.or(implied) else { return found };
+    // Distances are not negative, so their bits sort as they do.
+    let flip = if order == Order::FarthestFirst { u64::MAX } else { 0 };
+    let key = |found: &Found<'_>| (found.distance_m.to_bits() ^ flip, found.number);
+    if count < found.len() {
+        found.select_nth_unstable_by_key(count, key);
+        found.truncate(count);
+    }
+    found.sort_unstable_by_key(key);
+    found
+}
+
+fn write_found(reply: &mut Reply<'_>, found: &Found<'_>, query: &Query<'_>) {
+    if query.detail_count() > 0 {
+        reply.array(1 + query.detail_count());
+    }
+    reply.bulk(found.member);
+    if query.with_distance {
+        write_distance(reply, found.distance_m / query.unit_m);
+    }
+    if query.with_hash {
+        reply.integer(found.score as i64);
+    }
+    if query.with_point {
+        write_point(reply, Point::from_score(found.score));
+    }
+}

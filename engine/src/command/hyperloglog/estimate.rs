@@ -1,0 +1,104 @@
+//! The arithmetic of HyperLogLog: MurmurHash64A with Redis's seed, and Otmar Ertl's improved
+//! estimator, which Redis uses too.
+
+use super::{INDEX_BITS, REGISTER_COUNT, Registers};
+use crate::command::vector::vectorized;
+
+/// Bits of a hash that decide the rank.
+const TAIL_BITS: usize = 64 - INDEX_BITS;
+
+const SEED: u64 = 0xadc8_3b19;
+const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
+
+/// Registers counted side by side. Each counter sees 128 of them, so a byte holds its count.
+const LANES: usize = 128;
+
+/// The number of registers with each rank.
+pub struct Histogram(pub [u32; 64]);
+
+impl Histogram {
+    pub fn of(registers: &Registers) -> Histogram {
+        Histogram(count_ranks(registers))
+    }
+}
+
+vectorized! {
+    /// Makes a vector pass for each rank. Few ranks occur, so that beats one scalar pass.
+    fn count_ranks(registers: &Registers) -> [u32; 64] {
+        let (mut lowest, mut highest) = (u8::MAX, 0);
+        for rank in registers {
+            (lowest, highest) = (lowest.min(*rank), highest.max(*rank));
+        }
+        let mut counts = [0; 64];
+        for rank in lowest..=highest {
+            let mut lanes = [0_u8; LANES];
+            for row in registers.as_chunks::<LANES>().0 {
+                for (lane, register) in lanes.iter_mut().zip(row) {
+                    *lane += u8::from(*register == rank);
+                }
+            }
+            counts[usize::from(rank)] = lanes.iter().map(|lane| u32::from(*lane)).sum();
+        }
+        counts
+    }
+}
+
+/// The register that an element belongs to, and its rank there.
+pub fn observe(element: &[u8]) -> (usize, u8) {
+    let hash = murmur(element);
+    let zeros = (hash >> INDEX_BITS).trailing_zeros().min(TAIL_BITS as u32);
+    (hash as usize % REGISTER_COUNT, zeros as u8 + 1)
+}
+
+fn murmur(bytes: &[u8]) -> u64 {
+    let spread = |word: u64| word.wrapping_mul(MULTIPLIER);
+    let fold = |word: u64| word ^ word >> 47;
+    let (words, rest) = bytes.as_chunks();
+    let mut hash = SEED ^ spread(bytes.len() as u64);
+    for word in words {
+        hash = spread(hash ^ spread(fold(spread(u64::from_le_bytes(*word)))));
+    }
+    if !rest.is_empty() {
+        hash = spread(hash ^ rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
+    }
+    fold(spread(fold(hash)))
+}
+
+/// The estimated number of distinct elements.
+pub fn estimate(Histogram(counts): &Histogram) -> i64 {
+    let all = REGISTER_COUNT as f64;
+    let saturated = all * tau(1.0 - f64::from(counts[TAIL_BITS + 1]) / all);
+    let ranked = counts[1..=TAIL_BITS].iter();
+    let sum = ranked.rfold(saturated, |sum, count| (sum + f64::from(*count)) / 2.0);
+    let sum = sum + all * sigma(f64::from(counts[0]) / all);
+    (std::f64::consts::LOG2_E / 2.0 * all * all / sum).round() as i64
+}
+
+/// The correction for empty registers: x + Σ x^(2^k) · 2^(k-1) over k ≥ 1.
+fn sigma(x: f64) -> f64 {
+    if x == 1.0 {
+        return f64::INFINITY;
+    }
+    let powers = std::iter::successors(Some(x * x), |power| Some(power * power));
+    series(x, powers.zip(0..).map(|(power, k)| power * 2_f64.powi(k)))
+}
+
+/// The correction for saturated registers: (1 - x - Σ (1 - x^(2^-k))² · 2^-k over k ≥ 1) / 3.
+fn tau(x: f64) -> f64 {
+    if x == 0.0 {
+        return 0.0;
+    }
+    let roots = std::iter::successors(Some(x.sqrt()), |root| Some(root.sqrt()));
+    series(1.0 - x, roots.zip(1..).map(|(root, k)| -(1.0 - root).powi(2) / 2_f64.powi(k))) / 3.0
+}
+
+/// Adds terms until they no longer change the sum.
+fn series(mut sum: f64, terms: impl Iterator<Item = f64>) -> f64 {
+    for term in terms {
+        if sum + term == sum {
+            break;
+        }
+        sum += term;
+    }
+    sum
+}
