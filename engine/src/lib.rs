@@ -7,6 +7,7 @@
 //! - [`value`]: how strings and collections lie in memory; [`table`]: the hash table under them.
 //! - [`effect`]: changes as they stand in the log; [`image`]: whole values as bytes;
 //!   [`checkpoint`]: a shard at one index, written while it changes.
+//! - [`rdb`]: values and files in Redis's format.
 //! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: the small parts.
 //! - [`settings`]: what an operator can set; [`limits`]: what nobody can.
 
@@ -22,6 +23,7 @@ pub mod image;
 pub mod keyspace;
 pub mod limits;
 pub mod number;
+pub mod rdb;
 pub mod reply;
 pub mod rng;
 pub mod settings;

@@ -79,7 +79,7 @@ pub fn replay(lines: &[Line], address: SocketAddr) -> Result<Vec<Line>> {
 }
 
 /// A command's words: separated by spaces, `"…"` where a word has some, with `\xNN` and the like.
-fn words(command: &str) -> Result<Words> {
+pub(crate) fn words(command: &str) -> Result<Words> {
     let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
     if !server::resp::inline::split_words(command.as_bytes(), &mut bytes, &mut ranges) {
         bail!("unbalanced quotes: {command}");

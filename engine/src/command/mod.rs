@@ -6,6 +6,7 @@
 //!   [`set`] with [`set_store`], [`hash_expiry`], [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
+//! - [`dump`]: values to and from other servers.
 //! - [`memory`], [`debug`]: what keys cost and how they lie in memory.
 //! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a command in process, and the law of effects. For tests only.
@@ -15,6 +16,7 @@ pub mod bitmap;
 pub mod call;
 pub mod compare;
 pub mod debug;
+pub mod dump;
 pub mod expiry;
 pub mod generic;
 pub mod geo;

@@ -17,6 +17,13 @@ const MINUTES_MASK: u32 = 0xffff;
 const COUNTER_NEW: u32 = 5;
 const COUNTER_MAX: u32 = 255;
 
+/// The use of a key on the server that it comes from.
+#[derive(Clone, Copy, Debug)]
+pub enum Usage {
+    IdleSeconds(u64),
+    Frequency(u8),
+}
+
 /// The moment of a command, in the form that entries keep.
 #[derive(Clone, Copy, Debug)]
 pub struct AccessClock {
@@ -53,6 +60,19 @@ impl AccessClock {
         match self.lfu {
             None => self.seconds,
             Some(lfu) => lfu.minutes << 8 | COUNTER_NEW,
+        }
+    }
+
+    /// Of a key that is restored now. A usage of the other kind of policy is ignored.
+    pub fn restored(self, usage: Usage) -> u32 {
+        match (self.lfu, usage) {
+            (None, Usage::IdleSeconds(idle_s)) => {
+                // Half the range, so that the oldest key does not wrap around to new in a second.
+                let idle_s = idle_s.min(u64::from(SECONDS_MASK / 2)) as u32;
+                self.seconds.wrapping_sub(idle_s) & SECONDS_MASK
+            }
+            (Some(lfu), Usage::Frequency(counter)) => lfu.minutes << 8 | u32::from(counter),
+            _ => self.fresh(),
         }
     }
 

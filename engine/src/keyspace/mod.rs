@@ -30,6 +30,7 @@ pub mod string;
 pub mod timers;
 pub mod touched;
 pub mod update;
+mod usage;
 pub mod waiters;
 pub mod watched;
 pub mod zset;

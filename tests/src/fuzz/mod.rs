@@ -2,7 +2,9 @@
 //! on the one before, so a case's seed is all that is needed to repeat it.
 //!
 //! - [`resp`]: the parser of what clients send. [`recovery`]: the recovery of a core's log.
+//! - [`rdb`]: payloads of RESTORE, and RDB files.
 
+pub mod rdb;
 pub mod recovery;
 pub mod resp;
 
@@ -19,8 +21,12 @@ pub struct Fuzzer {
     pub case: fn(seed: u64),
 }
 
-pub const FUZZERS: &[Fuzzer] =
-    &[Fuzzer { name: "resp", case: resp::case }, Fuzzer { name: "recovery", case: recovery::case }];
+pub const FUZZERS: &[Fuzzer] = &[
+    Fuzzer { name: "resp", case: resp::case },
+    Fuzzer { name: "recovery", case: recovery::case },
+    Fuzzer { name: "restore", case: rdb::restore_case },
+    Fuzzer { name: "rdb-file", case: rdb::file_case },
+];
 
 /// How much to run.
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use tools::ctl::{log, nodes, status, token, verify};
+use tools::ctl::{import, log, nodes, status, token, verify};
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]
@@ -27,6 +27,13 @@ enum Action {
         /// Show keys and values whole
         #[arg(long)]
         full: bool,
+    },
+    /// Load the keys of an RDB file into a running server
+    Import {
+        #[command(flatten)]
+        options: import::Options,
+        #[command(flatten)]
+        at: At,
     },
     /// Say how a running server is
     Status {
@@ -159,6 +166,9 @@ fn main() -> ExitCode {
             server.port = port.unwrap_or(server.port);
             status::print(&server, &mut out)
         }),
+        Action::Import { options, at } => {
+            at.server().and_then(|server| import::import(&options, &server, &mut out))
+        }
         Action::Ready(at) => at.server().and_then(|server| status::ready(&server, &mut out)),
         Action::Init(at) => at.server().and_then(|server| nodes::init(&server, &mut out)),
         Action::Nodes(at) => tell(at, &["NODES"], &mut out),

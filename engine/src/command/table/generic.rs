@@ -1,7 +1,7 @@
 //! Rows of the command table: keys of any type.
 
 use super::row::commands;
-use crate::command::{expiry, generic, scan, sort};
+use crate::command::{dump, expiry, generic, scan, sort};
 
 const BY_OR_GET: &str = "For the optional BY/GET keyword. It is marked 'unknown' because the key \
                          names derive from the content of the key we sort";
@@ -22,6 +22,12 @@ commands! {
         arity: -2, flags: [WRITE BRIEF], acl: [KEYSPACE], keys: [rest(1) [RM DELETE]],
         run: Engine(generic::del), place: Primary, frees: Something,
         tips: ["request_policy:multi_shard", "response_policy:agg_sum"],
+    }
+    "dump" "key" {
+        summary: "Returns a value in Redis's serialized form.",
+        group: "generic", since: "2.6.0", cost: "O(N), N the size of the value",
+        arity: 2, flags: [READONLY], acl: [KEYSPACE], keys: [one(1) [RO ACCESS]],
+        run: Engine(dump::dump), place: Read, tips: ["nondeterministic_output"],
     }
     "exists" "key..." {
         summary: "Counts which of the keys exist.",
@@ -172,6 +178,14 @@ commands! {
         arity: 3, flags: [WRITE FAST], acl: [KEYSPACE],
         keys: [one(1) [RW ACCESS DELETE], one(2) [OW INSERT]],
         run: Engine(generic::renamenx), place: Primary, frees: Nothing,
+    }
+    "restore" "key ttl:int serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:int] [FREQ \
+               frequency:int]" {
+        summary: "Creates a key from a payload of DUMP.",
+        group: "generic", since: "2.6.0", cost: "O(N), N the size of the value",
+        arity: -4, flags: [WRITE DENYOOM BRIEF], acl: [KEYSPACE DANGEROUS],
+        keys: [one(1) [OW UPDATE]],
+        run: Engine(dump::restore), place: Primary,
     }
     "scan" "cursor:int [MATCH pattern] [COUNT count:int] [TYPE type]" {
         summary: "Walks over the keys in slices.",

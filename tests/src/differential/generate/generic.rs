@@ -6,6 +6,8 @@ pub static FAMILY: Family = Family {
     name: "generic",
     letter: '*',
     templates: &[
+        (4, "restore <key> ( 0 | 0 | 900000000 ) <payload> replace { absttl | freq <count> }"),
+        (1, "restore <key> 0 <payload>"),
         (6, "del <anys>"),
         (3, "unlink <anys>"),
         (4, "exists <anys>"),

@@ -117,6 +117,7 @@ pub fn spoil(words: &mut Words, random: &mut Random) {
             "scan",
             "setrange",
             "setbit",
+            "restore",
             "lset",
             "lrem",
             "rank",

@@ -16,6 +16,13 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "width" if random.percent(2) => text(random, &["u64", "i65", "i0", "U8"], &["", "i"]),
         "width" => format!("{}{}", random.pick(&['i', 'u']), random.between(1, 64)).into_bytes(),
         "amount" => (random.between(-500, 500) << random.below(54)).to_string().into_bytes(),
+        "payload" => {
+            // A string, or a list or set of one element, in a version that every Redis reads.
+            let head: &[u8] = random.pick::<&[u8]>(&[&[0], &[1, 1], &[2, 1]]);
+            let mut payload = [head, &[1, b'0' + random.below(20) as u8]].concat();
+            engine::rdb::seal(&mut payload, 9);
+            payload
+        }
         "crowd" => {
             let first = random.below(1_000_000);
             let elements = first..first + random.below(1200);

@@ -1,0 +1,83 @@
+//! The construction of a value from the items of its RDB encoding.
+
+use super::input::Input;
+use super::walk::{Item, walk};
+use super::{Encoding, Result, require};
+use crate::hash::Hasher64;
+use crate::keyspace::Value;
+use crate::number::parse_i64;
+use crate::value::expiring_hash::ExpiringHash;
+use crate::value::limits::EncodingLimits;
+use crate::value::list::End;
+use crate::value::stream::Edit;
+use crate::value::{Hash, List, Set, ZSet};
+
+/// Reads and checks one value, in the form that `limits` ask for. `None` for an empty collection.
+pub fn build(
+    input: &mut Input<'_>,
+    encoding: Encoding,
+    limits: &EncodingLimits,
+    hasher: &Hasher64,
+) -> Result<Option<Value>> {
+    if encoding.is_stream() {
+        // Shared fields let a short input stand for a huge stream, so it is checked first.
+        walk(&mut input.clone(), encoding, &mut |_| Ok(()))?;
+    }
+    let (mut value, mut deadlines) = (None, Vec::new());
+    walk(input, encoding, &mut |item| {
+        if let Item::Field { name, deadline_ms: Some(at_ms), .. } = item {
+            deadlines.push((name.to_vec(), at_ms));
+        }
+        let added = add(value.get_or_insert_with(|| begin(item)), item, limits, hasher);
+        require(added, "element: repeated or out of order")
+    })?;
+    Ok(match value {
+        Some(Value::Hash(fields)) if !deadlines.is_empty() => {
+            let mut hash = Box::new(ExpiringHash::new(fields));
+            for (name, at_ms) in deadlines {
+                require(hash.set_deadline(&name, at_ms, limits, hasher), "deadline of a field")?;
+            }
+            Some(Value::ExpiringHash(hash))
+        }
+        value => value,
+    })
+}
+
+fn begin(first: Item<'_>) -> Value {
+    match first {
+        Item::String(text) => {
+            parse_i64(text).map_or_else(|| Value::Raw(text.into()), Value::Integer)
+        }
+        Item::ListElement(_) => Value::List(List::new()),
+        Item::SetMember(_) => Value::Set(Set::new()),
+        Item::Scored(..) => Value::ZSet(ZSet::new()),
+        Item::Field { .. } => Value::Hash(Hash::new()),
+        Item::Stream(_) => Value::Stream(Box::default()),
+    }
+}
+
+/// Returns whether the item is new and in order.
+fn add(value: &mut Value, item: Item<'_>, limits: &EncodingLimits, hasher: &Hasher64) -> bool {
+    match (value, item) {
+        (_, Item::String(_)) => true,
+        (Value::List(list), Item::ListElement(element)) => {
+            list.push(End::Tail, element, limits);
+            true
+        }
+        (Value::Set(set), Item::SetMember(member)) => set.add(member, limits, hasher),
+        (Value::ZSet(zset), Item::Scored(member, score)) => {
+            let len = zset.len();
+            zset.set(member, score, limits, hasher);
+            zset.len() > len
+        }
+        (Value::Hash(hash), Item::Field { name, value, .. }) => {
+            hash.set(name, value, limits, hasher)
+        }
+        (Value::Stream(stream), Item::Stream(edit)) => {
+            let repeated =
+                matches!(edit, Edit::SetGroup { group, .. } if stream.group(group).is_some());
+            !repeated && stream.apply(edit, limits).is_some()
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,100 @@
+//! The records of an RDB file.
+
+use std::borrow::Cow;
+
+use super::input::Input;
+use super::{Encoding, RdbError, Result, is_known, kind};
+
+const SLOT_SIZES: u8 = 244;
+const FUNCTIONS: u8 = 245;
+const MODULE_STATE: u8 = 247;
+const IDLE_TIME: u8 = 248;
+const FREQUENCY: u8 = 249;
+const PROPERTY: u8 = 250;
+const TABLE_SIZES: u8 = 251;
+const EXPIRY_MS: u8 = 252;
+const EXPIRY_S: u8 = 253;
+const DATABASE: u8 = 254;
+const END: u8 = 255;
+
+const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Record<'a> {
+    /// The following keys are in this database.
+    Database(u64),
+    /// The value follows in the input.
+    Key { name: Cow<'a, [u8]>, expires_at_ms: Option<i64>, encoding: Encoding },
+    /// A key whose value only a module can read. The value is skipped.
+    ModuleKey(Cow<'a, [u8]>),
+    /// A library of functions.
+    Functions,
+    /// The checksum, if the writer made one, covers all bytes before its own eight.
+    End { checksum: Option<u64> },
+}
+
+/// Reads the start of a file and returns its version.
+pub fn header(input: &mut Input<'_>) -> Result<u16> {
+    let bytes = input.take(9)?;
+    let digits = bytes.strip_prefix(b"REDIS").or(bytes.strip_prefix(b"VALKEY"));
+    match digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok()) {
+        Some(version) if is_known(version) => Ok(version),
+        Some(version) => Err(RdbError::UnknownVersion(version)),
+        None => Err(RdbError::Malformed("header: this is no RDB file")),
+    }
+}
+
+/// Reads the next record. Hints and statistics before it are skipped.
+pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
+    let mut expires_at_ms = None;
+    loop {
+        match input.byte()? {
+            EXPIRY_MS => expires_at_ms = Some(input.signed(8)?),
+            EXPIRY_S => expires_at_ms = Some(input.signed(4)? * 1000),
+            IDLE_TIME => skip_lengths(input, 1)?,
+            TABLE_SIZES => skip_lengths(input, 2)?,
+            SLOT_SIZES => skip_lengths(input, 3)?,
+            FREQUENCY => input.byte().map(drop)?,
+            PROPERTY => drop((input.string()?, input.string()?)),
+            MODULE_STATE => skip_module_data(input)?,
+            DATABASE => return input.length().map(Record::Database),
+            FUNCTIONS => return input.string().map(|_| Record::Functions),
+            END if version < FIRST_VERSION_WITH_CHECKSUM => {
+                return Ok(Record::End { checksum: None });
+            }
+            END => {
+                return Ok(Record::End {
+                    checksum: Some(input.unsigned(8)?).filter(|sum| *sum != 0),
+                });
+            }
+            kind::MODULE => {
+                let name = input.string()?;
+                return skip_module_data(input).map(|()| Record::ModuleKey(name));
+            }
+            kind @ ..=kind::STREAM_5 => {
+                let encoding = Encoding { kind, version };
+                return Ok(Record::Key { name: input.string()?, expires_at_ms, encoding });
+            }
+            kind => return Err(RdbError::UnknownType(kind)),
+        }
+    }
+}
+
+fn skip_lengths(input: &mut Input<'_>, count: usize) -> Result<()> {
+    (0..count).try_for_each(|_| input.length().map(drop))
+}
+
+/// A module's id, then tagged integers, floats, doubles and strings up to a zero.
+fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
+    skip_lengths(input, 1)?;
+    loop {
+        match input.length()? {
+            0 => return Ok(()),
+            1 | 2 => skip_lengths(input, 1)?,
+            3 => input.take(4).map(drop)?,
+            4 => input.take(8).map(drop)?,
+            5 => input.string().map(drop)?,
+            _ => return Err(RdbError::Malformed("data of a module")),
+        }
+    }
+}

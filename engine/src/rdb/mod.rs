@@ -1,0 +1,136 @@
+//! RDB, the format of Redis's files and of DUMP's payloads. `FORMAT.md` lists the encodings.
+//!
+//! - [`input`]: lengths and strings; `packed`: the containers inside strings.
+//! - [`walk`], with `stream`: a value of any encoding as a sequence of items.
+//! - `build`: items into a value; `write`: a value into the encodings of Redis 7.2.
+//! - [`file`](mod@file): the records of a file.
+//!
+//! Invariant: a count or length in the input never reserves memory. Only decoded content does.
+
+mod build;
+pub mod file;
+pub mod input;
+mod packed;
+mod stream;
+pub mod walk;
+mod write;
+
+use crc::{CRC_64_REDIS, Crc, Table};
+
+pub use build::build;
+pub use write::dump;
+
+/// The checksum of payloads and files.
+pub static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+const REDIS_7_2: u16 = 11;
+const REDIS_7_4: u16 = 12;
+const REDIS_8_8: u16 = 14;
+const VALKEY_9: u16 = 80;
+
+/// The type bytes.
+mod kind {
+    pub const STRING: u8 = 0;
+    pub const LIST: u8 = 1;
+    pub const SET: u8 = 2;
+    pub const ZSET_TEXT: u8 = 3;
+    pub const HASH: u8 = 4;
+    pub const ZSET: u8 = 5;
+    pub const MODULE: u8 = 7;
+    pub const HASH_ZIPMAP: u8 = 9;
+    pub const LIST_ZIPLIST: u8 = 10;
+    pub const SET_INTSET: u8 = 11;
+    pub const ZSET_ZIPLIST: u8 = 12;
+    pub const HASH_ZIPLIST: u8 = 13;
+    pub const LIST_ZIPLISTS: u8 = 14;
+    pub const STREAM_1: u8 = 15;
+    pub const HASH_LISTPACK: u8 = 16;
+    pub const ZSET_LISTPACK: u8 = 17;
+    pub const LIST_NODES: u8 = 18;
+    pub const STREAM_2: u8 = 19;
+    pub const SET_LISTPACK: u8 = 20;
+    pub const STREAM_3: u8 = 21;
+    /// Valkey 9 and the release candidates of Redis 7.4 lay it out differently.
+    pub const HASH_DEADLINES: u8 = 22;
+    pub const HASH_TRIPLES_1: u8 = 23;
+    pub const HASH_DELAYS: u8 = 24;
+    pub const HASH_TRIPLES_2: u8 = 25;
+    pub const STREAM_4: u8 = 26;
+    pub const STREAM_5: u8 = 27;
+
+    pub const STREAMS: [u8; 5] = [STREAM_1, STREAM_2, STREAM_3, STREAM_4, STREAM_5];
+}
+
+/// The layout of a value: its type byte, in a version of the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Encoding {
+    pub kind: u8,
+    pub version: u16,
+}
+
+impl Encoding {
+    pub fn is_string(self) -> bool {
+        self.kind == kind::STRING
+    }
+
+    pub fn is_stream(self) -> bool {
+        kind::STREAMS.contains(&self.kind)
+    }
+}
+
+/// A reason to refuse the input. [`input::Input::offset`] tells the place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RdbError {
+    /// At least so many more bytes are needed.
+    Truncated {
+        missing_bytes: u64,
+    },
+    /// The named part is invalid.
+    Malformed(&'static str),
+    UnknownType(u8),
+    UnknownVersion(u16),
+    /// The content is larger than the reader's budget.
+    TooLarge,
+}
+
+impl std::fmt::Display for RdbError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            RdbError::Truncated { .. } => write!(f, "the data ends early"),
+            RdbError::Malformed(part) => write!(f, "invalid {part}"),
+            RdbError::UnknownType(kind) => write!(f, "type {kind} is not supported"),
+            RdbError::UnknownVersion(version) => write!(f, "version {version} is not supported"),
+            RdbError::TooLarge => write!(f, "the value is too large"),
+        }
+    }
+}
+
+impl std::error::Error for RdbError {}
+
+pub type Result<T> = std::result::Result<T, RdbError>;
+
+/// Makes a payload of a type byte and a value, by appending version and checksum.
+pub fn seal(bytes: &mut Vec<u8>, version: u16) {
+    bytes.extend(version.to_le_bytes());
+    bytes.extend(CHECKSUM.checksum(bytes).to_le_bytes());
+}
+
+/// The encoding and the value of a payload; `None` if its version or checksum is wrong.
+pub fn unseal(payload: &[u8]) -> Option<(Encoding, &[u8])> {
+    let (summed, checksum) = payload.split_last_chunk()?;
+    let (bytes, version) = summed.split_last_chunk()?;
+    let ((&kind, value), version) = (bytes.split_first()?, u16::from_le_bytes(*version));
+    (is_known(version) && CHECKSUM.checksum(summed) == u64::from_le_bytes(*checksum))
+        .then_some((Encoding { kind, version }, value))
+}
+
+fn is_known(version: u16) -> bool {
+    version <= REDIS_8_8 || version == VALKEY_9
+}
+
+fn require(holds: bool, part: &'static str) -> Result<()> {
+    if holds { Ok(()) } else { Err(RdbError::Malformed(part)) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,149 @@
+//! Streams in RDB, read as the edits that build them. A node is a listpack:
+//!
+//! ```text
+//! node  := live  deleted  count  count × field  0  entry*
+//! entry := flags  ms - base  seq - base  (count × value | n  n × (field value))  elements
+//! ```
+
+use std::collections::BTreeMap;
+
+use super::input::Input;
+use super::packed::{Container, Packed};
+use super::walk::{Item, Visit, counted};
+use super::{RdbError, Result, kind, require};
+use crate::value::stream::{Delivery, Edit, Element, Id, Idempotence, Sequence, UNKNOWN, Words};
+
+/// The flags of an entry.
+const DELETED: i64 = 1;
+pub const SHARED_FIELDS: i64 = 2;
+
+const NODE: &str = "node of a stream";
+const PENDING: &str = "pending entry";
+
+type Unclaimed = BTreeMap<Id, Delivery>;
+
+pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
+    let mut len = 0;
+    counted(input, |input| node(input, visit).map(|live| len += live))?;
+    require(input.length()? == len, "length of a stream")?;
+    let (last_id, mut max_deleted_id, mut entries_added) = (id(input)?, Id::ZERO, len);
+    if kind >= kind::STREAM_2 {
+        // The first id follows from the entries.
+        (_, max_deleted_id, entries_added) = (id(input)?, id(input)?, input.length()?);
+    }
+    require((len..=i64::MAX as u64).contains(&entries_added), "counter of a stream")?;
+    visit(Item::Stream(Edit::SetCounters { last_id, max_deleted_id, entries_added }))?;
+    counted(input, |input| group(input, kind, visit))?;
+    if kind >= kind::STREAM_4 { idempotence(input, visit) } else { Ok(()) }
+}
+
+/// Returns the number of entries that are not deleted.
+fn node(input: &mut Input<'_>, visit: Visit<'_>) -> Result<u64> {
+    let base = <[u8; 16]>::try_from(&*input.string()?).map_err(|_| RdbError::Malformed(NODE))?;
+    let (base, bytes) = (Id::from(u128::from_be_bytes(base)), input.string()?);
+    let mut node = Packed::open(Container::Listpack, &bytes)?;
+    let (announced, shared_count) = ([node.integer()?, node.integer()?], node.integer()?);
+    let (mut shared, mut own, mut values) = (Vec::new(), Vec::new(), Vec::new());
+    (0..shared_count).try_for_each(|_| node.word().map(|field| field.put(&mut shared)))?;
+    require(node.integer()? == 0, NODE)?;
+    let (mut live, mut deleted) = (0, 0);
+    while node.has_more()? {
+        let flags = node.integer()?;
+        let ms = base.ms.wrapping_add_signed(node.integer()?);
+        let id = Id { ms, seq: base.seq.wrapping_add_signed(node.integer()?) };
+        let shares = flags & SHARED_FIELDS != 0;
+        let count = if shares { shared_count } else { node.integer()? };
+        own.clear();
+        values.clear();
+        for _ in 0..count {
+            if !shares {
+                node.word()?.put(&mut own);
+            }
+            node.word()?.put(&mut values);
+        }
+        require(
+            count > 0 && node.integer()? == if shares { 3 + count } else { 4 + 2 * count },
+            NODE,
+        )?;
+        if flags & DELETED != 0 {
+            deleted += 1;
+            continue;
+        }
+        live += 1;
+        input.expand(if shares { shared.len() as u64 } else { 0 })?;
+        let fields = Words::new(if shares { &shared } else { &own });
+        visit(Item::Stream(Edit::Add { id, fields, values: Words::new(&values) }))?;
+    }
+    require([live, deleted] == announced, NODE).map(|()| live as u64)
+}
+
+fn group(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
+    let (group, last_id) = (&*input.string()?, id(input)?);
+    let entries_read = if kind >= kind::STREAM_2 { input.length()? as i64 } else { UNKNOWN };
+    require(entries_read >= UNKNOWN, "counter of a group")?;
+    visit(Item::Stream(Edit::SetGroup { group, last_id, entries_read }))?;
+    let mut unclaimed = Unclaimed::new();
+    counted(input, |input| {
+        let delivery =
+            Delivery { id: raw_id(input)?, at_ms: time_ms(input)?, count: input.length()? };
+        require(unclaimed.insert(delivery.id, delivery).is_none(), PENDING)
+    })?;
+    let mut set_consumer = |consumer: &[u8], seen_ms, active_ms, claimed: &[u8]| {
+        let deliveries = Sequence::new(claimed);
+        visit(Item::Stream(Edit::SetConsumer { group, consumer, seen_ms, active_ms, deliveries }))
+    };
+    counted(input, |input| {
+        let (name, seen_ms) = (input.string()?, time_ms(input)?);
+        let active_ms = if kind >= kind::STREAM_3 { time_ms(input)? } else { seen_ms };
+        set_consumer(&name, seen_ms, active_ms, &claim(input, &mut unclaimed)?)
+    })?;
+    // XNACK leaves entries without an owner. The consumer with the empty name takes them.
+    let ownerless = if kind >= kind::STREAM_5 { claim(input, &mut unclaimed)? } else { Vec::new() };
+    if !ownerless.is_empty() {
+        set_consumer(b"", 0, UNKNOWN, &ownerless)?;
+    }
+    require(unclaimed.is_empty(), PENDING)
+}
+
+/// Reads a list of ids and packs their deliveries.
+fn claim(input: &mut Input<'_>, unclaimed: &mut Unclaimed) -> Result<Vec<u8>> {
+    let mut claimed = Vec::new();
+    counted(input, |input| {
+        let delivery = unclaimed.remove(&raw_id(input)?).ok_or(RdbError::Malformed(PENDING));
+        delivery.map(|delivery| delivery.put(&mut claimed))
+    })?;
+    Ok(claimed)
+}
+
+fn idempotence(input: &mut Input<'_>, visit: Visit<'_>) -> Result<()> {
+    let (duration_s, len_max, default) = (input.length()?, input.length()?, Idempotence::default());
+    let in_range = |bound| (1..=u64::from(u32::MAX)).contains(&bound);
+    require(in_range(duration_s) && in_range(len_max), "bound of idempotent ids")?;
+    let counters = |added, duplicates| {
+        Item::Stream(Edit::SetIdempotence { duration_s, len_max, added, duplicates })
+    };
+    counted(input, |input| {
+        visit(counters(0, 0))?;
+        let producer = &*input.string()?;
+        counted(input, |input| {
+            visit(Item::Stream(Edit::Remember { producer, name: &input.string()?, id: id(input)? }))
+        })
+    })?;
+    let (added, duplicates) = (input.length()?, input.length()?);
+    require(i64::try_from(added | duplicates).is_ok(), "counter of a stream")?;
+    let unused = (duration_s, len_max, added) == (default.duration_s, default.len_max, 0);
+    if unused { Ok(()) } else { visit(counters(added, duplicates)) }
+}
+
+fn time_ms(input: &mut Input<'_>) -> Result<i64> {
+    let at_ms = input.signed(8)?;
+    require(at_ms >= UNKNOWN, "time in a group").map(|()| at_ms)
+}
+
+fn id(input: &mut Input<'_>) -> Result<Id> {
+    Ok(Id { ms: input.length()?, seq: input.length()? })
+}
+
+fn raw_id(input: &mut Input<'_>) -> Result<Id> {
+    Ok(Id { ms: input.big_endian(8)?, seq: input.big_endian(8)? })
+}

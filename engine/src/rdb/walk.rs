@@ -1,0 +1,143 @@
+//! A value in any encoding, read as a sequence of items.
+
+use super::input::Input;
+use super::packed::Container::{self, Intset, Listpack, Ziplist, Zipmap};
+use super::packed::Packed;
+use super::{Encoding, RdbError, Result, VALKEY_9, kind, require, stream};
+use crate::number::parse_f64;
+use crate::value::expiring_hash::DEADLINE_MS_MAX;
+use crate::value::stream::Edit;
+
+/// The kinds of a list's nodes.
+const PLAIN_NODE: u64 = 1;
+const PACKED_NODE: u64 = 2;
+
+/// A part of a value. All items of one value are of the same variant.
+#[derive(Clone, Copy, Debug)]
+pub enum Item<'a> {
+    String(&'a [u8]),
+    ListElement(&'a [u8]),
+    SetMember(&'a [u8]),
+    /// The score is not NaN.
+    Scored(&'a [u8], f64),
+    Field {
+        name: &'a [u8],
+        value: &'a [u8],
+        deadline_ms: Option<i64>,
+    },
+    Stream(Edit<'a>),
+}
+
+pub type Visit<'v> = &'v mut dyn FnMut(Item<'_>) -> Result<()>;
+
+/// Reads one value. It checks the layout; duplicates and the order of ids are left to the visitor.
+pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Result<()> {
+    match encoding.kind {
+        kind::STRING => visit(Item::String(&input.string()?)),
+        kind::LIST => counted(input, |input| visit(Item::ListElement(&input.string()?))),
+        kind::LIST_ZIPLIST => packed(input, Ziplist, list_element, visit),
+        kind::LIST_ZIPLISTS => counted(input, |input| packed(input, Ziplist, list_element, visit)),
+        kind::LIST_NODES => counted(input, |input| match input.length()? {
+            PLAIN_NODE => visit(Item::ListElement(&input.string()?)),
+            PACKED_NODE => packed(input, Listpack, list_element, visit),
+            _ => Err(RdbError::Malformed("node of a list")),
+        }),
+        kind::SET => counted(input, |input| visit(Item::SetMember(&input.string()?))),
+        kind::SET_INTSET => packed(input, Intset, set_member, visit),
+        kind::SET_LISTPACK => packed(input, Listpack, set_member, visit),
+        kind::ZSET | kind::ZSET_TEXT => {
+            counted(input, |input| visit(Item::Scored(&input.string()?, score(input, encoding)?)))
+        }
+        kind::ZSET_ZIPLIST => packed(input, Ziplist, scored_member, visit),
+        kind::ZSET_LISTPACK => packed(input, Listpack, scored_member, visit),
+        kind::HASH | kind::HASH_DEADLINES | kind::HASH_DELAYS => hash_table(input, encoding, visit),
+        kind::HASH_ZIPMAP => packed(input, Zipmap, pair, visit),
+        kind::HASH_ZIPLIST => packed(input, Ziplist, pair, visit),
+        kind::HASH_LISTPACK => packed(input, Listpack, pair, visit),
+        kind::HASH_TRIPLES_1 => packed(input, Listpack, triple, visit),
+        kind::HASH_TRIPLES_2 => input.take(8).and_then(|_| packed(input, Listpack, triple, visit)),
+        kind if encoding.is_stream() => stream::walk(input, kind, visit),
+        kind => Err(RdbError::UnknownType(kind)),
+    }
+}
+
+/// Reads a count, and so many parts. Each part takes input, which bounds the loop.
+pub(super) fn counted(
+    input: &mut Input<'_>,
+    mut part: impl FnMut(&mut Input<'_>) -> Result<()>,
+) -> Result<()> {
+    (0..input.length()?).try_for_each(|_| part(input))
+}
+
+fn packed(
+    input: &mut Input<'_>,
+    container: Container,
+    item: fn(&mut Packed<'_>, Visit<'_>) -> Result<()>,
+    visit: Visit<'_>,
+) -> Result<()> {
+    let bytes = input.string()?;
+    let mut packed = Packed::open(container, &bytes)?;
+    while packed.has_more()? {
+        item(&mut packed, visit)?;
+    }
+    Ok(())
+}
+
+fn list_element(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
+    visit(Item::ListElement(&packed.text()?))
+}
+
+fn set_member(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
+    visit(Item::SetMember(&packed.text()?))
+}
+
+fn scored_member(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
+    visit(Item::Scored(&packed.text()?, valid_score(parse_f64(&packed.text()?))?))
+}
+
+fn pair(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
+    visit(Item::Field { name: &packed.text()?, value: &packed.text()?, deadline_ms: None })
+}
+
+fn triple(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
+    let (name, value) = (&packed.text()?, &packed.text()?);
+    visit(Item::Field { name, value, deadline_ms: deadline(packed.integer()?, 0)? })
+}
+
+fn hash_table(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Result<()> {
+    let expires = encoding.kind != kind::HASH;
+    let time_follows = expires && encoding.version == VALKEY_9;
+    let earliest_ms = if encoding.kind == kind::HASH_DELAYS { input.signed(8)? } else { 1 };
+    counted(input, |input| {
+        let delay = if expires && !time_follows { input.length()? } else { 0 };
+        let (name, value) = (&input.string()?, &input.string()?);
+        let at_ms = match delay {
+            _ if time_follows => input.signed(8)?,
+            0 => -1,
+            _ => earliest_ms.saturating_add_unsigned(delay - 1),
+        };
+        visit(Item::Field { name, value, deadline_ms: deadline(at_ms, -1)? })
+    })
+}
+
+/// Valkey allows deadlines beyond the year 10889. They are moved there.
+fn deadline(at_ms: i64, none: i64) -> Result<Option<i64>> {
+    require(at_ms >= none, "deadline of a field")?;
+    Ok((at_ms != none).then_some(at_ms.min(DEADLINE_MS_MAX)))
+}
+
+fn score(input: &mut Input<'_>, encoding: Encoding) -> Result<f64> {
+    if encoding.kind == kind::ZSET {
+        return valid_score(Some(f64::from_bits(input.unsigned(8)?)));
+    }
+    valid_score(match input.unsigned(1)? {
+        255 => Some(f64::NEG_INFINITY),
+        254 => Some(f64::INFINITY),
+        253 => None,
+        len => parse_f64(input.take(len)?),
+    })
+}
+
+fn valid_score(score: Option<f64>) -> Result<f64> {
+    score.filter(|score| !score.is_nan()).ok_or(RdbError::Malformed("score"))
+}

@@ -1,0 +1,111 @@
+//! RDB: payloads of real servers, damaged and sealed again, for RESTORE and inside a file.
+//!
+//! Nothing may panic. A refused payload leaves no key. An accepted one takes bounded memory, obeys
+//! the law of effects, comes back from its own DUMP, and bears the commands of its type.
+
+use std::sync::LazyLock;
+
+use engine::command::testing::Fixture;
+use engine::rdb::file::{self, Record};
+use engine::rdb::input::Input;
+use engine::rdb::{self, walk::walk};
+
+use crate::differential::random::Random;
+use crate::transcript::words;
+
+/// Bytes that mean something in lengths and containers.
+const MARKERS: &[u8] = &[0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0x81, 0xc0, 0xc3, 0xf0, 0xf4, 0xfe, 0xff];
+
+/// LZF expands 88 times at most, and an element has some overhead.
+const MEMORY_PER_BYTE_MAX: usize = 256;
+
+const USES: &str = "APPEND k x; LPOP k 2; SPOP k 2; ZPOPMAX k 2; HGETALL k; HDEL k a; \
+                    XINFO STREAM k FULL; XINFO CONSUMERS k g; XPENDING k g - + 9; XADD k * f v; \
+                    XREADGROUP GROUP g c STREAMS k >; XREADGROUP GROUP g c STREAMS k 0; \
+                    XAUTOCLAIM k g d 0 0; XTRIM k MAXLEN 1; XINFO GROUPS k; DUMP k; DEL k";
+
+static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let lines = include_str!("../../transcripts/payloads.txt").lines();
+    let commands = lines.filter_map(|line| words(line.strip_prefix("> RESTORE ")?).ok());
+    commands
+        .map(|mut words| words.remove(2))
+        .filter(|payload| rdb::unseal(payload).is_some())
+        .collect()
+});
+
+pub fn restore_case(seed: u64) {
+    let mut random = Random::new(seed);
+    let (mut payload, version) = sample(&mut random, b"");
+    damage(&mut payload, &mut random);
+    rdb::seal(&mut payload, version);
+    let mut fixture = Fixture::new(1);
+    if fixture.run_words(&[b"RESTORE", b"k", b"0", &payload]) != b"+OK\r\n" {
+        return fixture.check(&[("DBSIZE", ":0\r\n")]);
+    }
+    let usage = fixture.run("MEMORY USAGE k")[1..].trim().parse().unwrap_or(0);
+    assert!(usage <= MEMORY_PER_BYTE_MAX * payload.len(), "{usage} bytes");
+    let reply = fixture.run_words(&[b"DUMP", b"k"]);
+    let dumped = reply.splitn(2, |byte| *byte == b'\n').nth(1);
+    // The key is gone if all its fields have expired.
+    if let Some(dumped) = dumped.and_then(|rest| rest.strip_suffix(b"\r\n")) {
+        assert_eq!(fixture.run_words(&[b"RESTORE", b"copy", b"0", dumped]), b"+OK\r\n");
+    }
+    USES.split(';').for_each(|line| drop(fixture.run(line)));
+}
+
+/// A part of a file reads as the whole does, or asks for more. The import relies on that.
+pub fn file_case(seed: u64) {
+    const RECORDS: &[&[u8]] = &[
+        b"\xfa\x01a\xc0\x40",
+        b"\xfe\x01\xfb\x02\x00",
+        b"\xfc12345678\xf8\x05",
+        b"\xfd1234\xf9\x05",
+        b"\xf5\x01f",
+        b"\x07\x01m\x09\x02\x01\x05\x01s\x031234\x00",
+    ];
+    let mut random = Random::new(seed);
+    let (key, version) = sample(&mut random, b"\x01k");
+    let header = format!("REDIS{version:04}");
+    let end = b"\xff\0\0\0\0\0\0\0\0";
+    let (first, second) = (*random.pick(RECORDS), *random.pick(RECORDS));
+    let mut bytes = [header.as_bytes(), first, &key, second, &key, end].concat();
+    assert_eq!(read_file(&bytes), Ok(()));
+    damage(&mut bytes, &mut random);
+    let (whole, part) = (read_file(&bytes), read_file(&bytes[..random.below(bytes.len())]));
+    assert!(part == whole || matches!(part, Err(rdb::RdbError::Truncated { missing_bytes: 1.. })));
+}
+
+fn read_file(bytes: &[u8]) -> rdb::Result<()> {
+    let mut input = Input::new(bytes, u64::MAX);
+    let version = file::header(&mut input)?;
+    loop {
+        match file::record(&mut input, version)? {
+            Record::Key { encoding, .. } => walk(&mut input, encoding, &mut |_| Ok(()))?,
+            Record::End { .. } => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+/// The type byte of a payload, `key` and its value; and its version.
+fn sample(random: &mut Random, key: &[u8]) -> (Vec<u8>, u16) {
+    let payload: &Vec<u8> = random.pick(&PAYLOADS);
+    let (encoding, value) = rdb::unseal(payload).expect("only sound payloads are kept");
+    ([&[encoding.kind], key, value].concat(), encoding.version)
+}
+
+fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
+    for _ in 0..random.between(1, 3) {
+        let at = random.below(bytes.len());
+        match random.below(8) {
+            0 if at > 0 => drop(bytes.remove(at)),
+            1 => bytes.insert(at, random.next_u64() as u8),
+            2 => {
+                let huge = (u64::MAX >> random.below(3)).to_be_bytes();
+                bytes.splice(at..=at, [0x81].into_iter().chain(huge));
+            }
+            3 | 4 => bytes[at] = *random.pick(MARKERS),
+            _ => bytes[at] ^= 1 << random.below(8),
+        }
+    }
+}

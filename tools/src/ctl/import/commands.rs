@@ -1,0 +1,127 @@
+//! The commands that make one key of the file.
+//!
+//! A small value is one RESTORE. A large one is sent element by element: that keeps the server's
+//! turns short, and no limit on the size of a command applies.
+
+use anyhow::{Context, Result};
+use engine::keyspace::Value;
+use engine::number::format_double;
+use engine::rdb::input::Input;
+use engine::rdb::walk::{Item, walk};
+use engine::rdb::{self, Encoding};
+use engine::value::limits::EncodingLimits;
+use engine::value::stream::{Edit, Stream, Word};
+
+use super::pipeline::Pipeline;
+
+/// A RESTORE of this size takes the server some milliseconds.
+const WHOLE_BYTES_MAX: usize = 512 * 1024;
+
+pub struct Key<'a> {
+    pub name: &'a [u8],
+    pub expires_at_ms: Option<i64>,
+    pub encoding: Encoding,
+    pub value: &'a [u8],
+}
+
+impl Key<'_> {
+    pub fn send(&self, expanded_bytes: u64, pipeline: &mut Pipeline) -> Result<()> {
+        // For RESTORE, 0 means that the key never expires.
+        let at_ms = self.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
+        let at_ms = at_ms.as_deref().map(str::as_bytes);
+        let is_small = self.value.len() as u64 + expanded_bytes <= WHOLE_BYTES_MAX as u64;
+        if is_small && (at_ms.is_some() || !self.encoding.is_string()) {
+            let mut payload = [&[self.encoding.kind], self.value].concat();
+            rdb::seal(&mut payload, self.encoding.version);
+            return self.restore(&payload, at_ms, pipeline);
+        }
+        if self.encoding.is_stream() {
+            self.restore(&self.groups()?, None, pipeline)?;
+        } else if !self.encoding.is_string() {
+            pipeline.send(&[b"DEL", self.name])?;
+        }
+        self.for_items(|item| self.send_item(item, pipeline))?;
+        at_ms.map_or(Ok(()), |at_ms| pipeline.send(&[b"PEXPIREAT", self.name, at_ms]))
+    }
+
+    fn restore(&self, payload: &[u8], at_ms: Option<&[u8]>, pipeline: &mut Pipeline) -> Result<()> {
+        pipeline.send(&[
+            b"RESTORE",
+            self.name,
+            at_ms.unwrap_or(b"0"),
+            payload,
+            b"REPLACE",
+            b"ABSTTL",
+        ])
+    }
+
+    /// The payload of a stream with its groups and without its entries.
+    fn groups(&self) -> Result<Vec<u8>> {
+        let mut stream = Box::<Stream>::default();
+        self.for_items(|item| {
+            if let Item::Stream(edit @ (Edit::SetGroup { .. } | Edit::SetConsumer { .. })) = item {
+                stream.apply(edit, &EncodingLimits::default()).context("the file has changed")?;
+            }
+            Ok(())
+        })?;
+        Ok(rdb::dump(Value::Stream(stream).view()))
+    }
+
+    fn for_items(&self, mut visit: impl FnMut(Item<'_>) -> Result<()>) -> Result<()> {
+        let mut outcome = Ok(());
+        walk(&mut Input::new(self.value, u64::MAX), self.encoding, &mut |item| {
+            if outcome.is_ok() {
+                outcome = visit(item);
+            }
+            Ok(())
+        })?;
+        outcome
+    }
+
+    fn send_item(&self, item: Item<'_>, pipeline: &mut Pipeline) -> Result<()> {
+        let key = self.name;
+        match item {
+            Item::String(text) => {
+                let mut parts = text.chunks(WHOLE_BYTES_MAX);
+                pipeline.send(&[b"SET", key, parts.next().unwrap_or_default()])?;
+                parts.try_for_each(|part| pipeline.send(&[b"APPEND", key, part]))
+            }
+            Item::ListElement(element) => pipeline.send(&[b"RPUSH", key, element]),
+            Item::SetMember(member) => pipeline.send(&[b"SADD", key, member]),
+            Item::Scored(member, score) => {
+                pipeline.send(&[b"ZADD", key, format_double(score).as_bytes(), member])
+            }
+            Item::Field { name, value, deadline_ms } => {
+                pipeline.send(&[b"HSET", key, name, value])?;
+                let Some(at_ms) = deadline_ms.map(|at_ms| at_ms.to_string()) else { return Ok(()) };
+                pipeline.send(&[b"HPEXPIREAT", key, at_ms.as_bytes(), b"FIELDS", b"1", name])
+            }
+            Item::Stream(edit) => self.send_edit(edit, pipeline),
+        }
+    }
+
+    fn send_edit(&self, edit: Edit<'_>, pipeline: &mut Pipeline) -> Result<()> {
+        let mut pairs = Vec::new();
+        let (command, arguments) = match edit {
+            Edit::Add { id, fields, values } => {
+                pairs.extend(
+                    fields.iter().zip(values.iter()).flat_map(<[_; 2]>::from).map(Word::to_vec),
+                );
+                ("XADD", id.to_string())
+            }
+            Edit::SetCounters { last_id, max_deleted_id, entries_added } => (
+                "XSETID",
+                format!("{last_id} ENTRIESADDED {entries_added} MAXDELETEDID {max_deleted_id}"),
+            ),
+            Edit::SetIdempotence { duration_s, len_max, .. } => {
+                ("XCFGSET", format!("IDMP-DURATION {duration_s} IDMP-MAXSIZE {len_max}"))
+            }
+            // The groups are there already. No command brings idempotent ids.
+            _ => return Ok(()),
+        };
+        let mut words = vec![command.as_bytes(), self.name];
+        words
+            .extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
+        pipeline.send(&words)
+    }
+}

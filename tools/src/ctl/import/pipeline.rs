@@ -1,0 +1,124 @@
+//! The connection of an import. It keeps a bounded number of commands under way.
+
+use std::collections::VecDeque;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use engine::reply::{Protocol, Reply};
+
+use crate::ctl::status::Server;
+
+const BATCH_BYTES: usize = 128 * 1024;
+
+/// Enough to keep the server busy while its log is written.
+const UNANSWERED_COUNT_MAX: usize = 16 * 1024;
+const UNANSWERED_BYTES_MAX: u64 = 16 << 20;
+
+/// A server may hold writes back while it makes room in its log.
+const ANSWER_WAIT: Duration = Duration::from_secs(120);
+
+/// Replies are statuses, numbers, ids and errors.
+const LINE_BYTES_MAX: u64 = 4096;
+
+pub struct Pipeline {
+    stream: BufReader<TcpStream>,
+    batch: Vec<u8>,
+    line: Vec<u8>,
+    /// For each command without a reply, the offset of its key in the file.
+    unanswered: VecDeque<u64>,
+    key_offset: u64,
+    database: u64,
+    megabytes_per_second: Option<NonZeroU32>,
+    next_batch_at: Instant,
+}
+
+impl Pipeline {
+    pub fn open(
+        server: &Server,
+        megabytes_per_second: Option<NonZeroU32>,
+        key_offset: u64,
+    ) -> Result<Pipeline> {
+        let stream = TcpStream::connect((server.host.as_str(), server.port))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(ANSWER_WAIT))?;
+        stream.set_write_timeout(Some(ANSWER_WAIT))?;
+        let mut pipeline = Pipeline {
+            stream: BufReader::new(stream),
+            batch: Vec::new(),
+            line: Vec::new(),
+            unanswered: VecDeque::new(),
+            key_offset,
+            database: 0,
+            megabytes_per_second,
+            next_batch_at: Instant::now(),
+        };
+        if let Some(password) = &server.password {
+            pipeline.send(&[b"AUTH", password.as_bytes()])?;
+        }
+        pipeline.finish().map(|()| pipeline)
+    }
+
+    /// The server has acknowledged all keys before this offset.
+    pub fn done_offset(&self) -> u64 {
+        self.unanswered.front().copied().unwrap_or(self.key_offset)
+    }
+
+    pub fn begin_key(&mut self, offset: u64, database: u64) -> Result<()> {
+        self.key_offset = offset;
+        if std::mem::replace(&mut self.database, database) != database {
+            // If SELECT failed unnoticed, keys would go to the wrong database.
+            self.send(&[b"SELECT", database.to_string().as_bytes()])?;
+            self.finish()?;
+        }
+        Ok(())
+    }
+
+    pub fn send(&mut self, words: &[&[u8]]) -> Result<()> {
+        let mut command = Reply::new(&mut self.batch, Protocol::Resp2);
+        command.array(words.len());
+        words.iter().for_each(|word| command.bulk(word));
+        self.unanswered.push_back(self.key_offset);
+        if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush(UNANSWERED_COUNT_MAX) }
+    }
+
+    /// Waits for all replies.
+    pub fn finish(&mut self) -> Result<()> {
+        self.flush(0)
+    }
+
+    fn flush(&mut self, count_max: usize) -> Result<()> {
+        if let Some(rate) = self.megabytes_per_second {
+            std::thread::sleep(self.next_batch_at.saturating_duration_since(Instant::now()));
+            self.next_batch_at =
+                Instant::now() + Duration::from_micros(self.batch.len() as u64) / rate.get();
+        }
+        self.stream.get_mut().write_all(&self.batch).context("sending to the server")?;
+        self.batch.clear();
+        while self.unanswered.len() > count_max
+            || self.key_offset - self.done_offset() > UNANSWERED_BYTES_MAX
+        {
+            self.read_reply()
+                .with_context(|| format!("the key at offset {}", self.done_offset()))?;
+            self.unanswered.pop_front();
+        }
+        Ok(())
+    }
+
+    fn read_reply(&mut self) -> Result<()> {
+        match self.read_line()? {
+            [b'+' | b':', ..] => Ok(()),
+            [b'$', ..] | b"*1" => self.read_line().map(drop),
+            other => bail!("the server says: {}", other.escape_ascii()),
+        }
+    }
+
+    fn read_line(&mut self) -> Result<&[u8]> {
+        self.line.clear();
+        let read = self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line);
+        ensure!(read.context("no answer")? > 0, "the server closed the connection");
+        Ok(self.line.trim_ascii_end())
+    }
+}

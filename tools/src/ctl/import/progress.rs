@@ -1,0 +1,51 @@
+//! The note from which an import resumes: one line with the file's checksum, the server, and the
+//! offset before which all keys are acknowledged. An older note only repeats some work.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use crate::ctl::status::Server;
+
+/// Bytes of the file between two notes.
+const STEP_BYTES: u64 = 4 << 20;
+
+pub struct Progress {
+    path: PathBuf,
+    /// The line up to the offset.
+    subject: String,
+    saved_offset: u64,
+}
+
+impl Progress {
+    pub fn new(path: PathBuf, checksum: u64, server: &Server) -> Progress {
+        let subject = format!("{checksum:016x} {}:{} ", server.host, server.port);
+        Progress { path, subject, saved_offset: 0 }
+    }
+
+    pub fn load(&self) -> Result<u64> {
+        let text = std::fs::read_to_string(&self.path).unwrap_or_default();
+        let offset = text.strip_prefix(&self.subject).and_then(|rest| rest.trim().parse().ok());
+        let path = self.path.display();
+        offset.with_context(|| {
+            format!("{path} has no progress of this file and server; --replace starts over")
+        })
+    }
+
+    pub fn advance(&mut self, offset: u64) -> Result<()> {
+        if offset < self.saved_offset + STEP_BYTES { Ok(()) } else { self.save(offset) }
+    }
+
+    pub fn save(&mut self, offset: u64) -> Result<()> {
+        self.saved_offset = offset;
+        let mut draft = self.path.clone().into_os_string();
+        draft.push(".new");
+        std::fs::write(&draft, format!("{}{offset}\n", self.subject))
+            .and_then(|()| std::fs::rename(&draft, &self.path))
+            .with_context(|| format!("cannot write {} (see --progress-file)", self.path.display()))
+    }
+
+    pub fn remove(self) -> Result<()> {
+        std::fs::remove_file(&self.path).with_context(|| self.path.display().to_string())
+    }
+}

@@ -1,0 +1,148 @@
+//! `quoring-ctl import` with the real server.
+#![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
+
+use std::process::Command;
+
+use engine::command::testing::Fixture;
+use engine::rdb;
+use tempfile::TempDir;
+use tests::harness::{Client, Server, Value};
+
+/// Files that real servers saved after the commands of `SCRIPT`.
+const FILES: [&[u8]; 2] =
+    [include_bytes!("data/redis-8.8.rdb"), include_bytes!("data/valkey-9.1.rdb")];
+const SCRIPT: &str = include_str!("data/script.txt");
+
+struct Target {
+    client: Client,
+    server: Server,
+    directory: TempDir,
+}
+
+impl Target {
+    fn start() -> Target {
+        let directory = tempfile::tempdir().unwrap();
+        let flags = ["--cores", "2", "--enable-debug-command", "yes"];
+        let server = Server::start(&directory.path().join("data"), &flags).unwrap();
+        Target { client: server.client().unwrap(), server, directory }
+    }
+
+    fn run(&mut self, line: &str) -> Value {
+        let reply = self.client.run(line).unwrap();
+        assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
+        reply
+    }
+
+    /// The digest of the data, which is deleted.
+    fn take_digest(&mut self) -> Value {
+        let digest = self.run("DEBUG DIGEST");
+        self.run("FLUSHALL");
+        digest
+    }
+
+    #[track_caller]
+    fn import(&self, bytes: &[u8], flags: &[&str], code: i32, says: &str) {
+        let path = self.directory.path().join("dump.rdb");
+        std::fs::write(&path, bytes).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quoring-ctl"));
+        command.args(["import", "--at", &self.server.address().to_string()]).arg(path).args(flags);
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(code) && text.contains(says), "{text}");
+    }
+}
+
+fn file_of(records: &[u8]) -> Vec<u8> {
+    let mut bytes = [b"REDIS0012", records, b"\xff"].concat();
+    bytes.extend(rdb::CHECKSUM.checksum(&bytes).to_le_bytes());
+    bytes
+}
+
+/// The payload of the key `k` after these commands.
+fn payload_of(script: &str) -> Vec<u8> {
+    let mut fixture = Fixture::new(1);
+    script.split(';').for_each(|line| assert!(!fixture.run(line).starts_with('-')));
+    let reply = fixture.run_words(&[b"DUMP", b"k"]);
+    reply[reply.iter().position(|byte| *byte == b'\n').unwrap() + 1..reply.len() - 2].to_vec()
+}
+
+fn record_of(name: u8, payload: &[u8]) -> Vec<u8> {
+    let (encoding, value) = rdb::unseal(payload).unwrap();
+    [&[encoding.kind, 1, name], value].concat()
+}
+
+#[test]
+fn files_of_real_servers_give_the_data_of_their_commands() {
+    let mut target = Target::start();
+    SCRIPT.lines().for_each(|line| drop(target.run(line)));
+    target.import(FILES[0], &[], 2, "the server has keys");
+    let expected = target.take_digest();
+    for file in FILES {
+        target.import(file, &[], 0, "imported 9 keys");
+        target.import(file, &["--replace", "--rate", "1"], 0, "imported 9 keys");
+        assert_eq!(target.take_digest(), expected);
+    }
+}
+
+#[test]
+fn a_damaged_or_unsupported_file_loads_nothing() {
+    let mut target = Target::start();
+    for at in (0..FILES[0].len()).step_by(23) {
+        let mut bytes = FILES[0].to_vec();
+        bytes[at] ^= 0x41;
+        target.import(&bytes, &[], 1, "refused at offset");
+        target.import(&bytes[..at], &[], 1, "ends early");
+    }
+    target.import(&file_of(b"\0\x01a\x01b\x02\x01s\x02\x01x\x01x"), &[], 1, "offset 22");
+    target.import(FILES[0], &["--check"], 0, "is sound");
+    let mixed = file_of(b"\xf5\x01f\x07\x01m\x09\x05\x01s\0\0\x01a\x01b\xfe\x10\0\x01c\x01d");
+    target.import(&mixed, &[], 1, "3 unsupported");
+    assert_eq!(target.run("DBSIZE"), Value::Integer(0));
+    target.import(&mixed, &["--skip-unsupported"], 0, "imported 1 keys");
+}
+
+#[test]
+fn large_values_arrive_in_parts_as_restore_makes_them() {
+    const AT_MS: i64 = 4_000_000_000_000;
+    let (mut target, mut records) = (Target::start(), Vec::new());
+    let scripts = [
+        "SET k LONG",
+        "RPUSH k a LONG 5",
+        "SADD k a LONG",
+        "ZADD k -inf a 0.1 LONG",
+        "HSET k a 1; HEXPIREAT k 4000000000 FIELDS 1 a; HSET k b LONG",
+        "XADD k 1 a 1; XADD k 2 a 2; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >; \
+         XDEL k 2; XADD k 3 b LONG",
+    ];
+    for (name, script) in (b'a'..).zip(scripts) {
+        let payload = payload_of(&script.replace("LONG", &"x".repeat(600_000)));
+        records.extend([&[0xfc][..], &AT_MS.to_le_bytes(), &record_of(name, &payload)].concat());
+        let (name, len) = (char::from(name), payload.len());
+        let head = format!("*5\r\n$7\r\nRESTORE\r\n$1\r\n{name}\r\n$13\r\n{AT_MS}\r\n${len}\r\n");
+        target
+            .client
+            .send_raw(&[head.as_bytes(), &payload, b"\r\n$6\r\nABSTTL\r\n"].concat())
+            .unwrap();
+        assert_eq!(target.client.read().unwrap(), Value::ok());
+    }
+    let expected = target.take_digest();
+    target.run("MSET a old b old f old");
+    target.import(&file_of(&records), &["--replace"], 0, "imported 6 keys");
+    assert_eq!(target.take_digest(), expected);
+}
+
+#[test]
+fn an_interrupted_import_resumes_at_the_key_that_failed() {
+    let mut target = Target::start();
+    let long = record_of(b'b', &payload_of(&format!("SET k {}", "x".repeat(1_200_000))));
+    let file = file_of(&[b"\xfe\x03\0\x01a\x011", &long[..], b"\0\x01c\x013"].concat());
+    target.run("CONFIG SET proto-max-bulk-len 1048576");
+    target.import(&file, &[], 2, "offset 16: the server says: -ERR string exceeds");
+    target.run("CONFIG SET proto-max-bulk-len 2000000");
+    target.import(FILES[0], &["--resume"], 2, "no progress of this file");
+    target.import(&file, &["--resume"], 0, "imported 2 keys of 3");
+    target.run("SELECT 3");
+    assert_eq!(target.run("STRLEN b"), Value::Integer(1_200_000));
+    assert_eq!(target.run("DBSIZE"), Value::Integer(3));
+    assert!(!target.directory.path().join("dump.rdb.progress").exists());
+}
