@@ -12,6 +12,8 @@ mod hash;
 mod hash_expiry;
 mod hyperloglog;
 mod list;
+#[cfg(test)]
+mod page;
 mod pubsub;
 mod redis;
 mod row;
