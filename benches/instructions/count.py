@@ -148,11 +148,15 @@ class Server:
                 self.skip_reply()
             self.await_sleep()
 
+    def try_to_stop(self) -> bool:
+        """A single signal is now and then without effect, so each try sends one."""
+        self.process.send_signal(signal.SIGSTOP)
+        return ") T " in (self.core / "stat").read_text()
+
     def run_empty_turns(self) -> None:
         """A stop interrupts the core's wait. It then makes a turn without any input."""
         for _ in range(EMPTY_TURNS):
-            self.process.send_signal(signal.SIGSTOP)
-            os.waitpid(self.process.pid, os.WUNTRACED)
+            wait_for("the server to stop", self.try_to_stop)
             self.process.send_signal(signal.SIGCONT)
             self.await_sleep()
 
