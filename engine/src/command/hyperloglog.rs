@@ -111,8 +111,10 @@ pub fn pfdebug(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply.bulk(sparse::describe(text).as_bytes());
     } else if args.is(1, "todense") || args.is(1, "getreg") {
         let registers = registers_of(text)?;
-        let new = dense::pack(text, &registers);
-        call.space.rewrite_string(key, &new)?;
+        if is_sparse {
+            let new = dense::pack(text, &registers);
+            call.space.rewrite_string(key, &new)?;
+        }
         if args.is(1, "todense") {
             call.reply.flag(is_sparse);
         } else {

@@ -136,7 +136,7 @@ impl Space<'_> {
     }
 
     /// Makes the string `new` and keeps its expiry. Only the differences are logged, unless it
-    /// becomes shorter.
+    /// becomes shorter. For WATCH the key changes even without a difference.
     pub fn rewrite_string(&mut self, key: &[u8], new: &[u8]) -> CommandResult {
         self.check_room(key, new.len())?;
         let old = self.peek(key).map(|entry| string_of(entry.value())).transpose()?;
@@ -154,6 +154,8 @@ impl Space<'_> {
                 _ => parts.push((at, &new[at..end])),
             }
         }
+        let db = self.db();
+        self.shard_of(key).0.watched.changed(db, key);
         self.patch_string_parts(key, &parts)
     }
 

@@ -108,18 +108,29 @@ pub fn family_step(random: &mut Random, family: &Family) -> Step {
         _ => Kind::Plain,
     };
     let mut commands: Vec<Words> = probe(&words).into_iter().collect();
-    let looks = looks_after(&words);
+    let looks = looks_after(&words).or_else(|| evens_out(&words));
     commands.push(words);
     commands.extend(looks);
     Step { kind, commands }
 }
 
+/// A write that evens out a known difference in what a command leaves.
+fn evens_out(words: &Words) -> Option<Words> {
+    let has = |option| words.iter().any(|word| lower(word) == option);
+    match (name(words).as_str(), &words[1..]) {
+        // Redis stores the count in the value. This makes it stale in both servers.
+        ("pfcount", [key]) => {
+            Some(words!["SETRANGE", key.clone(), "8", i64::MIN.to_le_bytes().to_vec()])
+        }
+        // Redis makes these changes without failing a WATCH.
+        ("pfdebug", [_, key]) => Some(words!["PFMERGE", key.clone()]),
+        ("bitfield", [key, ..]) if has("fail") => Some(words!["APPEND", key.clone(), ""]),
+        _ => None,
+    }
+}
+
 /// A look at a key whose time may be over as soon as it is set: Redis counts it until then.
 fn looks_after(words: &Words) -> Option<Words> {
-    if name(words) == "pfcount" && words.len() == 2 {
-        // Redis stores the count in the value, and Quoring does not. This makes it stale in both.
-        return Some(words!["SETRANGE", words[1].clone(), "8", b"\0\0\0\0\0\0\0\x80".to_vec()]);
-    }
     let absolute = |word: &Vec<u8>| matches!(lower(word).as_str(), "exat" | "pxat");
     let key = words.get(1).filter(|_| name(words) == "set" && words.iter().any(absolute))?;
     Some(words!["EXISTS", key.clone()])

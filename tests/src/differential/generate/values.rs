@@ -23,6 +23,8 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
             engine::rdb::seal(&mut payload, 9);
             payload
         }
+        // Keys that no command of strings damages: Redis changes a damaged HyperLogLog halfway.
+        "hll-key" => format!("p{}", random.below(5)).into_bytes(),
         "crowd" => {
             let first = random.below(1_000_000);
             let elements = first..first + random.below(1200);
