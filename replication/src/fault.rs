@@ -37,6 +37,8 @@ pub enum Fault {
     VoidForgotten,
     /// A log whose newest segment is gone is taken for whole.
     SegmentsUnmissed,
+    /// A blocked XREAD reads `$` anew each time it is woken.
+    LastIdUnresolved,
     /// Checkpoints and logs of different times are taken together.
     TimesUnchecked,
     /// A client that said no more waits for a key nevertheless.
@@ -194,7 +196,7 @@ pub enum Fault {
 
 impl Fault {
     /// Of one node.
-    pub const ALL: [Fault; 24] = [
+    pub const ALL: [Fault; 25] = [
         Fault::ReplyBeforeSync,
         Fault::ReadUnreleased,
         Fault::DurableOutOfOrder,
@@ -219,6 +221,7 @@ impl Fault {
         Fault::WaitsAfterEnd,
         Fault::DropsAtEnd,
         Fault::SegmentsUnmissed,
+        Fault::LastIdUnresolved,
     ];
 
     /// Of one node, where a scenario of its own has to show them: a disk must do what no seed makes

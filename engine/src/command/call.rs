@@ -136,7 +136,7 @@ pub struct Call<'a, 'r> {
     pub reply: Reply<'r>,
     pub rng: &'a mut Rng,
     /// Set by a blocking command that found nothing; it has written no reply then.
-    pub block: Option<Block>,
+    pub block: Option<Box<Block>>,
 }
 
 /// What an engine command does with its call.

@@ -58,7 +58,7 @@ pub fn lmove(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn brpoplpush(call: &mut Call<'_, '_>) -> CommandResult {
     let timeout_ms = parse_timeout(call.args.at(3), call.space.now_ms())?;
     if !move_element(call, End::Tail, End::Head)? {
-        call.block = Some(wait_for_source(timeout_ms));
+        call.block = Some(Box::new(wait_for_source(timeout_ms)));
     }
     Ok(())
 }
@@ -67,7 +67,7 @@ pub fn blmove(call: &mut Call<'_, '_>) -> CommandResult {
     let (from, to) = (parse_end(call.args.at(3))?, parse_end(call.args.at(4))?);
     let timeout_ms = parse_timeout(call.args.at(5), call.space.now_ms())?;
     if !move_element(call, from, to)? {
-        call.block = Some(wait_for_source(timeout_ms));
+        call.block = Some(Box::new(wait_for_source(timeout_ms)));
     }
     Ok(())
 }
@@ -125,7 +125,7 @@ fn pop_first(call: &mut Call<'_, '_>, end: End) -> CommandResult {
         return drop_from(call, key, end, taken.len());
     }
     let keys = (1..last).collect();
-    call.block = Some(Block::for_any(keys, None, timeout_ms));
+    call.block = Some(Box::new(Block::for_any(keys, None, timeout_ms)));
     Ok(())
 }
 
@@ -141,7 +141,7 @@ pub fn blmpop(call: &mut Call<'_, '_>) -> CommandResult {
     let many = parse_many(call, 2)?;
     let timeout_ms = parse_timeout(call.args.at(1), call.space.now_ms())?;
     if let Some(keys) = pop_many(call, 2, many)? {
-        call.block = Some(Block::for_any(keys, Some(2), timeout_ms));
+        call.block = Some(Box::new(Block::for_any(keys, Some(2), timeout_ms)));
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ pub mod flag {
     pub const ALLOW_BUSY: u32 = 1 << 19;
 
     // The following flags are not Redis's, and clients do not see them.
-    /// The reply is a status or a number, whatever the keys hold.
+    /// The reply is a status, a number or an id, whatever the keys hold.
     pub const BRIEF: u32 = 1 << 23;
     /// As `BRIEF`, unless GET is among the options behind key and value.
     pub const BRIEF_WITHOUT_GET: u32 = 1 << 24;
@@ -296,7 +296,7 @@ impl CommandSpec {
         matches!(self.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))
     }
 
-    /// Whether the reply is a status or a number, whatever the keys hold.
+    /// Whether the reply is a status, a number or an id, whatever the keys hold.
     #[inline]
     pub fn answers_briefly(&self, args: Args<'_>) -> bool {
         self.has(flag::BRIEF)

@@ -105,7 +105,7 @@ fn pop_first_key(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
         return Ok(());
     }
     let keys = (1..last).collect();
-    call.block = Some(Block::for_any(keys, None, timeout_ms));
+    call.block = Some(Box::new(Block::for_any(keys, None, timeout_ms)));
     Ok(())
 }
 
@@ -121,7 +121,7 @@ pub fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
     let many = parse_many(call, 2)?;
     let timeout_ms = parse_timeout(call.args.at(1), call.space.now_ms())?;
     if let Some(keys) = pop_many(call, 2, many)? {
-        call.block = Some(Block::for_any(keys, Some(2), timeout_ms));
+        call.block = Some(Box::new(Block::for_any(keys, Some(2), timeout_ms)));
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use crate::value::limits::EncodingLimits;
 use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
 use super::touched::Touched;
-use super::waiters::{Awaited, Waiters};
+use super::waiters::Waiters;
 use super::watched::Watched;
 
 /// The keys of one database that lie in one shard.
@@ -122,6 +122,8 @@ pub struct Shard {
     pub(crate) walker: Option<Box<Walker>>,
     /// What the entries and tables of all databases take.
     data_bytes: usize,
+    /// Databases that have timers.
+    timed_databases: usize,
     garbage: Garbage,
 }
 
@@ -145,6 +147,7 @@ impl Shard {
             observed: 0,
             effects_before: 0,
             walker: None,
+            timed_databases: 0,
             garbage: Garbage::default(),
         }
     }
@@ -251,16 +254,16 @@ impl Shard {
         }
     }
 
-    /// Who is served by what a key holds, if its time is not over.
-    pub fn served_by(&self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> Option<Awaited> {
+    /// The value of a key, if its time is not over.
+    pub fn live_value(&self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> Option<ValueRef<'_>> {
         let entry = self.databases[usize::from(db)].table.get(hash, key)?;
         let alive = entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms);
-        Awaited::of(entry.value()).filter(|_| alive)
+        alive.then(|| entry.value())
     }
 
     /// Whether any key has an expiry, or a part that has one.
     pub fn has_volatile(&self) -> bool {
-        self.databases.iter().any(|database| database.volatile > 0 || database.timers.is_some())
+        self.timed_databases > 0 || self.databases.iter().any(|database| database.volatile > 0)
     }
 
     // The mutators' side.
@@ -349,11 +352,13 @@ impl Shard {
         self.stop_timer(db, key);
     }
 
-    /// Makes a change and counts the memory that it takes or frees.
+    /// Changes the timers of a database, and counts them and their memory.
     pub(super) fn change_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
         let database = &mut self.databases[usize::from(db)];
         let before = database.memory_bytes();
+        self.timed_databases -= usize::from(database.timers.is_some());
         change(database);
+        self.timed_databases += usize::from(database.timers.is_some());
         self.data_bytes = self.data_bytes + database.memory_bytes() - before;
     }
 
@@ -396,6 +401,7 @@ impl Shard {
         self.data_bytes += fresh.memory_bytes();
         let taken = std::mem::replace(&mut self.databases[usize::from(db)], fresh);
         self.data_bytes -= taken.memory_bytes();
+        self.timed_databases -= usize::from(taken.timers.is_some());
         taken
     }
 

@@ -1,4 +1,4 @@
-//! Clients that wait for a key (BLPOP, BZPOPMIN …), first come first served. Lives in a shard.
+//! Clients that wait for a key (BLPOP, XREAD …), first come first served. Lives in a shard.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,15 +12,22 @@ use crate::value::stream::Id;
 pub enum Awaited {
     List,
     ZSet,
+    Stream,
 }
 
 impl Awaited {
-    /// Who is served by a value.
-    pub fn of(value: ValueRef<'_>) -> Option<Awaited> {
-        match value {
-            ValueRef::List(_) => Some(Awaited::List),
-            ValueRef::ZSet(_) => Some(Awaited::ZSet),
-            _ => None,
+    /// Whether the waiter's command gets a reply from what its key holds. A reader of a group gets
+    /// an error once the stream or the group is gone.
+    pub fn is_served(self, reading: Option<&Reading>, value: Option<ValueRef<'_>>) -> bool {
+        match (reading, value) {
+            (None, Some(ValueRef::List(_))) => self == Awaited::List,
+            (None, Some(ValueRef::ZSet(_))) => self == Awaited::ZSet,
+            (Some(Reading::After(id)), Some(ValueRef::Stream(stream))) => stream.top_id() > *id,
+            (Some(Reading::Group(name)), Some(ValueRef::Stream(stream))) => {
+                stream.group(name).is_none_or(|group| stream.top_id() > group.last_id)
+            }
+            (Some(Reading::Group(_)), _) => true,
+            _ => false,
         }
     }
 }
@@ -43,10 +50,11 @@ pub struct Waiter {
 }
 
 type DatabaseKey = (u16, Box<[u8]>);
+type Queued = (Waiter, Option<Reading>);
 
 #[derive(Debug, Default)]
 pub struct Waiters {
-    queues: HashMap<DatabaseKey, VecDeque<Waiter>>,
+    queues: HashMap<DatabaseKey, VecDeque<Queued>>,
     /// Keys with waiters that received a value since they were last looked at.
     ready: Vec<DatabaseKey>,
     /// What the keys of the queues take.
@@ -54,10 +62,10 @@ pub struct Waiters {
 }
 
 /// A place of a `HashMap` of queues, with its control byte.
-const PLACE_BYTES: usize = size_of::<(DatabaseKey, VecDeque<Waiter>)>() + 1;
+const PLACE_BYTES: usize = size_of::<(DatabaseKey, VecDeque<Queued>)>() + 1;
 
 /// What a queue of few waiters takes: the least that a `VecDeque` allocates.
-const QUEUE_BYTES: usize = 4 * size_of::<Waiter>();
+const QUEUE_BYTES: usize = 4 * size_of::<Queued>();
 
 impl Waiters {
     /// What they take; queues of many waiters count as small ones.
@@ -66,20 +74,21 @@ impl Waiters {
     }
 
     /// Puts a waiter at the end of the key's queue, unless it stands there already.
-    pub fn register(&mut self, db: u16, key: &[u8], waiter: Waiter) {
+    pub fn register(&mut self, db: u16, key: &[u8], waiter: Waiter, reading: Option<Reading>) {
         let queue = self.queues.entry((db, key.into())).or_default();
         if queue.is_empty() {
             self.key_bytes += alloc_size(key.len());
         }
-        if !queue.contains(&waiter) {
-            queue.push_back(waiter);
+        // A reader may name a key twice, with different ids.
+        if reading.is_some() || queue.iter().all(|(other, _)| *other != waiter) {
+            queue.push_back((waiter, reading));
         }
     }
 
     pub fn unregister(&mut self, db: u16, key: &[u8], waiter: Waiter) {
         let id = (db, Box::from(key));
         if let Some(queue) = self.queues.get_mut(&id) {
-            queue.retain(|w| *w != waiter);
+            queue.retain(|(other, _)| *other != waiter);
             if queue.is_empty() {
                 self.queues.remove(&id);
                 self.key_bytes -= alloc_size(key.len());
@@ -120,8 +129,16 @@ impl Waiters {
         (!self.ready.is_empty()).then(|| self.ready.remove(0))
     }
 
-    /// Who waits for the key, longest first.
-    pub fn queue(&self, db: u16, key: &[u8]) -> impl Iterator<Item = Waiter> + '_ {
-        self.queues.get(&(db, Box::from(key))).into_iter().flatten().copied()
+    /// The waiters of a key that this value serves, longest first.
+    pub fn served<'a>(
+        &'a self,
+        db: u16,
+        key: &[u8],
+        value: Option<ValueRef<'a>>,
+    ) -> impl Iterator<Item = Waiter> + use<'a> {
+        let queue = self.queues.get(&(db, Box::from(key))).into_iter().flatten();
+        queue
+            .filter(move |(waiter, reading)| waiter.awaited.is_served(reading.as_ref(), value))
+            .map(|(waiter, _)| *waiter)
     }
 }

@@ -2,13 +2,14 @@
 
 use engine::args::OwnedArgs;
 use engine::command::call::Block;
-use engine::command::spec::category::SORTEDSET;
+use engine::command::spec::category::{SORTEDSET, STREAM};
 use engine::command::table::find_command;
 use engine::keyspace::waiters::{Awaited, Waiter};
 use replication::fault::{Fault, is_planted};
 
 use super::waiting_room::{Parked, WaitingRoom};
 use crate::connection::Connection;
+use crate::connection::tunnel::words::write_resolved;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
 use crate::mesh::message::Message;
@@ -30,13 +31,22 @@ impl WaitingRoom {
             // Its client said no more while the command was on its way: there is nobody to serve.
             return connection.closing = true;
         }
-        let awaited = if spec.categories & SORTEDSET != 0 { Awaited::ZSet } else { Awaited::List };
+        let resolved = block.resolved.filter(|_| !is_planted(Fault::LastIdUnresolved));
+        let command = resolved.unwrap_or(command);
+        if spec.is_read() && connection.is_tunnelled() {
+            write_resolved(connection.replies.begin().0, command.as_args());
+        }
+        let awaited = match spec.categories & (SORTEDSET | STREAM) {
+            SORTEDSET => Awaited::ZSet,
+            STREAM => Awaited::Stream,
+            _ => Awaited::List,
+        };
         let ticket = context.next_ticket();
         let waiter = Waiter { core: context.id, ticket, awaited };
-        for key in keys_of(&command, &block.keys).as_args().iter_from(0) {
+        for (nth, key) in keys_of(&command, &block.keys).as_args().iter_from(0).enumerate() {
             let shard = store.shards.shard_of(key);
             if let Some(held) = store.shards.get_mut(shard) {
-                held.waiters.register(connection.db, key, waiter);
+                held.waiters.register(connection.db, key, waiter, block.readings.get(nth).cloned());
             }
         }
         let deadline_ns = context.deadline_after(block.timeout_ms);
@@ -44,6 +54,7 @@ impl WaitingRoom {
             command,
             ticket,
             keys: block.keys,
+            readings: block.readings,
             awaited,
             served_by: block.served_by,
             deadline_ns,

@@ -2,7 +2,7 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::ServedBy;
-use engine::keyspace::waiters::Awaited;
+use engine::keyspace::waiters::{Awaited, Reading};
 use replication::group::NodeId;
 
 use super::publication::Publication;
@@ -64,6 +64,8 @@ pub struct BlockedCommand {
     /// Positions of its keys in `command`.
     pub keys: Vec<usize>,
     pub awaited: Awaited,
+    /// One for each key, if they are streams.
+    pub readings: Vec<Reading>,
     pub served_by: ServedBy,
     /// Monotonic nanoseconds; `None` waits for ever.
     pub deadline_ns: Option<u64>,

@@ -259,6 +259,8 @@ impl Core {
                 self.clients.connections.bytes(),
             );
         if self.memory.account.limit_bytes() != 0 {
+            // Readers of an evicted stream get an error.
+            self.waiting.wake_keys(&self.store.shards, &self.store.touched);
             self.close_large_touched();
         }
         let due = self.context.now.mono_ns >= self.context.next_housekeeping_ns;
@@ -334,6 +336,7 @@ impl Core {
         if changed && self.context.is_home(usize::from(shard)) {
             self.store.touch(shard);
             self.close_large_entries(&[shard]);
+            self.waiting.wake_keys(&self.store.shards, &[shard]);
         }
         budget
     }

@@ -101,7 +101,7 @@ impl Core {
                         &mut self.context,
                         &mut self.store,
                         connection,
-                        block,
+                        *block,
                         OwnedArgs::copy_of(args),
                     );
                 }
@@ -118,7 +118,7 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
         needed: &[u16],
-    ) -> Option<Block> {
+    ) -> Option<Box<Block>> {
         let lacks_memory = spec.has(DENYOOM) && !self.make_room();
         self.begin_operation(needed);
         let (start, block) = self.execute(&mut to, spec, args, lacks_memory);
@@ -143,7 +143,7 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
         lacks_memory: bool,
-    ) -> (usize, Option<Block>) {
+    ) -> (usize, Option<Box<Block>>) {
         let timing = self.context.start_timing(spec, args);
         let who = Caller { lacks_memory, ..to.caller() };
         let (out, start) = to.begin_reply();
@@ -204,7 +204,7 @@ impl Core {
         args: Args<'_>,
         who: Caller,
         mut reply: Reply<'_>,
-    ) -> Option<Block> {
+    ) -> Option<Box<Block>> {
         let Run::Engine(handler) = spec.run else { return None };
         let writes = spec.has(WRITE);
         if writes

@@ -26,6 +26,7 @@ use crate::machine::io::ConnId;
 use crate::mesh::lead::Period;
 use crate::mesh::message::{Answers, ForwardedCommands, ForwardedHead, Gather, Message};
 use crate::placement::{ShardSet, add_shard};
+use crate::replica::members::versions::follow_version;
 use crate::store::away::Figures;
 use crate::store::gate::Waiter;
 
@@ -319,6 +320,9 @@ impl Core {
                 fences.push((id, last));
             }
             self.store.shards.put(shard);
+            if let Some(replica) = self.replication.replicas.get(id) {
+                follow_version(&self.context, &mut self.store, id, replica);
+            }
             if let Some(transaction) = part {
                 self.store.transactions.put(id, Arc::clone(transaction));
             }

@@ -4,6 +4,8 @@
 //! first in line. If that is a client of another core, the shard is lent to that core at once:
 //! whoever wants the key next stands behind that client, as on a single thread.
 
+use std::collections::HashSet;
+
 use engine::args::OwnedArgs;
 use engine::command::call::ServedBy;
 use engine::command::table::find_command;
@@ -168,15 +170,9 @@ impl Core {
 
     /// False if whoever is next cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
-        let place = usize::from(shard);
-        let Some(held) = self.store.shards.get(place) else { return true };
-        let queue: Vec<Waiter> = held.waiters.queue(db, key).collect();
-        for waiter in queue {
-            match self.store.served_by(&self.context, place, db, key) {
-                None => return true,
-                Some(awaited) if awaited != waiter.awaited => continue,
-                Some(_) => {}
-            }
+        let mut woken = HashSet::new();
+        while let Some(waiter) = self.store.next_served(&self.context, db, key, &woken) {
+            woken.insert(waiter);
             if waiter.core == self.context.id {
                 self.on_wake(waiter.ticket, shard, self.may_lend(shard));
             } else if self.may_lend(shard) {
@@ -232,6 +228,12 @@ impl Core {
                 self.waiting.forget(&mut self.context, &mut self.store, connection.db, &blocked);
                 self.waiting.wake_keys(&self.store.shards, &needed);
             }
+        } else if let Waiting::Key(blocked) = &connection.waiting
+            && !blocked.readings.is_empty()
+            && self.store.command_to_retry(&self.context, &connection).is_none()
+        {
+            let signalled = self.store.signal_keys(connection.db, blocked);
+            self.waiting.wake_keys(&self.store.shards, &signalled);
         }
         self.settle(connection);
     }

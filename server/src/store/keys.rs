@@ -1,5 +1,7 @@
 //! The shards that a command needs, and the keys that serve a blocked one.
 
+use std::collections::HashSet;
+
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
 use engine::command::keys::{key_positions, needs_all_shards};
@@ -7,7 +9,8 @@ use engine::command::scan;
 use engine::command::spec::flag::{PUBSUB, SHARD_CURSOR};
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::table::find_command;
-use engine::keyspace::waiters::Awaited;
+use engine::keyspace::waiters::Waiter;
+use engine::keyspace::{Shard, ValueRef};
 
 use super::Store;
 use crate::connection::waiting::{BlockedCommand, Waiting};
@@ -79,15 +82,39 @@ impl Store {
         needed
     }
 
-    /// Who is served by what the key holds.
-    pub(crate) fn served_by(
+    /// The first in a key's line whom it serves now, except those that are woken already.
+    pub(crate) fn next_served(
         &self,
         context: &Context,
-        shard: usize,
         db: u16,
         key: &[u8],
-    ) -> Option<Awaited> {
-        self.shards.get(shard)?.served_by(db, self.shards.hash(key), key, context.now.unix_ms)
+        woken: &HashSet<Waiter>,
+    ) -> Option<Waiter> {
+        let (held, value) = self.look_at(context, db, key)?;
+        held.waiters.served(db, key, value).find(|waiter| !woken.contains(waiter))
+    }
+
+    /// A woken reader has found nothing, so the lines of its keys go on without it.
+    pub(crate) fn signal_keys(&mut self, db: u16, blocked: &BlockedCommand) -> ShardSet {
+        let mut signalled = ShardSet::new();
+        for key in blocked.keys.iter().map(|at| blocked.command.as_args().at(*at)) {
+            if let Some(held) = self.shards.get_mut(self.shards.shard_of(key)) {
+                held.waiters.signal(db, key);
+                add_shard(&mut signalled, held.id());
+            }
+        }
+        signalled
+    }
+
+    /// The shard of a key if it is in hand, and the key's value.
+    fn look_at(
+        &self,
+        context: &Context,
+        db: u16,
+        key: &[u8],
+    ) -> Option<(&Shard, Option<ValueRef<'_>>)> {
+        let held = self.shards.get(self.shards.shard_of(key))?;
+        Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
     }
 
     /// What a waiting client runs with the shards that are in hand: of several keys, any of which
@@ -113,12 +140,14 @@ impl Store {
         connection: &Connection,
     ) -> Option<OwnedArgs> {
         let Waiting::Key(blocked) = &connection.waiting else { return None };
-        let mut keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
-        let serves = |key| {
-            self.served_by(context, self.shards.shard_of(key), connection.db, key)
-                == Some(blocked.awaited)
+        let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
+        let serves = |(nth, key)| {
+            self.look_at(context, connection.db, key).is_some_and(|(_, value)| {
+                blocked.awaited.is_served(blocked.readings.get(nth), value)
+            })
         };
-        keys.any(serves)
+        keys.enumerate()
+            .any(serves)
             .then(|| self.command_in_hand(blocked).unwrap_or_else(|| blocked.command.clone()))
     }
 

@@ -16,8 +16,8 @@ use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::tunnel::scanner::What;
 use crate::connection::tunnel::words::{
-    CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, SUBSCRIBED_LETTER, UNSUBSCRIBED_LETTER, write_command,
-    write_mode,
+    CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER,
+    UNSUBSCRIBED_LETTER, write_command, write_mode,
 };
 use crate::connection::tunnel::{Tunnel, Until, Upstream};
 use crate::connection::waiting::Waiting;
@@ -255,6 +255,8 @@ impl Tunnels {
                 tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
             }
             What::Push if !tunnel.scanner.is_between() => tunnel.message.extend_from_slice(piece),
+            What::Inner(Some(RESOLVED_LETTER)) => tunnel.is_resolving = true,
+            What::Push if tunnel.is_resolving => tunnel.finish_resolving(piece),
             What::Push => {
                 out.append(&mut std::mem::take(&mut tunnel.message));
                 out.extend_from_slice(piece);

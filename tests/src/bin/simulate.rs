@@ -147,7 +147,8 @@ fn main() -> Result<ExitCode> {
             |seed| {
                 let crashes = options.crashes.unwrap_or((seed % 4) as usize);
                 let buggify = options.buggify.unwrap_or_else(|| Plan::buggifies(seed));
-                sim::world::Plan { seed, clients, operations, crashes, cut: None, buggify }
+                let streams = seed % 7 < 3;
+                sim::world::Plan { seed, clients, operations, crashes, cut: None, buggify, streams }
             },
             sim::world::run,
             sim::outcome::Outcome::add,

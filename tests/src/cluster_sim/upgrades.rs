@@ -1,6 +1,6 @@
 //! An operator gives the nodes newer programs, and older ones again, and raises the cluster's
 //! version now and then, as is right or not. Programs are all the same but for the versions that
-//! they apply; those of the future have more than this one, and emit nothing new in them.
+//! they apply.
 
 use engine::rng::Rng;
 use replication::group::NodeId;
@@ -11,7 +11,7 @@ use super::plan::Plan;
 use super::world::{Event, World};
 
 /// The newest program applies so many.
-const MOST: u16 = Version::NEWEST.0 + 1;
+const MOST: u16 = Version::NEWEST.0;
 const PERIOD_NS: u64 = 600_000_000;
 const BACK_NS_MAX: u64 = 20_000_000;
 

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
@@ -22,6 +22,17 @@ pub enum Value {
 impl Value {
     pub fn bulk(text: &str) -> Value {
         Value::Bulk(text.as_bytes().to_vec())
+    }
+
+    /// All its parts in one line.
+    pub fn flat(&self) -> String {
+        match self {
+            Value::Simple(text) | Value::Error(text) => text.clone(),
+            Value::Integer(integer) => integer.to_string(),
+            Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            Value::Null => "nil".to_owned(),
+            Value::Array(parts) => parts.iter().map(Value::flat).collect::<Vec<_>>().join(" "),
+        }
     }
 
     pub fn ok() -> Value {
@@ -54,6 +65,18 @@ impl Client {
     pub fn run(&mut self, command: &str) -> Result<Value> {
         self.send(&command.split(' ').collect::<Vec<_>>())?;
         self.read()
+    }
+
+    /// Repeats a command until its reply has this part.
+    pub fn await_reply(&mut self, command: &str, part: &str) -> Result<()> {
+        let began = Instant::now();
+        while !self.run(command)?.flat().contains(part) {
+            if began.elapsed() > REPLY_MAX {
+                bail!("{command} never answers {part}");
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
     }
 
     /// The next reply; an error if the server closed the connection.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::accounts::Accounts;
 use super::client::{Asked, Reply};
 use super::own_keys::OwnKeys;
+use super::streams::Streams;
 use super::workload::{COUNTERS, LIFE_MS, Operation, QUEUES};
 
 /// Milliseconds that a clock of whole milliseconds may be off by.
@@ -67,6 +68,7 @@ pub struct Checker {
     counters: Vec<Counter>,
     own: OwnKeys,
     accounts: Accounts,
+    streams: Streams,
     left: BTreeMap<usize, Possible>,
     right: BTreeMap<usize, Possible>,
     brief: BTreeMap<usize, Vec<Brief>>,
@@ -92,6 +94,7 @@ impl Default for Checker {
             counters: (0..COUNTERS).map(|_| Counter::default()).collect(),
             own: OwnKeys::default(),
             accounts: Accounts::default(),
+            streams: Streams::default(),
             left: BTreeMap::new(),
             right: BTreeMap::new(),
             brief: BTreeMap::new(),
@@ -124,6 +127,7 @@ impl Checker {
         let span = (asked.started_ns, now_ns);
         let reply = &asked.replies[asked.replies.len() - 1];
         let verdict = match &asked.operation {
+            Operation::Stream(operation) => self.streams.on_done(*operation, reply, span),
             Operation::Increment { counter } => self.on_increment(*counter, reply, span),
             Operation::ReadCounter { counter } => self.on_read_counter(*counter, reply, span),
             Operation::SetOwn { key, value } => {
@@ -148,10 +152,7 @@ impl Checker {
                 }
                 _ => Err("not one value".into()),
             },
-            Operation::Snapshot { .. } => match reply {
-                Reply::Integer(0..=1) => Ok(()),
-                _ => Err("neither copied nor not".into()),
-            },
+            Operation::Snapshot { .. } => expect_flag(reply),
             Operation::Compare { .. } => compare(reply),
             Operation::AddToken { .. } => {
                 self.tokens_added_ns.push(now_ns);
@@ -191,6 +192,9 @@ impl Checker {
 
     /// An operation is sent.
     pub fn on_asked(&mut self, operation: &Operation) {
+        if let Operation::Stream(operation) = operation {
+            self.streams.on_asked(*operation);
+        }
         self.tokens_begun += usize::from(matches!(operation, Operation::AddToken { .. }));
         if let Operation::Increment { counter } | Operation::WatchedIncrement { counter } =
             operation
@@ -427,6 +431,10 @@ impl Checker {
 
 fn unset() -> Possible {
     [None].into()
+}
+
+fn expect_flag(reply: &Reply) -> Result<(), String> {
+    if matches!(reply, Reply::Integer(0..=1)) { Ok(()) } else { Err("neither 0 nor 1".into()) }
 }
 
 fn expect_ok(reply: &Reply) -> Result<(), String> {

@@ -9,6 +9,7 @@
 //! - [`checker`]: what their histories must obey; [`own_keys`] and [`accounts`]: what may have
 //!   become of those. [`world`]: one seed, from start to verdict;
 //!   [`outcome`]: what came of it. [`planted`]: rules that are switched off.
+//! - [`streams`]: the workload on streams, with its rules. `trouble`: failing and full disks.
 
 pub mod accounts;
 pub mod checker;
@@ -21,6 +22,8 @@ pub mod outcome;
 pub mod own_keys;
 pub mod planted;
 pub mod quiet;
+pub mod streams;
+mod trouble;
 pub mod workload;
 pub mod world;
 

@@ -32,6 +32,7 @@ planted! {
     waits_after_end WaitsAfterEnd 29
     drops_at_end DropsAtEnd 5
     segments_unmissed SegmentsUnmissed 1
+    last_id_unresolved LastIdUnresolved 0
 }
 
 /// Some breakages need several crashes, some a log that grows long before one.
@@ -43,5 +44,6 @@ pub fn plan_to_find(seed: u64) -> Plan {
 
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
-    try_plan(fault, seed, plan_to_find(seed), run)
+    let streams = fault == Fault::LastIdUnresolved;
+    try_plan(fault, seed, Plan { streams, ..plan_to_find(seed) }, run)
 }

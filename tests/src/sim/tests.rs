@@ -22,6 +22,16 @@ fn histories_are_right_without_and_with_power_cuts() {
 }
 
 #[test]
+fn histories_of_streams_are_right() {
+    for seed in 0..40 {
+        let plan = Plan { streams: true, buggify: seed % 2 == 1, ..plan(seed, seed as usize % 3) };
+        if let Err(violation) = run(plan) {
+            panic!("{plan:?}: {violation}");
+        }
+    }
+}
+
+#[test]
 fn a_seed_gives_the_same_run_again() {
     for seed in [3, 4] {
         let first = run(plan(seed, 2)).unwrap();

@@ -3,6 +3,8 @@
 
 use engine::rng::Rng;
 
+use super::streams::StreamOperation;
+
 pub const COUNTERS: u64 = 3;
 pub const OWN_KEYS: u64 = 3;
 pub const ACCOUNTS: u64 = 5;
@@ -15,6 +17,7 @@ pub const LIFE_MS: u64 = 20;
 /// One operation of one client. Values are never used twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
+    Stream(StreamOperation),
     Increment {
         counter: u64,
     },
@@ -153,6 +156,12 @@ impl Operation {
         }
     }
 
+    /// Whether it may wait for a key.
+    pub fn blocks(&self) -> bool {
+        use StreamOperation::{Consume, Follow};
+        matches!(self, Operation::Pop { .. } | Operation::Stream(Consume { .. } | Follow { .. }))
+    }
+
     /// Whether it has others wait.
     pub fn pauses(&self) -> bool {
         matches!(self, Operation::Noise(command) if command.starts_with("CLIENT PAUSE"))
@@ -163,6 +172,7 @@ impl Operation {
             Operation::Transfer { .. } => 4,
             Operation::ReadOnly { .. } => 3,
             Operation::Watch => 2,
+            Operation::Stream(StreamOperation::Consume { .. }) => 2,
             Operation::WatchedIncrement { .. } => 5,
             Operation::CountTokens => RINGS as usize + 2,
             _ => 1,
@@ -173,6 +183,7 @@ impl Operation {
     pub fn encode(&self, client: usize, out: &mut Vec<u8>) {
         let accounts = || (0..ACCOUNTS).map(|n| format!(" account:{n}")).collect::<String>();
         let commands = match self {
+            Operation::Stream(operation) => operation.commands(client),
             Operation::Increment { counter } => format!("INCR counter:{counter}"),
             Operation::ReadCounter { counter } => format!("GET counter:{counter}"),
             Operation::SetOwn { key, value } => format!("SET own:{client}:{key} {value}"),

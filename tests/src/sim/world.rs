@@ -15,6 +15,8 @@ use super::client::{Asked, Client};
 use super::disk::{Damage, Disk};
 use super::node::{Effect, Node, Waiting};
 use super::outcome::Outcome;
+use super::streams::StreamOperation;
+use super::trouble::Trouble;
 use super::workload::{COUNTERS, Operation, QUEUES};
 
 /// What a seed is run with; everything else comes from the seed.
@@ -28,6 +30,8 @@ pub struct Plan {
     pub cut: Option<(u64, Damage)>,
     /// Rare ways in production code are taken often.
     pub buggify: bool,
+    /// Half of the operations are on streams and expiring fields.
+    pub streams: bool,
 }
 
 /// Virtual time without an answer after which the node counts as stuck.
@@ -85,6 +89,7 @@ struct World {
     stopping: bool,
     /// Clients say no more, or are gone, while what they asked is under way.
     leaving: bool,
+    streams: bool,
 }
 
 /// Runs one seed. An error says what was violated.
@@ -132,27 +137,6 @@ fn live(plan: Plan) -> Result<Outcome, String> {
     Ok(world.outcome)
 }
 
-/// What goes wrong with the disk, but for power cuts.
-struct Trouble {
-    /// The operation that fails.
-    failing: Option<u64>,
-    /// There is no space for segments and checkpoints in this time.
-    full_ns: Range<u64>,
-}
-
-impl Trouble {
-    fn random(rng: &mut Rng) -> Trouble {
-        let failing = (rng.below(4) == 0).then(|| 1 + rng.below(200));
-        let full_ns = if rng.below(6) == 0 {
-            let from = rng.below(20_000_000);
-            from..from + rng.below(3_000_000_000)
-        } else {
-            0..0
-        };
-        Trouble { failing, full_ns }
-    }
-}
-
 impl World {
     fn new(plan: Plan) -> Result<World, String> {
         let mut rng = Rng::new(plan.seed);
@@ -194,6 +178,7 @@ impl World {
             failed: false,
             stopping: false,
             leaving: plan.seed % 6 == 5,
+            streams: plan.streams,
             trouble,
             rng,
             config,
@@ -300,7 +285,7 @@ impl World {
         if ended && !self.stopping && !lost.is_empty() {
             // It was to wait for an element where its client said no more: it got none.
             let waited = lost.remove(0);
-            if !matches!(waited.operation, Operation::Pop { .. }) {
+            if !waited.operation.blocks() {
                 return Err(format!("client {client} said no more: {waited:?} was not answered"));
             }
             lost.retain(|asked| !matches!(asked.operation, Operation::Pop { .. }));
@@ -413,7 +398,10 @@ impl World {
         for _ in operations.len()..count {
             self.last_value += 1;
             let may_evict = self.checker.may_evict;
-            let operation = Operation::random(&mut self.rng, self.last_value, may_evict);
+            let operation = match self.streams && self.rng.below(2) == 0 {
+                true => Operation::Stream(StreamOperation::random(&mut self.rng, self.last_value)),
+                false => Operation::random(&mut self.rng, self.last_value, may_evict),
+            };
             // What waits for a pause is not run for a client that leaves.
             operations.push(match self.leaving && operation.pauses() {
                 true => Operation::Watch,

@@ -8,6 +8,7 @@ mod handover;
 mod members;
 mod moves;
 mod network;
+mod streams;
 mod timeouts;
 mod tokens;
 mod tunnel;

@@ -197,6 +197,29 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
     assert_eq!(cluster.ask("GET after").unwrap(), Value::Bulk(b"2".to_vec()));
 }
 
+#[test]
+fn streams_and_deadlines_of_fields_wait_for_version_3() {
+    let mut cluster = of_the_first_version();
+    (0..3).for_each(|place| cluster.start_node(place).unwrap());
+    cluster.ask("HSET h f v").unwrap();
+    let commands = ["XADD a * f v", "XADD b * f v", "HEXPIRE h 900 FIELDS 1 f"];
+    for version in [2, 3] {
+        (0..3).for_each(|place| cluster.await_links(place).unwrap());
+        let leader = cluster.hand_over(cluster.leader().unwrap(), "FAILOVER").unwrap();
+        for command in commands {
+            assert!(refusal(&cluster, command).ends_with("quoring-ctl raise-version"), "{command}");
+        }
+        cluster.await_links(leader).unwrap();
+        let raise = format!("NODES RAISE-VERSION {version}");
+        client(&cluster, leader).await_reply(&raise, "OK").unwrap();
+        await_version(&cluster, version);
+    }
+    for command in commands {
+        assert!(!matches!(cluster.ask(command).unwrap(), Value::Error(_)), "{command}");
+    }
+    cluster.await_equal().unwrap();
+}
+
 /// A program that applies the first version only.
 fn older() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_older"))

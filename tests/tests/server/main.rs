@@ -20,6 +20,7 @@ mod removed;
 mod sessions;
 mod starts;
 mod strangers;
+mod streams;
 mod transcripts;
 mod turns;
 mod upgrades;

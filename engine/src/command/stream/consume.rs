@@ -60,7 +60,7 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
         None => reply.null_array(),
         Some(timeout_ms) => {
             let readings = vec![Reading::Group(group.into()); read.keys.len()];
-            call.block = Some(Block::for_streams(read.keys, readings, timeout_ms));
+            call.block = Some(Box::new(Block::for_streams(read.keys, readings, timeout_ms)));
         }
     }
     Ok(())

@@ -74,7 +74,7 @@ pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
         Some(timeout_ms) => {
             let readings = unserved.iter().copied().map(Reading::After).collect();
             let block = Block::for_streams(read.keys.clone(), readings, timeout_ms);
-            call.block = Some(Block { resolved: read.with_ids(&unserved), ..block });
+            call.block = Some(Box::new(Block { resolved: read.with_ids(&unserved), ..block }));
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ commands! {
             threshold [LIMIT count:int]]:trim (*=auto-id | id):id-selector (field value):data..." {
         summary: "Appends an entry to a stream.",
         group: "stream", since: "5.0.0", cost: "O(1), and O(N) for N trimmed entries",
-        arity: -5, flags: [WRITE DENYOOM FAST], acl: [STREAM],
+        arity: -5, flags: [WRITE DENYOOM FAST BRIEF], acl: [STREAM],
         keys: [one(1) [RW UPDATE].note("UPDATE, because the command may trim the stream")],
         run: Engine(add::xadd), place: Primary,
         tips: ["nondeterministic_output"],

@@ -25,6 +25,8 @@ pub struct Tunnel {
     /// A message of which the rest is still to come: the client gets it whole, or what this node
     /// says itself could stand in its middle.
     pub(crate) message: Vec<u8>,
+    /// That message is a resolved command, and not for the client.
+    pub(crate) is_resolving: bool,
     /// What the primary knows, or will, that the client has set; it may have changed since.
     pub(crate) session: Vec<u8>,
     pub(crate) session_stale: bool,
@@ -49,6 +51,13 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
+    /// Takes the last piece of a resolved command.
+    pub(crate) fn finish_resolving(&mut self, piece: &[u8]) {
+        self.is_resolving = false;
+        self.message.extend_from_slice(piece);
+        self.queue.replace_first(std::mem::take(&mut self.message));
+    }
+
     /// What it holds in memory.
     pub fn memory_bytes(&self) -> usize {
         self.queue.memory_bytes() + self.message.capacity()
@@ -123,6 +132,7 @@ impl Tunnel {
         self.upstream = Upstream::None;
         self.scanner = Default::default();
         self.message = Vec::new();
+        self.is_resolving = false;
         self.preface = Vec::new();
         self.welcome = Vec::new();
         self.sending = false;

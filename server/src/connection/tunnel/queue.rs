@@ -37,6 +37,8 @@ pub struct Passed {
     /// It reads data, perhaps more than a primary bears.
     pub reads: bool,
     pub blocking: bool,
+    /// The primary has said that this read waits there, so it is no suspect if that one is lost.
+    pub is_blocked: bool,
     /// For how long, if that is bounded.
     pub patience: Option<Box<Patience>>,
     /// Replies before the one that is the client's.
@@ -141,6 +143,19 @@ impl Queue {
         write_word(&mut shorter, rest.as_bytes());
         first.bytes = first.bytes - word.len() + shorter.len();
         self.text.splice(start + word.start..start + word.end, shorter);
+    }
+
+    /// The first one waits at the primary. The next primary is to get this command in its place.
+    pub fn replace_first(&mut self, command: Vec<u8>) {
+        let asked = self.is_asked();
+        let Some(first) = self.passed.front_mut().filter(|first| asked && first.hidden == 0) else {
+            return;
+        };
+        let old = self.used + first.session_bytes..self.used + first.bytes;
+        first.is_blocked = true;
+        first.bytes = first.session_bytes + command.len();
+        self.sent = self.sent - old.len() + command.len();
+        self.text.splice(old, command);
     }
 
     /// Whether all that was sent may be run again, or may not have been.
@@ -265,8 +280,8 @@ impl Queue {
         let (text, sent) = (std::mem::take(&mut self.text), self.sent);
         let mut start = std::mem::take(&mut self.used);
         for passed in &mut self.passed {
-            let (own, given_up) =
-                (&text[start..start + passed.bytes], start < sent && passed.reads);
+            let is_suspect = passed.reads && !std::mem::take(&mut passed.is_blocked);
+            let (own, given_up) = (&text[start..start + passed.bytes], start < sent && is_suspect);
             start += passed.bytes;
             if !given_up {
                 self.text.extend_from_slice(own);

@@ -2,7 +2,7 @@
 
 use memchr::memchr;
 
-use super::words::PUSH_LETTER;
+use super::words::{PUSH_LETTER, RESOLVED_LETTER};
 
 /// What a piece of the stream belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Scanner {
                 }
                 State::LetterEnd { letter } => {
                     self.state = State::Kind;
-                    self.announced = letter == PUSH_LETTER;
+                    self.announced = matches!(letter, PUSH_LETTER | RESOLVED_LETTER);
                     return (at + 1, What::Inner(Some(letter)));
                 }
             }

@@ -22,10 +22,12 @@
 //! | `\0B\n` | what has no reply was not run: ask the new primary |
 //! | `\0C\n` | this client is to be closed |
 //! | `\0P\n` | a message that is no reply follows, though it may look like one |
+//! | `\0R\n` | a command follows that replaces the blocked one, should the next primary be asked |
 //! | `\0S\n` or `\0U\n` | SUBSCRIBE or its kin is done: the client listens to something, or not |
 
 use std::ops::Range;
 
+use engine::args::Args;
 use engine::number::parse_i64;
 
 /// What a primary says last.
@@ -42,6 +44,9 @@ pub const PUSH_LETTER: u8 = b'P';
 pub const SUBSCRIBED_LETTER: u8 = b'S';
 pub const UNSUBSCRIBED_LETTER: u8 = b'U';
 
+/// Said of XREAD alone, which programs that lack this word never pass on.
+pub const RESOLVED_LETTER: u8 = b'R';
+
 pub(crate) const CLIENT: &[u8] = b"\0client";
 pub(crate) const SESSION: &[u8] = b"\0session";
 pub(crate) const MODE: &[u8] = b"\0mode";
@@ -57,6 +62,12 @@ pub fn write_command<'a>(
     out.reserve(total + 16);
     write_head(out, b'*', words.len());
     words.for_each(|word| write_word(out, word));
+}
+
+/// Tells a follower that its client's read waits, and the ids that `$` stands for.
+pub fn write_resolved(out: &mut Vec<u8>, command: Args<'_>) {
+    out.extend_from_slice(&[0, RESOLVED_LETTER, b'\n']);
+    write_command(out, command.iter_from(0));
 }
 
 pub fn write_word(out: &mut Vec<u8>, word: &[u8]) {

@@ -22,6 +22,7 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::machine::io::Output;
 use crate::replica::Replication;
+use crate::replica::members::versions::follow_version;
 use crate::replica::shard::{Replica, Standing};
 use crate::replica::work::note_end;
 use crate::storage::identity::Identity;
@@ -41,6 +42,7 @@ impl Replication {
         self.replicas.set_executing(shard.0, true);
         replica.refused = false;
         follow_index(store, shard, replica);
+        follow_version(context, store, shard.0, replica);
         let (core, shard, node) = (context.id, shard.0, context.node.node);
         tracing::info!(core, shard, node, term = term.0, "this node leads");
     }
@@ -239,6 +241,7 @@ pub(crate) fn change_standing(
         // What another leader has appended is not what was executed here.
         Standing::Serving { term: served } if leads && term == served => {
             follow_index(store, shard, replica);
+            follow_version(context, store, shard.0, replica);
             false
         }
         Standing::Rebuilding { after, ordered: false }

@@ -16,6 +16,7 @@ use replication::version::{NotApplied, Version};
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
+use crate::store::Store;
 
 impl Replication {
     /// Whether this program applies all that a group wants taken: else the node stops before it has
@@ -86,5 +87,12 @@ pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
     match is_planted(Fault::EmitsUnraised) {
         false => replica.group.version(),
         true => context.config.applied.most,
+    }
+}
+
+/// Tells a shard that is in hand whether its commands may make the types of version 3.
+pub(crate) fn follow_version(context: &Context, store: &mut Store, shard: u16, replica: &Replica) {
+    if let Some(held) = store.shards.get_mut(usize::from(shard)) {
+        held.awaits_version = emitted_version(context, replica) < Version::STREAMS;
     }
 }

@@ -1,0 +1,25 @@
+//! Troubles of the disk, other than power cuts.
+
+use std::ops::Range;
+
+use engine::rng::Rng;
+
+pub struct Trouble {
+    /// The operation that fails.
+    pub failing: Option<u64>,
+    /// There is no space for segments and checkpoints in this time.
+    pub full_ns: Range<u64>,
+}
+
+impl Trouble {
+    pub fn random(rng: &mut Rng) -> Trouble {
+        let failing = (rng.below(4) == 0).then(|| 1 + rng.below(200));
+        let full_ns = if rng.below(6) == 0 {
+            let from = rng.below(20_000_000);
+            from..from + rng.below(3_000_000_000)
+        } else {
+            0..0
+        };
+        Trouble { failing, full_ns }
+    }
+}

@@ -1,0 +1,69 @@
+//! Streams and expiring fields in a cluster: readers at followers, hand-over and failover.
+
+use tests::harness::{Client, Cluster};
+
+/// An election must end before a follower's clients give up waiting for a leader, after 3 s.
+fn start() -> Cluster {
+    Cluster::start_with(3, &["--election-timeout-ms", "800"]).unwrap()
+}
+
+fn client(cluster: &Cluster, place: usize) -> Client {
+    cluster.servers[place].as_ref().unwrap().client().unwrap()
+}
+
+fn block(cluster: &Cluster, place: usize, command: &str) -> Client {
+    let mut reader = client(cluster, place);
+    reader.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
+    reader
+}
+
+fn await_blocked(cluster: &Cluster, leader: usize, count: usize) {
+    let line = format!("blocked_clients:{count}\r");
+    client(cluster, leader).await_reply("INFO clients", &line).unwrap();
+}
+
+/// XSETID moves the last id without an entry. A reader that resolved `$` again at the next leader
+/// would wait for an id above 9.
+#[test]
+fn blocked_readers_keep_their_position_through_handover_and_failover() {
+    let mut cluster = start();
+    let ask = |cluster: &Cluster, command: &str| cluster.ask(command).unwrap().flat();
+    for (key, is_killed) in [("a", false), ("b", true)] {
+        let leader = cluster.leader().unwrap();
+        ask(&cluster, &format!("XADD {key} 1 f old"));
+        let places = (0..3).filter(|place| !is_killed || *place != leader);
+        let read = format!("XREAD BLOCK 50000 STREAMS none {key} $ $");
+        let readers: Vec<_> = places.map(|place| block(&cluster, place, &read)).collect();
+        await_blocked(&cluster, leader, readers.len());
+        assert_eq!(ask(&cluster, &format!("XSETID {key} 9")), "OK");
+        cluster.await_equal().unwrap();
+        match is_killed {
+            true => cluster.kill(leader).unwrap(),
+            false => drop(cluster.hand_over(leader, "FAILOVER").unwrap()),
+        }
+        await_blocked(&cluster, cluster.leader().unwrap(), readers.len());
+        ask(&cluster, &format!("XSETID {key} 1"));
+        ask(&cluster, &format!("XADD {key} 2 f new"));
+        for mut reader in readers {
+            assert_eq!(reader.read().unwrap().flat(), format!("{key} 2-0 f new"));
+        }
+    }
+}
+
+#[test]
+fn next_leader_has_the_pending_entries_and_expires_fields() {
+    let mut cluster = start();
+    let leader = cluster.leader().unwrap();
+    cluster.ask("XGROUP CREATE a g $ MKSTREAM").unwrap();
+    let follower = (leader + 1) % 3;
+    let mut consumer = block(&cluster, follower, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >");
+    await_blocked(&cluster, leader, 1);
+    cluster.ask("XADD a 1 f v").unwrap();
+    assert_eq!(consumer.read().unwrap().flat(), "a 1-0 f v");
+    cluster.ask("HSETEX brief PX 200 FIELDS 1 f v").unwrap();
+    cluster.kill(leader).unwrap();
+    assert_eq!(cluster.ask("XPENDING a g").unwrap().flat(), "1 1-0 1-0 c 1");
+    cluster.reader(follower).unwrap().await_reply("EXISTS brief", "0").unwrap();
+    cluster.start_node(leader).unwrap();
+    cluster.await_equal().unwrap();
+}
