@@ -1,6 +1,8 @@
 //! One shard: all databases' keys of a range of slots, and what hangs on them. Owned by exactly
 //! one core at a time, as a `Box<Shard>`: the type system is the lock.
 
+use std::cell::Cell;
+
 use crate::checkpoint::walker::{Left, Walker};
 use crate::effect::EffectLog;
 use crate::effect::Kind as EffectKind;
@@ -112,6 +114,8 @@ pub struct Shard {
     touched: Touched,
     /// Index that the entry now being collected will have.
     open_index: u64,
+    /// The open entry at which nothing had a time to live: each turn asks for that.
+    without_volatile_at: Cell<Option<u64>>,
     /// Highest index whose replies may leave.
     released: u64,
     /// Highest unreleased index whose data was read since [`Shard::begin_observing`].
@@ -133,6 +137,7 @@ impl Shard {
             (0..DATABASE_COUNT).map(|_| Database::new(hasher.clone())).collect();
         Shard {
             id,
+            without_volatile_at: Cell::new(None),
             data_bytes: databases.iter().map(Database::memory_bytes).sum(),
             databases,
             effects: EffectLog::default(),
@@ -264,6 +269,14 @@ impl Shard {
     /// Whether any key has an expiry, or a part that has one.
     pub fn has_volatile(&self) -> bool {
         self.timed_databases > 0 || self.databases.iter().any(|database| database.volatile > 0)
+        let search = || self.databases.iter().any(|db| db.volatile > 0 || db.timers.is_some());
+        if self.without_volatile_at.get() == Some(self.open_index) && self.effects.is_empty() {
+            debug_assert!(!search(), "data changes only with an entry");
+            return false;
+        }
+        let found = search();
+        self.without_volatile_at.set((!found).then_some(self.open_index));
+        found
     }
 
     // The mutators' side.

@@ -186,6 +186,7 @@ impl Context {
         }
     }
 
+    #[inline]
     pub(crate) fn flush_outbox(&mut self) {
         self.outbox.flush(&mut self.outputs);
     }

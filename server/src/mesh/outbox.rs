@@ -131,6 +131,7 @@ impl Outbox {
         }
     }
 
+    #[inline(never)]
     fn flush_parcels<L>(&mut self, outputs: &mut Vec<Output<Message, L>>) {
         (0..self.by_core.len() as u16).for_each(|to| self.close_parcel(to));
         (self.has_batches, self.last_with_commands) = (false, 0);

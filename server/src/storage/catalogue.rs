@@ -90,6 +90,7 @@ impl Files {
     }
 
     /// A file that is not needed any more; it is not named again.
+    #[inline]
     pub fn take_outdated(&mut self, shard: ShardId, is_short: bool) -> Option<String> {
         let (first, newer) = self.there.split_first()?;
         let kept = if is_short && self.alone().is_some() { 1 } else { KEPT };
