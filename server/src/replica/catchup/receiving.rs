@@ -51,8 +51,7 @@ impl Replication {
         checkpoints: &Checkpoints,
         from: NodeId,
         shard: ShardId,
-        index: Index,
-        offset: u64,
+        (index, offset): (Index, u64),
         piece: Piece,
     ) {
         let Piece { size, stamp, bytes: piece } = piece;

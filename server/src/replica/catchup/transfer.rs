@@ -67,7 +67,7 @@ impl Replication {
         match (*kind, number(0), number(8), number(16).zip(number(24))) {
             (PIECE, Some(index), Some(size), Some((stamp, offset))) => {
                 let piece = Piece { size, stamp, bytes: body[32..].to_vec() };
-                self.on_piece(context, checkpoints, from, shard, Index(index), offset, piece);
+                self.on_piece(context, checkpoints, from, shard, (Index(index), offset), piece);
             }
             (PROGRESS, Some(index), Some(offset), _) => {
                 self.on_progress(context, from, shard, Index(index), offset);
