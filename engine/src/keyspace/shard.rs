@@ -268,8 +268,7 @@ impl Shard {
 
     /// Whether any key has an expiry, or a part that has one.
     pub fn has_volatile(&self) -> bool {
-        self.timed_databases > 0 || self.databases.iter().any(|database| database.volatile > 0)
-        let search = || self.databases.iter().any(|db| db.volatile > 0 || db.timers.is_some());
+        let search = || self.timed_databases > 0 || self.databases.iter().any(|db| db.volatile > 0);
         if self.without_volatile_at.get() == Some(self.open_index) && self.effects.is_empty() {
             debug_assert!(!search(), "data changes only with an entry");
             return false;
