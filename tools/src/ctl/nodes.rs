@@ -88,6 +88,17 @@ pub fn is_drained(nodes: &str, node: u64) -> bool {
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
 }
 
+/// Whether NODES shows this version of the cluster, or else the newest that the leader applies.
+pub fn has_version(nodes: &str, version: Option<u16>) -> bool {
+    let newest = || {
+        let leader = nodes.lines().find(|line| line.contains(" leads=yes "))?;
+        let range = leader.split(' ').find_map(|field| field.strip_prefix("applies="))?;
+        range.rsplit('-').next()?.parse().ok()
+    };
+    let wanted = version.or_else(newest).map(|version| format!("cluster version={version}"));
+    nodes.lines().any(|line| Some(line) == wanted.as_deref())
+}
+
 /// Whether NODES does not show it.
 pub fn is_gone(nodes: &str, node: u64) -> bool {
     let begin = format!("node={node} ");
