@@ -38,6 +38,16 @@ impl Addresses {
         all
     }
 
+    /// As [`Addresses::all`], with the addresses that names lead to now. If the node was at none of
+    /// these it has probably moved, and a connect to an abandoned address takes seconds to fail.
+    pub fn in_order(&self, looked_up: &[SocketAddr], named: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut all = self.all(looked_up.iter().chain(named).copied());
+        if !looked_up.contains(&self.best()) {
+            all.sort_by_key(|address| !looked_up.contains(address));
+        }
+        all
+    }
+
     /// It is known by another address from now on. Returns whether that is news.
     pub fn know(&mut self, address: SocketAddr) -> bool {
         if self.known == address {
@@ -90,5 +100,13 @@ mod tests {
         assert_eq!(all(&addresses, &[]), [at(3, 8)]);
         assert!(addresses.know(at(5, 7)));
         assert_eq!(addresses, Addresses::new(at(5, 7)));
+    }
+
+    #[test]
+    fn addresses_of_names_come_first_once_none_leads_to_the_old_one() {
+        let [old, new, other, named] = [1, 2, 3, 4].map(|last| ([10, 0, 0, last], 7).into());
+        let addresses = Addresses::new(old);
+        assert_eq!(addresses.in_order(&[new, other], &[named]), [new, other, old, named]);
+        assert_eq!(addresses.in_order(&[other, old], &[named]), [old, other, named]);
     }
 }

@@ -67,7 +67,13 @@ impl Links {
 
     /// Where the names of nodes lead by now.
     pub fn set_looked_up(&mut self, found: Vec<SocketAddr>) {
+        if self.looked_up == found {
+            return;
+        }
+        let moved = |peer: &&mut Peer| !peer.is_linked() && !found.contains(&peer.addresses.best());
+        self.peers.values_mut().filter(moved).for_each(|peer| peer.dial_anew(self.now_ns));
         self.looked_up = found;
+        self.changed = true;
     }
 
     /// Another node has one there.
@@ -106,17 +112,17 @@ impl Links {
         std::mem::take(&mut self.reached)
     }
 
-    /// Those of the named addresses at which no other node is known to be.
-    fn named_elsewhere(&self) -> Vec<SocketAddr> {
+    /// Those of these addresses at which no linked node is.
+    fn free_among(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         let linked = || self.peers.values().filter(|peer| peer.is_linked());
         let is_free = |at: &&SocketAddr| linked().all(|peer| peer.addresses.best() != **at);
-        self.named.iter().chain(&self.looked_up).filter(is_free).copied().collect()
+        addresses.iter().filter(is_free).copied().collect()
     }
 
     /// How many addresses a node may have.
     pub(super) fn address_count(&self, node: NodeId) -> usize {
-        let named = self.named_elsewhere().into_iter();
-        self.peers.get(&node).map_or(1, |peer| peer.addresses.all(named).len())
+        let (looked_up, named) = (self.free_among(&self.looked_up), self.free_among(&self.named));
+        self.peers.get(&node).map_or(1, |peer| peer.addresses.in_order(&looked_up, &named).len())
     }
 
     /// Those who have said nothing for too long are given up, and those connected to whose time it
@@ -127,15 +133,20 @@ impl Links {
             self.stats.silent += 1;
             self.give_up(conn);
         }
-        let named = self.named_elsewhere();
+        let (looked_up, named) = (self.free_among(&self.looked_up), self.free_among(&self.named));
         for (node, peer) in &mut self.peers {
+            // A linked node is where its link says.
+            let is_linked = peer.is_linked();
             let Peer { addresses, routes, probe, .. } = peer;
             let routes = routes.iter_mut().map(|route| (route, false));
             for (route, probes) in routes.chain(probe.iter_mut().map(|route| (route, true))) {
                 if !route.is_due(self.now_ns) {
                     continue;
                 }
-                let all = addresses.all(named.iter().copied());
+                let all = match is_linked {
+                    true => addresses.all(looked_up.iter().chain(&named).copied()),
+                    false => addresses.in_order(&looked_up, &named),
+                };
                 let address = all[route.tried % all.len()];
                 self.last_attempt += 1;
                 route.on_dialled(self.last_attempt);

@@ -115,9 +115,13 @@ impl Peer {
 
     /// If it is elsewhere now, what is not connected is to be connected there, at once.
     pub fn move_to(&mut self, address: SocketAddr, now_ns: u64) {
-        if !self.addresses.know(address) {
-            return;
+        if self.addresses.know(address) {
+            self.dial_anew(now_ns);
         }
+    }
+
+    /// Gives up the connects under way, and begins with the likeliest address.
+    pub fn dial_anew(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.conn().is_none()) {
             route.state = State::Due { at_ns: now_ns };
             route.backoff = Backoff::default();
