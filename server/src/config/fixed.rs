@@ -60,12 +60,11 @@ pub static FIXED: &[Fixed] = fixed! {
     "loglevel" = "notice": "the environment's QUORING_LOG says what is logged";
     "masterauth" = "";
     "masteruser" = "";
-
     "min-replicas-to-write" = "0": "in a cluster each write waits for a majority";
     "min-slaves-to-write" = "0": "in a cluster each write waits for a majority";
     "notify-keyspace-events" = "": "there are no keyspace notifications yet";
     "oom-score-adj" = "no";
-    "pidfile" = "";
+    "pidfile" = "": "none is written; INFO has process_id";
     "rdbchecksum" = "yes";
     "rdbcompression" = "yes";
     "replica-lazy-flush" = "yes";

@@ -200,7 +200,7 @@ fn narrow_text(bytes: &[u8]) -> Option<String> {
 
 fn tell_passed_over(of: &str, passed_over: &[String]) {
     if !passed_over.is_empty() {
-        tracing::info!("of the {of} does not apply: {}", passed_over.join(", "));
+        tracing::info!("these settings of the {of} do not apply: {}", passed_over.join(", "));
     }
 }
 

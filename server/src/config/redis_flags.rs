@@ -19,6 +19,13 @@ pub fn split(
 ) -> Result<(Vec<OsString>, Vec<String>), String> {
     let (mut own, mut passed_over) = (Vec::new(), Vec::new());
     let mut arguments = arguments.into_iter().flat_map(parts).peekable();
+    own.extend(arguments.next_if(|program| !program.as_encoded_bytes().starts_with(b"-")));
+    // As `redis-server FILE` and `redis-server -v`.
+    if let Some(file) = arguments.next_if(|first| !first.as_encoded_bytes().starts_with(b"-")) {
+        own.extend(["--config".into(), file]);
+    } else if arguments.next_if(|first| first == "-v").is_some() {
+        own.push("--version".into());
+    }
     while let Some(argument) = arguments.next() {
         let name = argument.to_str().and_then(|text| text.strip_prefix("--"));
         let Some(name) = name.filter(|name| !name.is_empty() && !name.contains('=')) else {
@@ -89,7 +96,7 @@ mod tests {
 
     #[test]
     fn flags_of_redis_are_passed_over_or_refused() {
-        let given = "quoring --dir d --appendonly yes --save 900 1 --databases 16 \
+        let given = "quoring --dir d --appendonly no --save 900 1 --databases 16 \
                      --cluster-token t --appendfsync always --loglevel warning --slowlog-maxlen 7";
         let (own, passed_over) = split_text(given).unwrap();
         assert_eq!(
@@ -105,5 +112,13 @@ mod tests {
             let refused = split_text(wrong).unwrap_err();
             assert!(refused.starts_with(why), "{refused}");
         }
+    }
+
+    #[test]
+    fn first_argument_is_the_configuration_file() {
+        let arguments = ["quoring", "redis.conf", "--array-slice-size", "8"].map(OsString::from);
+        let (own, passed_over) = split(arguments, |_| None).unwrap();
+        assert_eq!(own, ["quoring", "--config", "redis.conf"]);
+        assert_eq!(passed_over, ["--array-slice-size (there are no arrays)"]);
     }
 }
