@@ -160,6 +160,20 @@ pub(crate) fn with_voter(members: &Members, node: NodeId) -> Members {
     with
 }
 
+impl MembersOrder {
+    /// For the log.
+    pub fn name(self) -> &'static str {
+        match self {
+            MembersOrder::Add { .. } => "add",
+            MembersOrder::Remove(_) => "remove",
+            MembersOrder::Drain(_) => "drain",
+            MembersOrder::Undrain(_) => "undrain",
+            MembersOrder::Move(..) => "move",
+            MembersOrder::Raise(_) => "raise-version",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -71,6 +71,8 @@ impl Host for Machine {
     }
 
     fn replace_text(&self, path: &Path, text: &str) -> io::Result<()> {
+        // A symbolic link stays one.
+        let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
         let temporary = Path::new(&name);

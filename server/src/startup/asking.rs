@@ -84,7 +84,10 @@ fn talk(
 ) -> Result<(Option<Key>, Answer), AskError> {
     let unreached = |error: std::io::Error| AskError::Unreached(format!("{name}: {error}"));
     let refused = |why: &str| AskError::Refused(format!("{name} {why}"));
-    let silent = |_| {
+    let silent = |error: std::io::Error| {
+        if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) {
+            return refused("did not answer in time");
+        }
         refused(
             "ends the connection without an answer: it is no node, or its program is older than \
              this one; then start the same program on all, the others first",

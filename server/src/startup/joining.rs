@@ -241,8 +241,9 @@ impl Joining<'_> {
             return Err(format!("no other machine waits here. What they say: {}", self.said));
         }
         if !missing.is_empty() {
+            let missing = missing.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(format!(
-                "{missing:?} of --join have not asked here yet: start them, with the same --join, \
+                "{missing} of --join have not asked here yet: start them, with the same --join, \
                  or leave them out of it on all"
             ));
         }

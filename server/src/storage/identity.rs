@@ -301,7 +301,8 @@ impl Identity {
         self.warn_of_token(config.token_told);
         let known = self.addresses.get(&self.node).copied();
         // One that is alone is looked for by nobody.
-        let is_sought = self.addresses.len() > 1;
+        let is_sought =
+            self.addresses.keys().any(|node| *node != self.node && !self.lost.contains(node));
         let moved = known.filter(|known| is_sought && known.port() != config.peer_port);
         if let Some((known, mut cluster)) = moved.zip(config.cluster.clone())
             && cluster.told.is_empty()
@@ -310,7 +311,7 @@ impl Identity {
             own.for_each(|(_, address)| address.set_port(config.peer_port));
             tracing::warn!(
                 "the other nodes look for this one at another port than it listens on. Start it \
-                 with --peer-port {}; or start all nodes, one after the other, with \
+                 with --peer-port {}; or restart all nodes at once with \
                  --cluster-token, the node's number as --node, and --nodes {}",
                 known.port(),
                 cluster.nodes_text()

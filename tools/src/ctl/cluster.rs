@@ -23,7 +23,9 @@ pub fn standing(info: &Fields) -> Option<Standing> {
     let linked = peers.iter().filter(|peer| is_linked(peer)).count();
     let leads = own == leader;
     let has_majority = (linked + 1) * 2 > peers.len() + 1;
+    let is_removed = field("quoring_waits_for").is_some_and(|why| why.contains("was removed"));
     let role = match leader {
+        _ if is_removed => "REMOVED FROM THE CLUSTER".to_owned(),
         "0" => "KNOWS OF NO LEADER".to_owned(),
         _ if leads && !has_majority => "leads, BUT HAS NO MAJORITY: writes wait".to_owned(),
         _ if leads => "leads".to_owned(),

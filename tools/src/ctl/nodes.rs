@@ -59,7 +59,8 @@ pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
     let began = Instant::now();
     let is_ready = || {
         let info = command(server, &["INFO", "server"]);
-        info.is_ok_and(|info| info.contains("quoring_ready:1"))
+        // An older server lacks the field, and answers INFO only once it is a node.
+        info.is_ok_and(|info| !info.contains("quoring_ready:0"))
     };
     while !is_ready() {
         if began.elapsed() > RETRIES_MAX {

@@ -2,7 +2,7 @@
 //! what it has applied where it follows and they have asked for that, nothing for the moment in
 //! between.
 
-use engine::command::call::Run;
+use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, WRITE};
 use replication::buggify::{Point, is_taken};
@@ -139,7 +139,8 @@ impl Replication {
         spec: &CommandSpec,
     ) -> Option<String> {
         let Serving::AsReplica(leader) = self.replicas.serving else { return None };
-        let acts = matches!(spec.run, Run::Engine(_)) || spec.needs_primary();
+        let acts = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
+            || spec.needs_primary();
         if let Some(why) = self.membership.out.filter(|_| acts) {
             return Some(why.refusal().into());
         }

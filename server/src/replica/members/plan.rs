@@ -267,7 +267,12 @@ impl Replication {
         if !self.is_followed() || !self.change_first(store, &goal) {
             return Err("another change is under way; ask again in a moment".into());
         }
-        tracing::info!(core = context.id, ?order, node = node.0, "the members change");
+        tracing::info!(
+            core = context.id,
+            change = order.name(),
+            node = node.0,
+            "the members change"
+        );
         Ok(node)
     }
 

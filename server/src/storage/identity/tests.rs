@@ -32,7 +32,8 @@ fn an_identity_is_kept_and_damage_is_refused() {
     let founded = Version(founded.0 + 1);
     Identity { founded, voters: vec![1], ..first.clone() }.create(directory.path()).unwrap();
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
-    assert!(error.contains("node.toml: it is of version 3 of the cluster"), "{error}");
+    let expected = format!("node.toml: it is of version {founded} of the cluster");
+    assert!(error.contains(&expected), "{error}");
     // Without the line that checks it: that is needed since there is a directory's identity.
     let unchecked = text.lines().filter(|line| !line.starts_with("check"));
     std::fs::write(&path, unchecked.collect::<Vec<_>>().join("\n")).unwrap();
