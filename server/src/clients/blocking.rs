@@ -77,7 +77,7 @@ impl WaitingRoom {
             let keys = OwnedArgs::from_words([key]);
             let shard = store.shards.shard_of(key);
             if store.shards.holds(shard) || context.is_home(shard) {
-                self.on_forget(context, store, db, &keys, waiter);
+                self.on_forget(store, db, &keys, waiter);
             } else {
                 context.outbox.send(context.homes[shard], Message::Forget { db, keys, waiter });
             }
@@ -87,7 +87,7 @@ impl WaitingRoom {
     /// A client waits no more for these keys: the next in line may be served.
     pub(crate) fn on_forget(
         &mut self,
-        context: &Context,
+
         store: &mut Store,
         db: u16,
         keys: &OwnedArgs,
@@ -101,12 +101,8 @@ impl WaitingRoom {
                 continue;
             };
             held.waiters.unregister(db, key, waiter);
-            // Of our own clients this is said while they are served, and `retry_blocked` looks at
-            // what is ready once it is done with this one.
             held.waiters.signal(db, key);
-            if waiter.core != context.id {
-                self.wake_keys(&store.shards, &[shard as u16]);
-            }
+            self.wake_keys(&store.shards, &[shard as u16]);
         }
     }
 
@@ -122,6 +118,10 @@ impl WaitingRoom {
         if let Ok(spec) = find_command(blocked.command.as_args()) {
             context.stats.commands += 1;
             context.measures.calls.begin(spec);
+            if error.is_some() {
+                context.stats.errors += 1;
+                context.measures.calls.fail(spec);
+            }
         }
         connection.reply(|reply| match error {
             Some(error) => reply.error(error),

@@ -13,7 +13,6 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use crate::connection::Connection;
-use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::machine::io::ConnId;
 use crate::metrics::slowlog::SlowCommand;
@@ -130,14 +129,6 @@ impl Clients {
 
     pub(crate) fn awaits_answers(&mut self, conn: ConnId) -> bool {
         self.connections.get_mut(conn).is_some_and(|c| c.replies.expected_answers() > 0)
-    }
-
-    pub(crate) fn set_retrying(&mut self, conn: ConnId, value: bool) {
-        if let Some(connection) = self.connections.get_mut(conn)
-            && let Waiting::Key(blocked) = &mut connection.waiting
-        {
-            blocked.retrying = value;
-        }
     }
 }
 

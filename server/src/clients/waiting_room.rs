@@ -16,7 +16,7 @@ use crate::connection::tunnel::Until;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
 use crate::machine::io::ConnId;
 use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
-use crate::placement::ShardSet;
+use crate::placement::{ShardSet, add_shard};
 
 /// A place in the line for a shard of this core that is away.
 pub enum Parked {
@@ -67,6 +67,8 @@ pub struct WaitingRoom {
     /// Clients that wait for the next trip, with the shards that they need.
     pub for_trip: VecDeque<(ConnId, ShardSet)>,
     by_shard: Vec<VecDeque<Parked>>,
+    /// Shards with keys whose next client cannot be served until the running trip is over.
+    deferred_keys: ShardSet,
     /// The way out. Shards with keys that serve blocked clients come first.
     woken_keys: VecDeque<u16>,
     woken: VecDeque<Woken>,
@@ -207,6 +209,15 @@ impl WaitingRoom {
                 self.woken_keys.push_back(shard);
             }
         }
+    }
+
+    pub fn defer_keys(&mut self, shard: u16) {
+        add_shard(&mut self.deferred_keys, shard);
+    }
+
+    pub fn wake_deferred_keys(&mut self, shards: &Shards) {
+        let deferred = std::mem::take(&mut self.deferred_keys);
+        self.wake_keys(shards, &deferred);
     }
 
     #[inline]

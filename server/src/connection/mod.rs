@@ -296,6 +296,7 @@ impl Connection {
             + passed
             + subscribed
             + queued
+            + self.waiting.memory_bytes()
             + self.watched.memory_bytes()
             + self.replies.memory_bytes()
             + size_of::<Connection>()

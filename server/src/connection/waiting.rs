@@ -53,6 +53,20 @@ impl Waiting {
     pub fn is_blocked(&self) -> bool {
         matches!(self, Waiting::Key(_) | Waiting::Nodes(_))
     }
+
+    /// The memory of the command that waits.
+    #[inline]
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Waiting::Shard { command, .. }
+            | Waiting::Trip { command, .. }
+            | Waiting::Key(BlockedCommand { command, .. })
+            | Waiting::Release { command }
+            | Waiting::Pause { command }
+            | Waiting::Tunnel { command: Some(command), .. } => command.memory_bytes(),
+            _ => 0,
+        }
+    }
 }
 
 /// A command such as BLPOP that found nothing.

@@ -91,6 +91,8 @@ impl Core {
         self.clients.connections.forget_departed();
         self.replication.follow_again(&mut self.context, &mut self.store, &mut self.checkpoints);
         self.forget_gatherings();
+        // CLIENT UNPAUSE goes to the next leader from now on.
+        self.end_pause();
         self.replication.leave_handover(&mut self.context);
         self.refresh_serving();
     }

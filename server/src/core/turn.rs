@@ -185,9 +185,7 @@ impl Core {
             Message::Reports(reports) => replication.on_reports(context, store, &reports),
             Message::Released { gathering } => self.on_gathering_released(gathering),
             Message::Lend(loan) => self.on_loan(*loan),
-            Message::Forget { db, keys, waiter } => {
-                waiting.on_forget(context, store, db, &keys, waiter)
-            }
+            Message::Forget { db, keys, waiter } => waiting.on_forget(store, db, &keys, waiter),
             Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
             Message::Slow { conn, slow } => clients.on_slow(context, conn, *slow),
             Message::Memory { from, report } => memory.account.note_other(from, report),

@@ -274,6 +274,7 @@ impl Core {
             self.on_gathering_released(id);
         }
         self.gatherings.running = false;
+        self.waiting.wake_deferred_keys(&self.store.shards);
         for &shard in held {
             if self.context.is_home(usize::from(shard)) {
                 self.waiting.wake_keys(&self.store.shards, &[shard]);

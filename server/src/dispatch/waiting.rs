@@ -7,7 +7,6 @@
 use std::collections::HashSet;
 
 use engine::args::OwnedArgs;
-use engine::command::call::ServedBy;
 use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
 use replication::group::NodeId;
@@ -56,8 +55,7 @@ impl Core {
                 }
                 Some(Parked::Gather(gather)) => self.collect(gather, Some(shard)),
                 Some(Parked::Forget { db, keys, waiter }) => {
-                    self.waiting.on_forget(&self.context, &mut self.store, db, &keys, waiter);
-                    self.waiting.wake_keys(&self.store.shards, &[shard]);
+                    self.waiting.on_forget(&mut self.store, db, &keys, waiter);
                 }
                 Some(Parked::Unwatch(keys)) => on_unwatch(&mut self.store, &mut self.waiting, keys),
             }
@@ -163,18 +161,24 @@ impl Core {
                 left.push((db, key));
             }
         }
-        if let Some(held) = self.store.shards.get_mut(place) {
+        if let Some(held) = self.store.shards.get_mut(place).filter(|_| !left.is_empty()) {
             left.iter().for_each(|(db, key)| held.waiters.signal(*db, key));
+            self.waiting.defer_keys(shard);
         }
     }
 
     /// False if whoever is next cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
+        if self.replication.has_left_lead() {
+            return false;
+        }
         let mut woken = HashSet::new();
         while let Some(waiter) = self.store.next_served(&self.context, db, key, &woken) {
             woken.insert(waiter);
             if waiter.core == self.context.id {
-                self.on_wake(waiter.ticket, shard, self.may_lend(shard));
+                if !self.on_wake(waiter.ticket, shard, self.may_lend(shard)) {
+                    return false;
+                }
             } else if self.may_lend(shard) {
                 self.lend(shard, db, key, waiter);
                 return true;
@@ -185,34 +189,35 @@ impl Core {
         true
     }
 
-    /// A key of this shard may serve one of our clients. `takes_along`: the shard may leave for
-    /// that.
-    pub(crate) fn on_wake(&mut self, ticket: u64, shard: u16, takes_along: bool) {
-        let Some(conn) = self.waiting.holder_of(ticket) else { return };
-        let Some(connection) = self.clients.connections.get_mut(conn) else { return };
-        let Waiting::Key(blocked) = &mut connection.waiting else { return };
-        if blocked.retrying {
-            return;
-        }
-        let (command, served_by) = (blocked.command.clone(), blocked.served_by);
-        let Ok(spec) = find_command(command.as_args()) else { return };
-        let needed = self.store.shards_needed(spec, command.as_args());
-        if self.store.holds_all(&needed) || served_by != ServedBy::Everything {
+    /// A key of this shard may serve one of our clients. Returns false if the client needs other
+    /// shards too, and this one may not leave with it now.
+    pub(crate) fn on_wake(&mut self, ticket: u64, shard: u16, may_leave: bool) -> bool {
+        let Some(conn) = self.waiting.holder_of(ticket) else { return true };
+        let Some(connection) = self.clients.connections.get_mut(conn) else { return true };
+        let Waiting::Key(blocked) = &mut connection.waiting else { return true };
+        let args = blocked.command.as_args();
+        let Some(spec) = find_command(args).ok().filter(|_| !blocked.retrying) else { return true };
+        let needed = self.store.shards_needed(spec, args);
+        if self.store.holds_all(&needed)
+            || self.store.suffices(&self.context, connection.db, blocked)
+        {
             self.retry_blocked(conn);
+        } else if may_leave {
+            blocked.retrying = true;
+            self.take_along(conn, needed, shard);
         } else {
-            self.clients.set_retrying(conn, true);
-            match takes_along {
-                true => self.take_along(conn, needed, shard),
-                false => self.waiting.for_trip.push_back((conn, needed)),
-            }
+            return false;
         }
+        true
     }
 
     /// Runs a blocked client's command again: its shards are in hand. Where it finds nothing
     /// again, the client keeps its place in line.
     pub(crate) fn retry_blocked(&mut self, conn: ConnId) {
-        self.clients.set_retrying(conn, false);
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
+        if let Waiting::Key(blocked) = &mut connection.waiting {
+            blocked.retrying = false;
+        }
         if let Some(command) = self.store.command_to_retry(&self.context, &connection)
             && let Ok(spec) = find_command(command.as_args())
             && let needed = self.store.shards_needed(spec, command.as_args())
@@ -226,7 +231,6 @@ impl Core {
                 && let Waiting::Key(blocked) = self.waiting.leave(&mut connection)
             {
                 self.waiting.forget(&mut self.context, &mut self.store, connection.db, &blocked);
-                self.waiting.wake_keys(&self.store.shards, &needed);
             }
         } else if let Waiting::Key(blocked) = &connection.waiting
             && !blocked.readings.is_empty()

@@ -151,6 +151,19 @@ impl Store {
             .then(|| self.command_in_hand(blocked).unwrap_or_else(|| blocked.command.clone()))
     }
 
+    /// Whether a blocked command can do with the shards in hand. A pop takes from the first of its
+    /// keys that has something, so no key before that one may be elsewhere.
+    pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
+        let serves = |at: &usize| {
+            let (_, value) = self.look_at(context, db, blocked.command.as_args().at(*at))?;
+            Some(blocked.awaited.is_served(None, value))
+        };
+        let mut before_served =
+            blocked.keys.iter().map(serves).take_while(|seen| *seen != Some(true));
+        blocked.served_by != ServedBy::Everything
+            && (!blocked.readings.is_empty() || before_served.all(|seen| seen.is_some()))
+    }
+
     /// Whether clients of other cores are served first, which they are once these shards are home.
     pub(crate) fn owes_waiters(&self, shards: &[u16]) -> bool {
         let held = shards.iter().filter_map(|shard| self.shards.get(usize::from(*shard)));

@@ -322,3 +322,18 @@ fn a_leader_goes_on_if_nobody_takes_the_lead() {
     assert!(!after.contains("quoring_last_failover:none"), "{after}");
     assert_eq!(client.run("SET a 1").unwrap(), Value::ok(), "on the same connection");
 }
+
+#[test]
+fn pause_ends_with_the_lead() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    (0..3).for_each(|place| cluster.await_links(place).unwrap());
+    let leader = cluster.servers[cluster.leader().unwrap()].as_ref().unwrap();
+    let (mut operator, mut writer) = (leader.client().unwrap(), leader.client().unwrap());
+    assert_eq!(operator.run("CLIENT PAUSE 600000 WRITE").unwrap(), Value::ok());
+    writer.send(&["INCR", "paused"]).unwrap();
+    operator.await_reply("INFO clients", "blocked_clients:1\r").unwrap();
+    // On a busy machine a hand-over may be called off.
+    operator.await_reply("FAILOVER", "when server is a replica").unwrap();
+    let reply = writer.read().unwrap().flat();
+    assert!(reply == "1" || reply.starts_with("CLUSTERDOWN "), "{reply}");
+}

@@ -3,6 +3,7 @@
 
 mod admin;
 mod backups;
+mod blocking;
 mod checkpoints;
 mod clients;
 mod conformance;

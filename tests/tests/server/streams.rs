@@ -1,23 +1,9 @@
 //! Streams and expiring fields in the real binary: blocked readers on all cores, WATCH, kill -9.
 
+use tests::harness::Server;
 use tests::harness::cases::with_cores;
-use tests::harness::{Client, Server};
 
-/// Clients on all cores, blocked in this order.
-fn blocked(server: &Server, commands: &[&str]) -> Vec<Client> {
-    let mut asking = server.client().unwrap();
-    let block = |(command, count): (&&str, usize)| {
-        let mut client = server.client().unwrap();
-        client.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
-        asking.await_reply("INFO clients", &format!("blocked_clients:{count}\r")).unwrap();
-        client
-    };
-    commands.iter().zip(1..).map(block).collect()
-}
-
-fn run_all(client: &mut Client, commands: &str) -> String {
-    commands.split("; ").fold(String::new(), |_, command| client.run(command).unwrap().flat())
-}
+use crate::blocking::{blocked, run_all};
 
 #[test]
 fn xadd_wakes_all_readers_and_one_consumer_of_each_group() {

@@ -168,6 +168,12 @@ impl Replication {
         !matches!(self.replicas.serving, Serving::AsReplica(_))
     }
 
+    /// Whether nothing more may be executed here: the lead is lost, or handed over.
+    pub(crate) fn has_left_lead(&self) -> bool {
+        let replicas = &self.replicas;
+        replicas.is_grouped() && (!replicas.period.is_primary() || replicas.handed_over)
+    }
+
     /// Who leads, if that is known.
     pub(crate) fn leader(&self, context: &Context) -> Option<NodeId> {
         match self.replicas.serving {

@@ -1,0 +1,69 @@
+//! Blocked clients whose keys are on several cores. The keys `k` and `x` are on different ones.
+
+use tests::harness::cases::with_cores;
+use tests::harness::{Client, Server};
+
+/// Clients on all cores, blocked in this order.
+pub fn blocked(server: &Server, commands: &[&str]) -> Vec<Client> {
+    let mut asking = server.client().unwrap();
+    let block = |(command, count): (&&str, usize)| {
+        let mut client = server.client().unwrap();
+        client.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
+        asking.await_reply("INFO clients", &format!("blocked_clients:{count}\r")).unwrap();
+        client
+    };
+    commands.iter().zip(1..).map(block).collect()
+}
+
+pub fn run_all(client: &mut Client, commands: &str) -> String {
+    commands.split("; ").fold(String::new(), |_, command| client.run(command).unwrap().flat())
+}
+
+/// Runs a test with three clients on every choice of cores, and the keys in both orders.
+fn with_placements(test: impl Fn([&mut Client; 3], &str, &str)) {
+    with_cores(&[], |server| {
+        let connect = || {
+            let mut client = server.client().unwrap();
+            client.run("PING").unwrap();
+            client
+        };
+        let [mut a, mut b, mut c] = [(); 3].map(|()| [connect(), connect()]);
+        for bits in 0..16 {
+            let (first, second) = if bits < 8 { ("k", "x") } else { ("x", "k") };
+            test([&mut a[bits & 1], &mut b[bits >> 1 & 1], &mut c[bits >> 2 & 1]], first, second);
+        }
+    });
+}
+
+#[test]
+fn woken_blmove_wakes_the_client_of_its_target() {
+    with_placements(|[mover, popper, pusher], from, to| {
+        mover.send(&["BLMOVE", from, to, "LEFT", "RIGHT", "0"]).unwrap();
+        popper.send(&["BLPOP", to, "0"]).unwrap();
+        pusher.await_reply("INFO clients", "blocked_clients:2\r").unwrap();
+        pusher.run(&format!("RPUSH {from} job")).unwrap();
+        assert_eq!(mover.read().unwrap().flat(), "job");
+        assert_eq!(popper.read().unwrap().flat(), format!("{to} job"));
+    });
+}
+
+#[test]
+fn woken_blpop_takes_from_its_first_key() {
+    with_placements(|[popper, pusher, _], high, low| {
+        popper.send(&["BLPOP", high, low, "0"]).unwrap();
+        pusher.await_reply("INFO clients", "blocked_clients:1\r").unwrap();
+        run_all(pusher, &format!("MULTI; RPUSH {high} a; RPUSH {low} b; EXEC"));
+        assert_eq!(popper.read().unwrap().flat(), format!("{high} a"));
+        assert_eq!(run_all(pusher, &format!("LPOP {low}")), "b");
+    });
+}
+
+#[test]
+fn blocked_command_counts_as_client_memory() {
+    with_cores(&[], |server| {
+        let _waiting = blocked(server, &[&format!("BLPOP {} 0", "k".repeat(1_200_000))]);
+        let operator = &mut server.client().unwrap();
+        run_all(operator, "CONFIG SET maxmemory-clients 1mb");
+        operator.await_reply("INFO stats", "evicted_clients:1\r").unwrap();
+    });
+}
