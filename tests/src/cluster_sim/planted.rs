@@ -10,27 +10,27 @@ use crate::planted::{Finding, planted, try_plan};
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 77
-    lease_for_ever LeaseForEver 2913
+    group_answers_before_sync GroupAnswersBeforeSync 85
+    lease_for_ever LeaseForEver 4176
     answers_uncommitted AnswersUncommitted 25
     replies_unleased RepliesUnleased 63
-    effects_kept EffectsKept 44
+    effects_kept EffectsKept 65
     applies_uncommitted AppliesUncommitted 0
-    decided_ahead DecidedAhead 197
+    decided_ahead DecidedAhead 366
     serves_at_once ServesAtOnce 0
     follower_answers FollowerAnswers 1
-    end_forgotten EndForgotten 124
+    end_forgotten EndForgotten 157
     open_taken OpenTaken 8
     directories_unchecked DirectoriesUnchecked 18
     tunnel_repeats TunnelRepeats 64
-    watch_forgotten WatchForgotten 280
-    leases_told_kept LeasesToldKept 81
-    removes_anyway RemovesAnyway 653
+    watch_forgotten WatchForgotten 376
+    leases_told_kept LeasesToldKept 143
+    removes_anyway RemovesAnyway 907
     received_unchecked ReceivedUnchecked 196
     emits_unraised EmitsUnraised 12
     versions_unchecked VersionsUnchecked 83
     checkpoint_unsynced CheckpointUnsynced 0
-    handover_undrained HandoverUndrained 160
+    handover_undrained HandoverUndrained 285
     follower_expires FollowerExpires 0
     sends_only_serving SendsOnlyServing 22
     pieces_mixed PiecesMixed 637
@@ -38,16 +38,16 @@ planted! {
     own_entry_uncounted OwnEntryUncounted 0
     full_awaits_marker FullAwaitsMarker 0
     marker_unsaid MarkerUnsaid 11
-    replay_overtaken ReplayOvertaken 351
-    out_ignored OutIgnored 74
-    leaves_alone LeavesAlone 1354
-    waiting_queued WaitingQueued 803
+    replay_overtaken ReplayOvertaken 785
+    out_ignored OutIgnored 105
+    leaves_alone LeavesAlone 2729
+    waiting_queued WaitingQueued 1402
     askers_unseen AskersUnseen 5
-    shorter_at_once ShorterAtOnce 2694
+    shorter_at_once ShorterAtOnce 3068
     starts_unchecked StartsUnchecked 353
     holders_assumed HoldersAssumed 0
     heard_unreleased HeardUnreleased 407
-    witness_forgotten WitnessForgotten 637
+    witness_forgotten WitnessForgotten 922
     aside_unchecked AsideUnchecked 224
     names_forgotten NamesForgotten 1
 }

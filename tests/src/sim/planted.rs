@@ -9,27 +9,27 @@ use crate::planted::{Finding, planted, try_plan};
 planted! {
     20_000;
     reply_before_sync ReplyBeforeSync 0
-    read_unreleased ReadUnreleased 19
+    read_unreleased ReadUnreleased 31
     durable_out_of_order DurableOutOfOrder 2
-    failed_write_taken FailedWriteTaken 26
-    corruption_cut CorruptionCut 3
-    chain_unchecked ChainUnchecked 2582
+    failed_write_taken FailedWriteTaken 39
+    corruption_cut CorruptionCut 19
+    chain_unchecked ChainUnchecked 3029
     link_forgotten LinkForgotten 7
-    witness_forgotten WitnessForgotten 449
-    decided_early DecidedEarly 23
-    predecessor_ignored PredecessorIgnored 130
+    witness_forgotten WitnessForgotten 817
+    decided_early DecidedEarly 30
+    predecessor_ignored PredecessorIgnored 167
     marked_early MarkedEarly 1
     halves_taken HalvesTaken 1
-    cut_once CutOnce 248
+    cut_once CutOnce 250
     void_forgotten VoidForgotten 13
     checkpoint_unsynced CheckpointUnsynced 0
-    checkpoint_unreleased CheckpointUnreleased 237
-    segments_released_early SegmentsReleasedEarly 0
-    no_fallback NoFallback 2
-    line_jumped LineJumped 1236
+    checkpoint_unreleased CheckpointUnreleased 350
+    segments_released_early SegmentsReleasedEarly 12
+    no_fallback NoFallback 3
+    line_jumped LineJumped 1591
     home_forgets HomeForgets 0
     incarnation_kept IncarnationKept 0
-    waits_after_end WaitsAfterEnd 29
+    waits_after_end WaitsAfterEnd 257
     drops_at_end DropsAtEnd 5
     segments_unmissed SegmentsUnmissed 1
     last_id_unresolved LastIdUnresolved 0
