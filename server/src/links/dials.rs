@@ -109,7 +109,21 @@ impl Links {
 
     /// Where nodes have turned out to be since this was asked last.
     pub fn take_reached(&mut self) -> Vec<(NodeId, SocketAddr)> {
+        while let Some((node, conn)) = self.take_doubted() {
+            self.note_address(conn, node, 0, node < self.place.node);
+        }
         std::mem::take(&mut self.reached)
+    }
+
+    /// A node whose first link has outlived a change of its address. After a start, the roster
+    /// may bring a move that is older than the link.
+    fn take_doubted(&mut self) -> Option<(NodeId, ConnId)> {
+        self.peers.iter_mut().find_map(|(node, peer)| {
+            let (after_ns, conn) = (peer.doubted_ns?, peer.route_mut(0)?.conn()?);
+            self.table.heard_ns(conn).filter(|heard_ns| *heard_ns > after_ns)?;
+            (peer.doubted_ns, peer.is_rechecked) = (None, true);
+            Some((*node, conn))
+        })
     }
 
     /// Those of these addresses at which no linked node is.

@@ -30,6 +30,11 @@ pub struct Peer {
     pub routes: Vec<Route>,
     /// A connect that is to show whether it is where it is known to be.
     pub probe: Option<Route>,
+    /// It got another address while it was linked. If the first link is heard after this time, the
+    /// node is still at the link's end, and that address may be the older one.
+    pub doubted_ns: Option<u64>,
+    /// That was looked into for this link. Nodes that reach it by different addresses do not go on.
+    pub is_rechecked: bool,
     /// The log has said that it cannot be reached.
     pub told: bool,
 }
@@ -109,6 +114,8 @@ impl Peer {
             knock,
             routes: Vec::new(),
             probe: None,
+            doubted_ns: None,
+            is_rechecked: false,
             told: false,
         }
     }
@@ -117,6 +124,8 @@ impl Peer {
     pub fn move_to(&mut self, address: SocketAddr, now_ns: u64) {
         if self.addresses.know(address) {
             self.dial_anew(now_ns);
+            self.doubted_ns =
+                (self.is_linked() && !self.is_rechecked).then_some(now_ns + GOSSIP_NS);
         }
     }
 
@@ -188,6 +197,9 @@ impl Peer {
     pub fn on_linked(&mut self, link: u16, conn: ConnId, now_ns: u64) -> Option<(ConnId, bool)> {
         let state = State::Standing { conn };
         self.told = false;
+        if link == 0 {
+            (self.doubted_ns, self.is_rechecked) = (None, false);
+        }
         match self.routes.binary_search_by_key(&link, |route| route.link) {
             Ok(place) => {
                 let route = &mut self.routes[place];

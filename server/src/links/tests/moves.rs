@@ -146,3 +146,22 @@ fn nodes_are_looked_for_where_an_operator_has_named_some() {
         refuse(&mut links, attempt);
     }
 }
+
+#[test]
+fn link_that_outlives_an_older_address_is_told_of_once_more() {
+    let mut links = one_of_two(1);
+    let (attempt, address) = dial(&mut links);
+    links.on_connected(attempt, Ok(conn(8)));
+    receive(&mut links, conn(8), &hello(2, 1));
+    let there = [(NodeId(2), address)];
+    assert_eq!(links.take_reached(), there);
+    for (round, told) in [(3, &there[..]), (4, &[])] {
+        links.set_peers(&there);
+        links.set_peers(&[(NodeId(2), elsewhere(2))]);
+        links.begin_turn(round * LINK_HELLO_NS_MAX);
+        assert_eq!(links.take_reached(), [], "a silent link shows nothing");
+        let incoming = links.on_received(conn(8), &[0]);
+        incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+        assert_eq!(links.take_reached(), told);
+    }
+}
