@@ -103,7 +103,7 @@ mod tests {
         let expected = "this server has '' only: checkpoints are made by themselves, and BGSAVE \
                         makes one";
         assert_eq!(refused, expected);
-        let refused = config.set("pidfile", "x").unwrap_err();
+        let refused = config.set("masteruser", "x").unwrap_err();
         assert_eq!(refused, "this server has '' only");
     }
 }

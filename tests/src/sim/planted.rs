@@ -21,7 +21,7 @@ planted! {
     marked_early MarkedEarly 1
     halves_taken HalvesTaken 1
     cut_once CutOnce 250
-    void_forgotten VoidForgotten 13
+    void_forgotten VoidForgotten 19
     checkpoint_unsynced CheckpointUnsynced 0
     checkpoint_unreleased CheckpointUnreleased 350
     segments_released_early SegmentsReleasedEarly 12

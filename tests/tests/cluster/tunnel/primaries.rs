@@ -259,12 +259,15 @@ fn refusals_of_a_node_that_stops_overtake_nothing() {
     let server = cluster.servers[follower].as_ref().unwrap();
     let mut here = client(&cluster, follower);
     assert_eq!(here.run("SET k 1").unwrap(), Value::ok());
-    assert_eq!(client(&cluster, leader).run("CLIENT PAUSE 1000 WRITE").unwrap(), Value::ok());
+    let mut operator = client(&cluster, leader);
+    assert_eq!(operator.run("CLIENT PAUSE 600000 WRITE").unwrap(), Value::ok());
     here.send(&["SET", "k", "2"]).unwrap();
+    operator.await_reply("INFO clients", "blocked_clients:1\r").unwrap();
     server.signal(libc::SIGTERM);
-    let refuses = || server.client().is_ok_and(|mut other| other.run("PING").is_err());
+    let refuses = || server.client().and_then(|mut other| other.run("PING")).is_err();
     await_that("new clients are refused", refuses);
     here.send(&["GET", "k"]).unwrap();
+    assert_eq!(operator.run("CLIENT UNPAUSE").unwrap(), Value::ok());
     match here.read() {
         Ok(reply) => assert_eq!(reply, Value::ok()),
         Err(_) => return, // It is closed: nothing was said wrong.
