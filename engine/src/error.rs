@@ -1,4 +1,4 @@
-//! What a command answers when it cannot do what was asked, with Redis's own words.
+//! The errors of commands, in Redis's own words.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! What an operator can set about the keyspace; each core holds a copy.
+//! The settings of the keyspace; each core holds a copy.
 
 use crate::error::{CommandError, CommandResult};
 use crate::limits::{ENTRY_CLOSED_BYTES, ENTRY_COPIED_BYTES_MAX, ENTRY_WORDS_BYTES_MAX};

@@ -1,5 +1,5 @@
-//! Which of the 16384 slots a key belongs to, and which shard a slot belongs to.
-//! Source: the Redis Cluster specification (CRC16-XMODEM of the key or of its hash tag).
+//! The slot of a key, one of 16384, and the shard of a slot. Source: the Redis Cluster
+//! specification (CRC16-XMODEM of the key or of its hash tag).
 
 pub const SLOT_COUNT: u32 = 16_384;
 

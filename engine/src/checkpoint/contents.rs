@@ -1,5 +1,5 @@
-//! What a checkpoint says that it holds, known when it begins: the file's header carries it, a
-//! loader makes room by it and checks itself against it at the end.
+//! The counts of a checkpoint, known when it begins: the file's header carries them, a loader makes
+//! room by it and checks itself against it at the end.
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::put_varint;

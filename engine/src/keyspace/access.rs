@@ -1,5 +1,5 @@
-//! What an entry remembers of its uses, in 24 bits: under an LFU policy a counter that grows with
-//! the logarithm of the uses and decays by the minute, else the second of the last use. Both as in
+//! An entry's record of its uses, in 24 bits: under an LFU policy a counter that grows with the
+//! logarithm of the uses and decays by the minute, else the second of the last use. Both as in
 //! Redis, whose OBJECT FREQ and IDLETIME show them.
 //!
 //! ```text

@@ -1,5 +1,5 @@
-//! Which keys go when memory runs out. Runs on the core that owns the shards; what goes is deleted
-//! as by DEL and logged so.
+//! The choice of keys that go when memory runs out. Runs on the core that owns the shards; what
+//! goes is deleted as by DEL and logged so.
 //!
 //! As in Redis, a few keys are sampled for each that goes, and the best candidates seen so far are
 //! kept in a small pool from which the best of all is taken. Two things are better: a candidate

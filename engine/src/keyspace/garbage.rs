@@ -1,6 +1,6 @@
-//! What was taken out of a shard's tables and is too large to be freed at once: large values and
-//! whole databases, freed in slices between turns. Lives in the shard. Its bytes count as used
-//! until they are freed.
+//! Garbage that was taken out of a shard's tables and is too large to be freed at once: large
+//! values and whole databases, freed in slices between turns. Lives in the shard. Its bytes count
+//! as used until they are freed.
 
 use crate::limits::{FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
 use crate::table::alloc_size;

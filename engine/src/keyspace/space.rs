@@ -1,5 +1,5 @@
-//! What a command sees of the data: one database over the shards held here, at one moment.
-//! Reads are here; everything that changes data is in the mutators beside this file.
+//! A command's view of the data: one database over the shards held here, at one moment. Reads are
+//! here; everything that changes data is in the mutators beside this file.
 
 use std::ops::Deref;
 

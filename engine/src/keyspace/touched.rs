@@ -1,5 +1,5 @@
-//! Which entry last changed a key, remembered per bucket of the key's hash.
-//! Lives in a shard. A false hit only makes a read wait a little.
+//! The entry that last changed a key, remembered per bucket of the key's hash. Lives in a shard. A
+//! false hit only makes a read wait a little.
 
 use crate::limits::TOUCHED_BUCKETS;
 

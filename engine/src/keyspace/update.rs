@@ -1,4 +1,4 @@
-//! How a collection is changed: looked up once, changed through its mutators, its key deleted when
+//! The change of a collection: looked up once, changed through its mutators, its key deleted when
 //! nothing is left in it. The mutators of each type are in the files named after the types.
 
 use crate::effect::log::Arguments;

@@ -1,4 +1,4 @@
-//! What an allocation of a given size really takes.
+//! The real size of an allocation.
 
 /// The block that the allocator (mimalloc, as `.cargo/config.toml` has it built) uses for `bytes`:
 /// multiples of 8 up to 64 and of 16 up to 128, then four steps to each power of two; past 64 KiB

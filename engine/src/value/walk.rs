@@ -1,6 +1,6 @@
-//! How a large collection is written in pieces while it goes on changing: what a change is about
-//! to touch is copied out first, so that all pieces together are the collection as it was when
-//! the walk began. Lives in the collection, and so goes wherever that goes.
+//! The walk of a large collection in pieces, while it goes on changing: what a change is about to
+//! touch is copied out first, so that all pieces together are the collection as it was when the
+//! walk began. Lives in the collection, and so goes wherever that goes.
 
 use std::collections::VecDeque;
 
