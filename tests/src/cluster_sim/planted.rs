@@ -42,7 +42,7 @@ planted! {
     out_ignored OutIgnored 105
     leaves_alone LeavesAlone 2729
     waiting_queued WaitingQueued 1402
-    askers_unseen AskersUnseen 5
+    askers_unseen AskersUnseen 7
     shorter_at_once ShorterAtOnce 3068
     starts_unchecked StartsUnchecked 353
     holders_assumed HoldersAssumed 0

@@ -292,7 +292,13 @@ impl Replication {
         self.membership.next_gossip_ns = now_ns + GOSSIP_NS;
         self.tell_moves(context, store);
         let mut message = Vec::new();
-        self.roster().encode(&mut message);
+        // A move enters the roster only with a leader and no removal under way. Both may need the
+        // link that another node cannot make without the new address.
+        let mut roster = self.roster().clone();
+        for known in roster.nodes.iter_mut().filter(|known| self.links.is_linked(known.node)) {
+            known.address = self.links.address_of(known.node).unwrap_or(known.address);
+        }
+        roster.encode(&mut message);
         message.push(ROSTER);
         for (node, _) in self.other_nodes().collect::<Vec<_>>() {
             if self.links.is_linked(node) {
