@@ -56,6 +56,13 @@ impl<'a> Reply<'a> {
         self.out.len()
     }
 
+    /// The text of the error that was written last, if nothing was written since.
+    #[cold]
+    pub fn last_error(&self) -> &[u8] {
+        let line = self.out.rsplit(|byte| *byte == b'\n').nth(1).unwrap_or_default();
+        line.strip_prefix(b"-").and_then(|text| text.strip_suffix(b"\r")).unwrap_or_default()
+    }
+
     pub fn truncate(&mut self, position: usize) {
         self.out.truncate(position);
     }

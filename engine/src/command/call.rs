@@ -63,6 +63,8 @@ pub enum ServerCommand {
     Slowlog,
     /// SUBSCRIBE, UNSUBSCRIBE and their kin.
     Subscribe,
+    /// SYNC, PSYNC and REPLCONF.
+    Sync,
     Time,
     Unwatch,
     Wait,

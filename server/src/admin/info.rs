@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::metrics::calls::info_commandstats;
+use crate::metrics::histogram::info_latencystats;
 use crate::metrics::memory_figures::Figures;
 use crate::metrics::rates::PerSecond;
 use crate::metrics::snapshot::Snapshot;
@@ -32,18 +33,23 @@ const SECTIONS: &[&str] = &[
     "cpu",
     "modules",
     "commandstats",
+    "errorstats",
+    "latencystats",
     "cluster",
     "keyspace",
 ];
 
 /// Shown only where they are asked for, or all are.
-const ON_REQUEST: &[&str] = &["commandstats"];
+const ON_REQUEST: &[&str] = &["commandstats", "latencystats"];
 
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
 
 /// Fields that monitoring reads, of what there is none of here.
 const OF_NOTHING: &str = "\
+    expire_cycle_cpu_milliseconds:0\r\ndump_payload_sanitizations:0\r\n\
+    io_threaded_reads_processed:0\r\nio_threaded_writes_processed:0\r\n\
+    reply_buffer_shrinks:0\r\nreply_buffer_expands:0\r\n\
     expired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
     total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
     total_net_repl_input_bytes:0\r\ntotal_net_repl_output_bytes:0\r\n\
@@ -89,6 +95,10 @@ pub(crate) fn info_text(
             "modules" => "# Modules\r\n".into(),
             "cluster" => "# Cluster\r\ncluster_enabled:0\r\n".into(),
             "commandstats" => info_commandstats(&sum.calls),
+            "errorstats" => sum.stats.errors.info(),
+            "latencystats" => {
+                info_latencystats(&sum.histograms, &context.config.latency_percentiles)
+            }
             _ => info_keyspace(sum),
         })
         .collect();
@@ -101,6 +111,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         "# Server\r\nredis_version:{REDIS_VERSION}\r\n\
          redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
          redis_mode:standalone\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
+         redis_build_id:0\r\nmonotonic_clock:POSIX clock_gettime\r\ngcc_version:0.0.0\r\n\
          process_id:{}\r\ntcp_port:{}\r\n\
          server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
          uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
@@ -129,8 +140,13 @@ fn info_clients(context: &Context, sum: &Snapshot) -> String {
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
          pubsub_clients:{}\r\ntracking_clients:0\r\ncluster_connections:0\r\n\
-         client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n",
-        sum.clients, context.config.maxclients, sum.blocked, sum.pubsub_clients
+         client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
+         clients_in_timeout_table:{}\r\n",
+        sum.clients,
+        context.config.maxclients,
+        sum.blocked,
+        sum.pubsub_clients,
+        sum.blocked_with_timeout
     )
 }
 
@@ -141,7 +157,10 @@ fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String 
          aof_last_bgrewrite_status:ok\r\naof_last_rewrite_time_sec:-1\r\n\
          aof_current_rewrite_time_sec:-1\r\naof_last_cow_size:0\r\n\
          rdb_changes_since_last_save:{}\r\nlog_records:{}\r\nlog_records_durable:{}\r\n\
-         log_bytes_written:{}\r\nlog_payload_bytes:{}\r\n",
+         log_bytes_written:{}\r\nlog_payload_bytes:{}\r\nrdb_last_load_keys_loaded:{}\r\n\
+         rdb_last_load_keys_expired:0\r\naof_rewrites:0\r\naof_rewrites_consecutive_failures:0\r\n\
+         current_cow_peak:0\r\ncurrent_cow_size:0\r\ncurrent_cow_size_age:0\r\n\
+         current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
         u8::from(store.log.is_some()),
         context.config.durability.name(),
         sum.shards.changes.saturating_sub(sum.shards.changes_saved),
@@ -149,6 +168,7 @@ fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String 
         sum.log_durable,
         sum.log_written_bytes,
         sum.log_payload_bytes,
+        context.config.keys_loaded,
     ) + &info_checkpoints(context, sum)
 }
 
@@ -164,7 +184,8 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
          expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
          total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
-         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\n",
+         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\n\
+         total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n",
         stats.connections_received,
         stats.commands,
         stats.bytes_in,
@@ -181,12 +202,14 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
         directory.channel_count(Kind::Channel),
         directory.pattern_count(),
         directory.channel_count(Kind::Shard),
-        stats.errors,
+        stats.errors.total(),
         stats.turns,
         stats.forwarded,
         stats.gathered,
         stats.tunnelled_commands,
         stats.clients_evicted,
+        stats.reads,
+        stats.writes,
     )
 }
 
@@ -194,7 +217,8 @@ fn info_cpu() -> String {
     let (user, system) = crate::process::cpu_seconds();
     format!(
         "# CPU\r\nused_cpu_sys:{system:.6}\r\nused_cpu_user:{user:.6}\r\n\
-         used_cpu_sys_children:0.000000\r\nused_cpu_user_children:0.000000\r\n"
+         used_cpu_sys_children:0.000000\r\nused_cpu_user_children:0.000000\r\n\
+         used_cpu_sys_main_thread:0.000000\r\nused_cpu_user_main_thread:0.000000\r\n"
     )
 }
 

@@ -151,6 +151,12 @@ pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, 
     });
 }
 
+/// SYNC, PSYNC and REPLCONF.
+pub(crate) fn refuse_stream(connection: &mut Connection) {
+    let text = "ERR this server sends no replication stream: --nodes or --join form a cluster";
+    connection.reply(|reply| reply.error(text));
+}
+
 /// ROLE.
 pub(crate) fn role(
     context: &Context,
@@ -254,6 +260,8 @@ fn info_follower(others: &[Other], leader: Option<NodeId>, applied: u64) -> Stri
     format!(
         "# Replication\r\nrole:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\n\
          master_link_status:{status}\r\nmaster_last_io_seconds_ago:{silent}\r\n\
+         master_sync_in_progress:0\r\nslave_read_repl_offset:{applied}\r\n\
+         slave_priority:100\r\nreplica_announced:1\r\n\
          slave_repl_offset:{applied}\r\nslave_read_only:1\r\n\
          connected_slaves:0\r\n"
     )

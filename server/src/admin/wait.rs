@@ -82,6 +82,9 @@ pub(crate) fn end_node_wait(
     error: Option<&str>,
 ) {
     forget_node_wait(context, replication, wait);
+    if let Some(error) = error {
+        context.count_error(error.as_bytes());
+    }
     let (local, others) = wait.heard.count(NodeId(context.node.node), wait.cores);
     connection.reply(|reply| match error {
         Some(error) => reply.error(error),

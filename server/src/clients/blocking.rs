@@ -118,8 +118,8 @@ impl WaitingRoom {
         if let Ok(spec) = find_command(blocked.command.as_args()) {
             context.stats.commands += 1;
             context.measures.calls.begin(spec);
-            if error.is_some() {
-                context.stats.errors += 1;
+            if let Some(error) = error {
+                context.count_error(error.as_bytes());
                 context.measures.calls.fail(spec);
             }
         }

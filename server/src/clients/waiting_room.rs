@@ -154,6 +154,10 @@ impl WaitingRoom {
         self.tickets.len() + self.paused.len()
     }
 
+    pub fn deadline_count(&self) -> usize {
+        self.deadlines.len()
+    }
+
     pub fn next_deadline_ns(&self) -> Option<u64> {
         self.deadlines.first().map(|(at_ns, _)| *at_ns)
     }

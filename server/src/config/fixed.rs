@@ -19,6 +19,27 @@ impl Fixed {
     }
 }
 
+/// Those that Redis takes at its start only.
+pub const IMMUTABLE: &[&str] = &[
+    "always-show-logo",
+    "daemonize",
+    "enable-module-command",
+    "enable-protected-configs",
+    "io-threads",
+    "io-threads-do-reads",
+    "logfile",
+    "pidfile",
+    "rdbchecksum",
+    "replicaof",
+    "set-proc-title",
+    "slaveof",
+    "socket-mark-id",
+    "supervised",
+    "syslog-enabled",
+    "unixsocket",
+    "unixsocketperm",
+];
+
 /// Whatever the case of the name.
 pub fn find(name: &str) -> Option<&'static Fixed> {
     FIXED.iter().find(|fixed| fixed.name.eq_ignore_ascii_case(name))
@@ -42,7 +63,17 @@ pub static FIXED: &[Fixed] = fixed! {
     "activedefrag" = "no": "memory that is free goes back by itself";
     "activerehashing" = "yes";
     "always-show-logo" = "no";
+    "aof-load-truncated" = "yes": "a torn end of the log was never acknowledged";
+    "aof-timestamp-enabled" = "no": "the log takes the place of the AOF";
+    "auto-aof-rewrite-percentage" = "100": "the log is kept short by itself";
+    "bind-source-addr" = "": "the system chooses it";
+    "cluster-allow-reads-when-down" = "no": "clients that send READONLY ask for it";
     "cluster-enabled" = "no": "--nodes or --join form a cluster";
+    "cluster-replica-no-failover" = "no": "quoring-ctl drain keeps a node from leading";
+    "cluster-require-full-coverage" = "yes": "one node leads all slots";
+    "cluster-slave-no-failover" = "no": "quoring-ctl drain keeps a node from leading";
+    "cluster-slot-stats-enabled" = "no": "only the keys of a slot are counted";
+    "crash-memcheck-enabled" = "no";
     "daemonize" = "no": "have systemd or another supervisor run it";
     "dynamic-hz" = "no": "no timer depends on it";
     "enable-module-command" = "no";
@@ -50,6 +81,7 @@ pub static FIXED: &[Fixed] = fixed! {
     "hz" = "10": "no timer depends on it";
     "io-threads" = "1": "--cores says how many threads there are";
     "io-threads-do-reads" = "no": "--cores says how many threads there are";
+    "jemalloc-bg-thread" = "no";
     "lazyfree-lazy-eviction" = "yes";
     "lazyfree-lazy-expire" = "yes";
     "lazyfree-lazy-server-del" = "yes";
@@ -62,11 +94,16 @@ pub static FIXED: &[Fixed] = fixed! {
     "masteruser" = "";
     "min-replicas-to-write" = "0": "in a cluster each write waits for a majority";
     "min-slaves-to-write" = "0": "in a cluster each write waits for a majority";
+    "no-appendfsync-on-rewrite" = "no": "the log is always synced";
     "notify-keyspace-events" = "": "there are no keyspace notifications yet";
     "oom-score-adj" = "no";
     "pidfile" = "": "none is written; INFO has process_id";
     "rdbchecksum" = "yes";
     "rdbcompression" = "yes";
+    "repl-disable-tcp-nodelay" = "no";
+    "replica-announced" = "yes";
+    "replica-ignore-disk-write-errors" = "no";
+    "replica-ignore-maxmemory" = "yes": "the leader evicts for all nodes";
     "replica-lazy-flush" = "yes";
     "replica-priority" = "100": "quoring-ctl drain keeps a node from leading";
     "replica-read-only" = "yes";
@@ -74,10 +111,15 @@ pub static FIXED: &[Fixed] = fixed! {
     "replicaof" = "": "--nodes or --join form a cluster";
     "save" = "": "checkpoints are made by themselves, and BGSAVE makes one";
     "set-proc-title" = "no";
+    "shutdown-on-sigint" = "default";
+    "shutdown-on-sigterm" = "default";
+    "slave-ignore-maxmemory" = "yes": "the leader evicts for all nodes";
+    "slave-lazy-flush" = "yes";
     "slave-priority" = "100": "quoring-ctl drain keeps a node from leading";
     "slave-read-only" = "yes";
     "slave-serve-stale-data" = "yes": "clients that send READONLY ask for it";
     "slaveof" = "": "--nodes or --join form a cluster";
+    "socket-mark-id" = "0";
     "stop-writes-on-bgsave-error" = "no": "the log has every write";
     "supervised" = "no";
     "syslog-enabled" = "no": "the log goes to standard error";

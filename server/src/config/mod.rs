@@ -166,11 +166,15 @@ pub struct Config {
     pub latency_threshold_ms: u64,
     /// Whether every command's time is counted for LATENCY HISTOGRAM.
     pub latency_tracking: bool,
+    /// Those of INFO latencystats.
+    pub latency_percentiles: Vec<f64>,
     pub enable_debug: DebugAccess,
     /// DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: bool,
     /// 40 digits that no two starts share.
     pub run_id: String,
+    /// Keys that the start has recovered.
+    pub keys_loaded: usize,
     /// Wall clock at the start, seconds since 1970.
     pub started_unix_s: i64,
     /// Monotonic time of the start, for the uptime.
@@ -225,9 +229,11 @@ impl Default for Config {
             slowlog_entries_max: SLOWLOG_ENTRIES_MAX,
             latency_threshold_ms: 0,
             latency_tracking: false,
+            latency_percentiles: vec![50.0, 99.0, 99.9],
             enable_debug: DebugAccess::No,
             active_expire: true,
             run_id: "0".repeat(40),
+            keys_loaded: 0,
             started_unix_s: 0,
             started_ns: 0,
         }

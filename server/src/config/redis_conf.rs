@@ -18,7 +18,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("availability-zone", ""),
     ("bgsave-cpulist", "taskset says which processors are used"),
     ("bgsave_cpulist", "taskset says which processors are used"),
-    ("bind-source-addr", "the system chooses it"),
     ("bio-cpulist", "taskset says which processors are used"),
     ("bio_cpulist", "taskset says which processors are used"),
     ("busy-reply-threshold", "there are no scripts yet"),
@@ -34,9 +33,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("ignore-warnings", ""),
     ("import-mode", "quoring-ctl import needs none"),
     ("io-threads", "--cores says how many threads there are"),
-    ("jemalloc-bg-thread", ""),
     ("key-memory-", ""),
-    ("latency-tracking-info-percentiles", ""),
     ("locale-collate", ""),
     ("log-format", "the log has one format"),
     ("log-timestamp-", "the log has one format"),
@@ -46,7 +43,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("maxmemory-eviction-tenacity", ""),
     ("min-", "in a cluster each write waits for a majority"),
     ("mptcp", "clients come by TCP"),
-    ("no-appendfsync-on-rewrite", "the log is always synced"),
     ("oom-score-adj-values", ""),
     ("prefetch-", ""),
     ("primaryauth", "--nodes or --join form a cluster"),
@@ -64,7 +60,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("slave-", "--nodes or --join form a cluster"),
     ("slot-migration-", ""),
     ("slowlog-entry-", "an entry keeps 32 words of 128 bytes"),
-    ("socket-mark-id", ""),
     ("stream-idmp-", "XCFGSET sets it for each stream"),
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "it is as long as the system lets it be"),
@@ -87,7 +82,8 @@ const RELIED_ON: &[(&str, &str)] = &[
 ];
 
 /// Settings that are several words.
-const OF_SEVERAL: &[&str] = &["bind", "client-output-buffer-limit"];
+const OF_SEVERAL: &[&str] =
+    &["bind", "client-output-buffer-limit", "latency-tracking-info-percentiles"];
 
 /// How deep files may include each other, as in Redis.
 const INCLUDES_MAX: usize = 16;

@@ -1,10 +1,11 @@
 //! Every setting has one row: its name, what it does, its default, how it is read and written. The
 //! command line, the file, CONFIG and the page of settings are made of these rows.
 //!
-//! - [`rows`]: the rows by topic.
+//! - [`rows`], [`cluster_rows`]: the rows by topic.
 //! - [`values`]: numbers, sizes and words, with Redis's errors.
 //! - [`page`] keeps `docs/configuration.md` as the rows are.
 
+mod cluster_rows;
 #[cfg(test)]
 mod page;
 mod rows;
@@ -23,6 +24,8 @@ pub type SetError = String;
 
 pub const PASSWORD: &str = "requirepass";
 pub const TOKEN: &str = "cluster-token";
+
+const IMMUTABLE: &str = "can't set immutable config";
 
 /// How a value is taken over.
 #[derive(Clone, Copy)]
@@ -187,13 +190,15 @@ impl Config {
     /// The same with bytes, as a client sends them.
     pub fn set_bytes(&mut self, name: &str, value: &[u8]) -> Result<(), SetError> {
         let Some(setting) = find(name) else {
-            return fixed::take(name, &String::from_utf8_lossy(value));
+            let taken = fixed::take(name, &String::from_utf8_lossy(value));
+            let is_immutable = fixed::IMMUTABLE.contains(&name);
+            return taken.map_err(|why| if is_immutable { IMMUTABLE.into() } else { why });
         };
         let text = || std::str::from_utf8(value).map_err(|_| "argument must be text");
         match setting.change {
             // As it is, it may be set to.
             Change::Never if (setting.get)(self).eq_ignore_ascii_case(text()?) => return Ok(()),
-            Change::Never => return Err("can't set immutable config".into()),
+            Change::Never => return Err(IMMUTABLE.into()),
             Change::Always => {}
             Change::If(may_follow) => may_follow(self, text()?)?,
         }

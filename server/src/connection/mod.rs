@@ -128,8 +128,8 @@ pub struct Connection {
     pub runnable: bool,
     /// On the list of those whose reason to wait is looked at in each turn.
     pub polled: bool,
-    /// A reply of [`Connection::reply`] was an error since this was last taken.
-    pub replied_error: bool,
+    /// The last error that [`Connection::reply`] wrote since this was taken.
+    pub replied_error: Option<Box<[u8]>>,
     pub receive_paused: bool,
     /// Since when more is unread than the soft `client-output-buffer-limit` allows.
     pub soft_limit_since_ns: Option<u64>,
@@ -190,7 +190,7 @@ impl Connection {
             dirty: false,
             runnable: false,
             polled: false,
-            replied_error: false,
+            replied_error: None,
             receive_paused: false,
             soft_limit_since_ns: None,
             taken_ns: now.mono_ns,
@@ -312,7 +312,9 @@ impl Connection {
     pub fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
         let (out, start) = self.replies.begin();
         write(&mut Reply::new(out, self.protocol));
-        self.replied_error |= out.get(start) == Some(&b'-');
+        if out.get(start) == Some(&b'-') {
+            self.replied_error = Some(out[start + 1..].into());
+        }
         self.silence(start);
     }
 

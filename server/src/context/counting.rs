@@ -56,9 +56,15 @@ impl Context {
         self.measures.calls.take_back(spec);
     }
 
+    /// Counts an error reply, given by its text without the leading `-`.
     #[cold]
-    pub(crate) fn count_refused(&mut self, spec: &'static CommandSpec) {
-        self.stats.errors += 1;
+    pub(crate) fn count_error(&mut self, text: &[u8]) {
+        self.stats.errors.count(text);
+    }
+
+    #[cold]
+    pub(crate) fn count_refused(&mut self, spec: &'static CommandSpec, text: &[u8]) {
+        self.count_error(text);
         self.measures.calls.refuse(spec);
     }
 

@@ -86,7 +86,7 @@ impl Core {
         text: Cow<'static, [u8]>,
     ) {
         let text = self.fail_transaction(connection, args, text);
-        self.context.stats.errors += 1;
+        self.context.count_error(&text);
         connection.behind_tunnel(|connection| {
             connection.reply(|reply| reply.error(&text));
         });
@@ -108,7 +108,7 @@ impl Core {
                 if let Some(transaction) = &mut connection.transaction {
                     transaction.failed = true;
                 }
-                self.context.stats.errors += 1;
+                self.context.count_error(refusal.as_bytes());
                 self.context.measures.calls.reject(spec);
                 return connection.reply(|reply| reply.error(refusal));
             }

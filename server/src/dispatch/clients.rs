@@ -30,6 +30,7 @@ impl Core {
             return self.on_upstream_received(conn, bytes);
         };
         self.context.stats.bytes_in += bytes.len() as u64;
+        self.context.stats.reads += 1;
         connection.bytes_in += bytes.len() as u64;
         connection.last_active_ns = self.context.now.mono_ns;
         connection.needs_bytes = false;
@@ -215,6 +216,7 @@ impl Core {
                     let (out, _) = connection.replies.begin();
                     let text = format!("ERR Protocol error: {text}");
                     Reply::new(out, connection.protocol).error(&text);
+                    self.context.count_error(text.as_bytes());
                     connection.closing = true;
                     used = bytes.len();
                 }
@@ -385,6 +387,7 @@ impl Core {
             connection.bytes_out += bytes.len() as u64;
             connection.taken_ns = self.context.now.mono_ns;
             self.context.stats.bytes_out += bytes.len() as u64;
+            self.context.stats.writes += 1;
             self.clients.connections.note(conn);
             self.context.outputs.push(Output::Send { conn, bytes, await_sent });
         } else if connection.closing && connection.replies.is_empty() {

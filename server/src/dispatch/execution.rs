@@ -174,13 +174,13 @@ impl Core {
         in_exec: bool,
     ) {
         let timing = self.context.start_timing(spec, args);
-        connection.replied_error = false;
+        connection.replied_error = None;
         self.run_server_command(connection, command, spec, args, in_exec);
         if let Some((question, purpose)) = self.inquiries.take_new() {
             self.ask_everywhere(connection, question, purpose);
         }
-        if std::mem::take(&mut connection.replied_error) {
-            self.context.stats.errors += 1;
+        if let Some(text) = connection.replied_error.take() {
+            self.context.count_error(&text);
             self.context.measures.calls.fail(spec);
         }
         if let Some(slow) = timing.and_then(|timing| self.context.note_command(timing, spec, args))
@@ -211,14 +211,14 @@ impl Core {
             && let Some(refusal) =
                 self.refuse_logging(spec).or(who.lacks_memory.then_some(OUT_OF_MEMORY))
         {
-            self.context.count_refused(spec);
+            self.context.count_refused(spec, refusal.as_bytes());
             reply.error(refusal);
             return None;
         }
         if let Err(CommandError(refusal)) =
             self.context.settings.entry.check_words(bytes_of_words(args))
         {
-            self.context.count_refused(spec);
+            self.context.count_refused(spec, &refusal);
             reply.error(&refusal);
             return None;
         }
@@ -234,7 +234,7 @@ impl Core {
         space.keeps_expired = keeps_expired;
         let mut call = Call { args, space, reply, rng: &mut self.context.rng, block: None };
         if call::run(handler, !writes, &mut call) {
-            self.context.stats.errors += 1;
+            self.context.stats.errors.count(call.reply.last_error());
             self.context.measures.calls.fail(spec);
         }
         call.block
@@ -423,7 +423,7 @@ impl Core {
             // Each reply may have been short, or told what a write has taken away.
             let CommandError(why) = reply_too_long(connection.replies.unsent_bytes());
             self.context.stats.commands += 1;
-            self.context.count_refused(spec);
+            self.context.count_refused(spec, &why);
             return connection.reply(|reply| reply.error(why));
         }
         if let Run::Server(command) = spec.run {
@@ -462,6 +462,7 @@ impl Core {
     /// Runs one command of another core's client: its shard is in hand.
     pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
         if self.replication.must_refuse(head) {
+            self.context.count_error(READ_ONLY.as_bytes());
             let mut text = Vec::new();
             Reply::new(&mut text, head.protocol).error(READ_ONLY);
             return self.context.outbox.add_answer(from, head, &text);

@@ -22,7 +22,7 @@ use crate::admin::latency::{latency_command, write_events, write_histograms};
 use crate::admin::lolwut::lolwut;
 use crate::admin::memory_command::{memory_command, write_memory};
 use crate::admin::nodes::{answer_members, describe_nodes, nodes_command};
-use crate::admin::replication::{replicaof, role, see_groups};
+use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
 use crate::admin::session::{
     NO_CLUSTER, auth, module_command, ping, read_mode, select, shutdown, time,
@@ -97,6 +97,7 @@ impl Core {
             Command::Cluster => connection.reply(|reply| reply.error(NO_CLUSTER)),
             Command::Module => module_command(connection, args),
             Command::Replicaof => replicaof(replication, connection, args),
+            Command::Sync => refuse_stream(connection),
             Command::Save => save(store, inquiries, connection),
             Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
             Command::Asking => read_mode(replication, connection, spec),
@@ -205,6 +206,9 @@ impl Core {
             }),
             false => self.answers_reply(connection.protocol, &pending.purpose, &pending.answers),
         };
+        if let Some(text) = bytes.strip_prefix(b"-") {
+            self.context.count_error(text);
+        }
         connection.replies.answer(ticket, Hold::Open, &bytes);
         if matches!(connection.waiting, Waiting::Answer) {
             connection.waiting = Waiting::Nothing;
@@ -321,6 +325,7 @@ impl Core {
             clients: self.clients.connections.len(),
             pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
             blocked: waiting.blocked_count(),
+            blocked_with_timeout: waiting.deadline_count(),
             databases,
             log_records: store.log.as_ref().map_or(0, |log| log.appended().0),
             log_durable: store.log.as_ref().map_or(0, |log| log.durable().0),
@@ -340,6 +345,7 @@ impl Core {
             },
             turns: context.turn_meter.times.clone(),
             calls: context.measures.calls.all(),
+            histograms: context.measures.histograms.all().into_iter().collect(),
             unfreed,
             groups: see_groups(context, replication),
         }

@@ -1,7 +1,7 @@
-//! LATENCY HISTOGRAM: how often each command took how long, since the start or CONFIG RESETSTAT.
-//! Filled only with `latency-tracking yes`.
+//! LATENCY HISTOGRAM and INFO latencystats: the durations of each command, since the start or
+//! CONFIG RESETSTAT. Filled only with `latency-tracking yes`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use engine::command::spec::CommandSpec;
 
@@ -9,10 +9,15 @@ use engine::command::spec::CommandSpec;
 /// beyond.
 pub(crate) const BUCKETS: usize = 32;
 
+/// A percentile is rounded up behind so many bits, which adds at most 1/32.
+const SIGNIFICANT_BITS: u32 = 6;
+
 #[derive(Clone, Debug, Default)]
 pub struct Histogram {
     pub(crate) calls: u64,
     pub(crate) buckets: [u64; BUCKETS],
+    /// Calls by their rounded duration.
+    by_ns: BTreeMap<u64, u64>,
 }
 
 impl Histogram {
@@ -20,11 +25,26 @@ impl Histogram {
         let bucket = (0..BUCKETS - 1).find(|bucket| ns <= bucket_end_ns(*bucket));
         self.buckets[bucket.unwrap_or(BUCKETS - 1)] += 1;
         self.calls += 1;
+        let rounding = u64::MAX.unbounded_shr(ns.leading_zeros() + SIGNIFICANT_BITS);
+        *self.by_ns.entry(ns | rounding).or_default() += 1;
+    }
+
+    fn percentile_ns(&self, percent: f64) -> u64 {
+        let wanted = (self.calls as f64 * percent / 100.0).round() as u64;
+        let mut seen = 0;
+        let reached = self.by_ns.iter().find(|(_, calls)| {
+            seen += **calls;
+            seen >= wanted
+        });
+        reached.map_or(0, |(ns, _)| *ns)
     }
 
     pub(crate) fn merge(&mut self, other: &Histogram) {
         self.calls += other.calls;
         self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, more)| *sum += more);
+        for (ns, calls) in &other.by_ns {
+            *self.by_ns.entry(*ns).or_default() += calls;
+        }
     }
 }
 
@@ -55,9 +75,32 @@ impl Histograms {
     }
 }
 
+/// The section of INFO.
+pub fn info_latencystats(histograms: &BTreeMap<String, Histogram>, percents: &[f64]) -> String {
+    let mut text = String::from("# Latencystats\r\n");
+    for (name, histogram) in histograms.iter().filter(|_| !percents.is_empty()) {
+        let field = |percent: &f64| {
+            format!("p{percent}={:.3}", histogram.percentile_ns(*percent) as f64 / 1_000.0)
+        };
+        let fields: Vec<String> = percents.iter().map(field).collect();
+        text += &format!("latency_percentiles_usec_{name}:{}\r\n", fields.join(","));
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn percentiles_of_merged_cores_are_within_a_thirty_second() {
+        let (mut odd, mut even) = (Histogram::default(), Histogram::default());
+        (1..=1_000).for_each(|us| if us % 2 == 1 { &mut odd } else { &mut even }.add(us * 1_000));
+        odd.merge(&even);
+        for (percent, ns) in [(0.0, 1_000), (50.0, 500_000), (99.9, 999_000), (100.0, 1_000_000)] {
+            assert!((ns..=ns + ns / 32).contains(&odd.percentile_ns(percent)), "{percent}");
+        }
+    }
 
     #[test]
     fn buckets_end_where_redis_s_do() {

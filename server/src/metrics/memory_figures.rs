@@ -91,9 +91,13 @@ impl Figures {
         fields.push(("maxmemory_policy".into(), self.policy.into()));
         fields.extend(compared("allocator_frag", self.resident, self.used));
         fields.extend(compared("allocator_rss", self.resident, self.resident));
+        fields.extend(compared("rss_overhead", self.resident, self.resident));
         fields.extend(compared("mem_fragmentation", self.resident, self.used));
         fields.push(plain("mem_not_counted_for_evict", self.log));
         fields.push(plain("mem_replication_backlog", 0));
+        fields.push(plain("mem_total_replication_buffers", 0));
+        fields.push(plain("mem_cluster_links", 0));
+        fields.push(plain("active_defrag_running", 0));
         fields.push(plain("mem_clients_slaves", 0));
         fields.push(plain("mem_clients_normal", self.clients));
         fields.push(plain("mem_aof_buffer", self.log));

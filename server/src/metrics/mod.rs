@@ -1,11 +1,12 @@
 //! The figures of a core. They decide nothing.
 //!
-//! - [`stats`], [`rates`], [`calls`], [`turns`], [`groups`]: counters. [`snapshot`]: all at one
-//!   moment.
+//! - [`stats`], [`rates`], [`calls`], [`errors`], [`turns`], [`groups`]: counters. [`snapshot`]:
+//!   all at one moment.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
 //! - [`memory_figures`]: memory, as INFO and MEMORY show it.
 
 pub mod calls;
+pub mod errors;
 pub mod events;
 pub mod groups;
 pub mod histogram;

@@ -7,6 +7,7 @@ use engine::limits::DATABASE_COUNT;
 
 use super::calls::CallCounts;
 use super::groups::GroupsSeen;
+use super::histogram::Histogram;
 use super::rates::PerSecond;
 use super::stats::{CheckpointStats, CoreStats};
 use super::turns::TurnTimes;
@@ -19,6 +20,7 @@ pub struct Snapshot {
     pub shards: ShardStats,
     pub clients: usize,
     pub blocked: usize,
+    pub blocked_with_timeout: usize,
     pub pubsub_clients: usize,
     /// Keys and keys with an expiry, a database each.
     pub databases: [(usize, usize); DATABASE_COUNT],
@@ -40,6 +42,7 @@ pub struct Snapshot {
     pub checkpoints: CheckpointStats,
     pub turns: TurnTimes,
     pub calls: BTreeMap<String, CallCounts>,
+    pub histograms: BTreeMap<String, Histogram>,
     /// Values and databases deleted and not yet freed.
     pub unfreed: usize,
     pub groups: GroupsSeen,
@@ -50,12 +53,14 @@ impl Snapshot {
         let (a, b) = (&mut self.stats, &other.stats);
         a.turns += b.turns;
         a.commands += b.commands;
-        a.errors += b.errors;
+        a.errors.add(&b.errors);
         a.connections_received += b.connections_received;
         a.connections_refused += b.connections_refused;
         a.clients_evicted += b.clients_evicted;
         a.bytes_in += b.bytes_in;
         a.bytes_out += b.bytes_out;
+        a.reads += b.reads;
+        a.writes += b.writes;
         a.forwarded += b.forwarded;
         a.gathered += b.gathered;
         a.group_messages_unknown += b.group_messages_unknown;
@@ -77,7 +82,11 @@ impl Snapshot {
         for (name, counts) in &other.calls {
             self.calls.entry(name.clone()).or_default().add(counts);
         }
+        for (name, histogram) in &other.histograms {
+            self.histograms.entry(name.clone()).or_default().merge(histogram);
+        }
         self.blocked += other.blocked;
+        self.blocked_with_timeout += other.blocked_with_timeout;
         self.pubsub_clients += other.pubsub_clients;
         self.log_records += other.log_records;
         self.log_durable += other.log_durable;

@@ -2,16 +2,21 @@
 
 use replication::log::Lack;
 
+use super::errors::ErrorCounts;
+
 #[derive(Clone, Debug, Default)]
 pub struct CoreStats {
     pub turns: u64,
     pub commands: u64,
-    pub errors: u64,
+    pub errors: ErrorCounts,
     pub connections_received: u64,
     pub connections_refused: u64,
     pub clients_evicted: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+    /// Receives from clients, and sends to them.
+    pub reads: u64,
+    pub writes: u64,
     /// Commands run on another core's shard, and operations over shards of several cores.
     pub forwarded: u64,
     pub gathered: u64,

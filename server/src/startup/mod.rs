@@ -22,6 +22,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use engine::hash::Hasher64;
+use engine::keyspace::Shard;
+use engine::limits::DATABASE_COUNT;
 use replication::ids::{Index, ShardId};
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
@@ -73,6 +75,10 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
         adopt_copy(lock, &config.dir, &prepared.recovered.tails)?;
     }
     config.limit_clients(provide_descriptors(config.cores, config.is_member())? as usize);
+    let count_keys = |shard: &Shard| {
+        (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum::<usize>()
+    };
+    config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner {
         cores: config.cores,
         io,

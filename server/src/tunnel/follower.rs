@@ -131,10 +131,9 @@ pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Conn
     if let Some(transaction) = &mut connection.transaction {
         transaction.failed = true;
     }
-    context.stats.errors += 1;
-    connection.reply(|reply| {
-        reply.error("ERR Command not allowed inside a transaction");
-    });
+    let text = b"ERR Command not allowed inside a transaction";
+    context.count_error(text);
+    connection.reply(|reply| reply.error(text));
 }
 
 /// Errors for all that a client waits for: no node leads.
@@ -144,7 +143,7 @@ pub(crate) fn refuse_passed(context: &mut Context, connection: &mut Connection, 
     tunnel.queue.refuse_all(text, out);
     tunnel.session.clear();
     tunnel.session_stale = true;
-    context.stats.errors += 1;
+    context.count_error(text.as_bytes());
 }
 
 /// Which node a client's command is for, where another one leads than the one it is connected to.

@@ -1,7 +1,7 @@
 //! Rows of the command table: Redis's own files, modules, cluster and replication.
 
 use super::row::commands;
-use crate::command::call::ServerCommand::{Bgsave, Cluster, Module, Replicaof};
+use crate::command::call::ServerCommand::{Bgsave, Cluster, Module, Replicaof, Sync};
 
 commands! {
     "bgrewriteaof" "" {
@@ -35,5 +35,23 @@ commands! {
         arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT STALE NO_MULTI], acl: [DANGEROUS],
         keys: [],
         run: Server(Replicaof), place: Node,
+    }
+    "psync" "replicationid offset:int [FAILOVER]" {
+        summary: "Says that there is no replication stream.",
+        group: "server", since: "2.8.0", cost: "O(1)",
+        arity: -3, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
+        run: Server(Sync), place: Node,
+    }
+    "replconf" "[argument...]" {
+        summary: "Says that there is no replication stream.",
+        group: "server", since: "3.0.0", cost: "O(1)",
+        arity: -1, flags: [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY], acl: [], keys: [],
+        run: Server(Sync), place: Node,
+    }
+    "sync" "" {
+        summary: "Says that there is no replication stream.",
+        group: "server", since: "1.0.0", cost: "O(1)",
+        arity: 1, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
+        run: Server(Sync), place: Node,
     }
 }

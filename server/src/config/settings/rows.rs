@@ -4,14 +4,13 @@ use engine::settings::Policy;
 
 use super::Change::{Always, If};
 use super::Set::{Bytes, Text};
-use super::values::{addresses, memory, number, put, segment_bytes, switch, word, yes_no};
-use super::{Config, Durability, SetError, Setting};
-use crate::config::cluster::Cluster;
-use crate::config::output_limits::ClientMemory;
-use crate::limits::{
-    CATCH_UP_BYTES_PER_SECOND_MIN, CATCH_UP_MEMORY_BYTES_MIN, ELECTION_TIMEOUT_MS_MAX,
-    ELECTION_TIMEOUT_MS_MIN, LOG_WRITES_IN_FLIGHT_MAX,
+use super::cluster_rows::CLUSTERS;
+use super::values::{
+    addresses, memory, number, percentiles, put, segment_bytes, switch, word, yes_no,
 };
+use super::{Config, Durability, SetError, Setting};
+use crate::config::output_limits::ClientMemory;
+use crate::limits::LOG_WRITES_IN_FLIGHT_MAX;
 use crate::runtime::limits::{CORES_MAX, KEEPALIVE_S_MAX};
 
 /// Redis takes more samples a key; they would make one eviction take longer than a turn may.
@@ -317,131 +316,6 @@ static MEMORY: &[Setting] = &[
     .changes(Always),
 ];
 
-static CLUSTERS: &[Setting] = &[
-    Setting::new(
-        "cluster-token",
-        "SECRET",
-        "The nodes of a cluster share it",
-        |_| String::new(),
-        Text(|c, v| {
-            c.told.token = Some(v.into());
-            Ok(())
-        }),
-    )
-    .usually("none")
-    .also_from("QUORING_CLUSTER_TOKEN"),
-    Setting::new(
-        "join",
-        "HOST:PORT,…",
-        "Ports for nodes of machines that start like this one, or are in the cluster",
-        |c| c.join.as_ref().map_or(String::new(), |join| join.named.join(",")),
-        Text(|c, v| {
-            c.told.join = Some(v.into());
-            Ok(())
-        }),
-    )
-    .usually("none"),
-    Setting::new(
-        "advertise",
-        "HOST",
-        "Name or address by which other nodes reach this one",
-        |c| c.join.as_ref().and_then(|join| join.advertise.clone()).unwrap_or_default(),
-        Text(|c, v| {
-            // An address of IPv6 may be in brackets, as where a port follows.
-            c.told.advertise = Some(v.trim_start_matches('[').trim_end_matches(']').into());
-            Ok(())
-        }),
-    )
-    .usually("where it listens"),
-    Setting::new(
-        "nodes",
-        "1=HOST:PORT,…",
-        "All nodes of a new cluster with their ports for nodes, the same on each",
-        |c| c.cluster.as_ref().map_or(String::new(), Cluster::nodes_text),
-        Text(|c, v| {
-            c.told.nodes = Some(v.into());
-            Ok(())
-        }),
-    )
-    .usually("none"),
-    Setting::new(
-        "node",
-        "NUMBER",
-        "Which of them this one is",
-        |c| c.cluster.as_ref().map_or(String::new(), |cluster| cluster.node.0.to_string()),
-        Text(|c, v| put(&mut c.told.node, number(v, 0, i64::MAX).map(Some))),
-    )
-    .usually("none"),
-    Setting::new(
-        "peer-port",
-        "PORT",
-        "Port of other nodes, listened on in a cluster alone",
-        |c| c.peer_port.to_string(),
-        Text(|c, v| {
-            c.peer_port_told = true;
-            put(&mut c.peer_port, number(v, 0, u16::MAX.into()))
-        }),
-    ),
-    Setting::new(
-        "election-timeout-ms",
-        "MILLISECONDS",
-        "Without a leader for so long a node stands for election; the same on all nodes",
-        |c| c.election_timeout_ms.to_string(),
-        Text(|c, v| {
-            let (min, max) = (ELECTION_TIMEOUT_MS_MIN as i64, ELECTION_TIMEOUT_MS_MAX as i64);
-            put(&mut c.election_timeout_ms, number(v, min, max))
-        }),
-    ),
-    Setting::new(
-        "catch-up-memory-bytes",
-        "BYTES",
-        "What is kept in memory of each shard's last entries for nodes that were away",
-        |c| c.catch_up_memory_bytes.to_string(),
-        Text(|c, v| {
-            put(&mut c.catch_up_memory_bytes, memory(v, CATCH_UP_MEMORY_BYTES_MIN, 1 << 40))
-        }),
-    )
-    .changes(Always),
-    Setting::new(
-        "repl-backlog-size",
-        "BYTES",
-        "Redis's name for it",
-        |c| c.catch_up_memory_bytes.to_string(),
-        // Redis takes any size, and has more than it was told at times.
-        Text(|c, v| {
-            let bytes: usize = memory(v, 1, 1 << 40)?;
-            c.catch_up_memory_bytes = bytes.max(CATCH_UP_MEMORY_BYTES_MIN as usize);
-            Ok(())
-        }),
-    )
-    .changes(Always)
-    .second_name_of("catch-up-memory-bytes"),
-    Setting::new(
-        "catch-up-log-bytes",
-        "BYTES",
-        "What is kept of each core's log for them, beside what a start needs; 0: nothing",
-        |c| c.catch_up_log_bytes.to_string(),
-        Text(|c, v| put(&mut c.catch_up_log_bytes, memory(v, 0, 1 << 50))),
-    )
-    .changes(Always),
-    Setting::new(
-        "catch-up-bytes-per-second",
-        "BYTES",
-        "Most that each core reads for them; 0: no limit",
-        |c| c.catch_up_bytes_per_second.to_string(),
-        Text(|c, v| {
-            let rate = memory(v, 0, 1 << 40)?;
-            if (1..CATCH_UP_BYTES_PER_SECOND_MIN).contains(&rate) {
-                let least = CATCH_UP_BYTES_PER_SECOND_MIN;
-                return Err(format!("argument must be 0, for no limit, or {least} or more"));
-            }
-            c.catch_up_bytes_per_second = rate;
-            Ok(())
-        }),
-    )
-    .changes(Always),
-];
-
 static TIMES: &[Setting] = &[
     Setting::new(
         "slowlog-log-slower-than",
@@ -470,9 +344,17 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "latency-tracking",
         "yes|no",
-        "Every command's time counts for LATENCY HISTOGRAM",
+        "Every command's time counts for LATENCY HISTOGRAM and INFO latencystats",
         |c| yes_no(c.latency_tracking),
         Text(|c, v| put(&mut c.latency_tracking, switch(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "latency-tracking-info-percentiles",
+        "PERCENT…",
+        "The percentiles that INFO latencystats shows",
+        |c| c.latency_percentiles.iter().map(f64::to_string).collect::<Vec<_>>().join(" "),
+        Text(|c, v| put(&mut c.latency_percentiles, percentiles(v))),
     )
     .changes(Always),
 ];

@@ -91,3 +91,13 @@ pub fn segment_bytes(bytes: u64) -> Result<(u64, bool), SetError> {
         _ => Err("argument must be 0, or 65536 or more and a multiple of 4096".into()),
     }
 }
+
+pub fn percentiles(text: &str) -> Result<Vec<f64>, SetError> {
+    const WHAT: &str = "latency-tracking-info-percentiles parameters";
+    let percentile = |word: &str| match word.parse::<f64>() {
+        Ok(percent) if (0.0..=100.0).contains(&percent) => Ok(percent),
+        Ok(percent) if !percent.is_nan() => Err(format!("{WHAT} should sit between [0.0,100.0]")),
+        _ => Err(format!("Invalid {WHAT}")),
+    };
+    text.split_whitespace().map(percentile).collect()
+}

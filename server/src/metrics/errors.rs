@@ -1,0 +1,74 @@
+//! Error replies by their code: INFO errorstats.
+
+use std::collections::BTreeMap;
+
+/// Scripts can invent any number of codes. Beyond so many, new ones count as [`OVERFLOW`].
+const CODES_MAX: usize = 128;
+const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
+
+/// The server's own codes, which are always counted by name.
+const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT INVALIDOBJ IOERR MISCONF \
+    MOVED NOAUTH NOGROUP NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED UNKILLABLE WRONGPASS \
+    WRONGTYPE";
+
+/// Redis looks for the space behind a code within so many bytes.
+const CODE_BYTES_MAX: usize = 31;
+
+#[derive(Clone, Debug, Default)]
+pub struct ErrorCounts(BTreeMap<String, u64>);
+
+impl ErrorCounts {
+    /// Counts an error, given by its text without the leading `-`.
+    pub fn count(&mut self, text: &[u8]) {
+        let end = text.iter().take(CODE_BYTES_MAX).position(|byte| *byte == b' ');
+        let code = end.map_or(&b"ERR"[..], |end| &text[..end]);
+        let code = &*String::from_utf8_lossy(code);
+        if let Some(known) = self.0.get_mut(code) {
+            return *known += 1;
+        }
+        let has_room = self.0.len() < CODES_MAX || OWN_CODES.split(' ').any(|own| own == code);
+        *self.0.entry(if has_room { code } else { OVERFLOW }.into()).or_default() += 1;
+    }
+
+    pub fn add(&mut self, other: &ErrorCounts) {
+        for (code, count) in &other.0 {
+            *self.0.entry(code.clone()).or_default() += count;
+        }
+    }
+
+    pub fn total(&self) -> u64 {
+        self.0.values().sum()
+    }
+
+    /// INFO's section.
+    pub fn info(&self) -> String {
+        self.0.iter().fold("# Errorstats\r\n".into(), |text, (code, count)| {
+            let code = code.replace(['#', ':', '\r', '\n'], "_");
+            text + &format!("errorstat_{code}:count={count}\r\n")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_are_first_words_and_cannot_break_a_line() {
+        let mut errors = ErrorCounts::default();
+        for text in ["ERR no", "alone", &("x".repeat(40) + " y"), "a:\nb c"] {
+            errors.count(text.as_bytes());
+        }
+        let expected = "# Errorstats\r\nerrorstat_ERR:count=3\r\nerrorstat_a__b:count=1\r\n";
+        assert_eq!(errors.info(), expected);
+    }
+
+    #[test]
+    fn invented_codes_overflow_and_own_codes_do_not() {
+        let mut errors = ErrorCounts::default();
+        (0..1_000).for_each(|code| errors.count(format!("{code} x").as_bytes()));
+        errors.count(b"WRONGTYPE x");
+        assert_eq!((errors.0[OVERFLOW], errors.0["WRONGTYPE"]), (1_000 - 128, 1));
+        assert_eq!(errors.total(), 1_001);
+    }
+}
