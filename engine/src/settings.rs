@@ -11,6 +11,7 @@ pub struct Settings {
     pub string_bytes_max: usize,
     /// DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: bool,
+    pub cluster_enabled: bool,
     pub eviction: Eviction,
     pub entry: EntryLimits,
 }
@@ -68,6 +69,7 @@ impl Default for Settings {
             encoding: EncodingLimits::default(),
             string_bytes_max: crate::limits::STRING_BYTES_MAX,
             active_expire: true,
+            cluster_enabled: false,
             eviction: Eviction::default(),
             entry: EntryLimits::default(),
         }

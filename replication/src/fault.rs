@@ -107,6 +107,10 @@ pub enum Fault {
     ReachForgotten,
     /// Names of nodes that are missed are not looked up again.
     NamesForgotten,
+    /// EXEC runs the rest of a transaction of which a command was answered MOVED.
+    MovedUnnoted,
+    /// A write in doubt is answered as if it had not run, so its client repeats it.
+    DoubtDenied,
     /// A follower applies what is not committed.
     AppliesUncommitted,
     /// Records call the entries before them decided, committed or not.
@@ -249,7 +253,7 @@ impl Fault {
     ];
 
     /// Of nodes with replicas.
-    pub const OF_CLUSTERS: [Fault; 35] = [
+    pub const OF_CLUSTERS: [Fault; 37] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LeaseForEver,
         Fault::AnswersUncommitted,
@@ -283,6 +287,8 @@ impl Fault {
         Fault::LeavesAlone,
         Fault::WaitingQueued,
         Fault::AskersUnseen,
+        Fault::MovedUnnoted,
+        Fault::DoubtDenied,
         Fault::AsideUnchecked,
         Fault::NamesForgotten,
     ];

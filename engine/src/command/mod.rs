@@ -7,7 +7,7 @@
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
 //! - [`dump`]: values to and from other servers.
-//! - [`memory`], [`debug`]: what keys cost and how they lie in memory.
+//! - [`memory`], [`debug`]: what keys cost and how they lie in memory. [`slots`]: keys by slot.
 //! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a command in process, and the law of effects. For tests only.
 
@@ -36,6 +36,7 @@ pub mod random;
 pub mod scan;
 pub mod set;
 pub mod set_store;
+pub mod slots;
 pub mod sort;
 pub mod spec;
 pub mod stream;

@@ -71,8 +71,12 @@ pub(crate) fn hello(
     } else {
         "master"
     };
+    let standing: &[_] = match connection.is_sentinel {
+        true => &[("mode", "sentinel")],
+        false => &[("mode", context.config.discovery.mode()), ("role", role)],
+    };
     connection.reply(|reply| {
-        reply.map(7);
+        reply.map(5 + standing.len());
         for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
@@ -81,7 +85,7 @@ pub(crate) fn hello(
         reply.integer(if reply.is_resp3() { 3 } else { 2 });
         reply.bulk(b"id");
         reply.integer(id);
-        for (name, value) in [("mode", "standalone"), ("role", role)] {
+        for (name, value) in standing {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
         }
@@ -111,13 +115,13 @@ fn try_hello(context: &Context, connection: &mut Connection, args: Args<'_>) -> 
 }
 
 /// The reply of a server that is not ready, as a client reads it that asked for this protocol.
-pub fn hello_early(protocol: Protocol, role: &str) -> String {
+pub fn hello_early(protocol: Protocol, role: &str, mode: &str) -> String {
     let (begins, proto) = match protocol {
         Protocol::Resp2 => ("*14", 2),
         Protocol::Resp3 => ("%7", 3),
     };
     let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
     let fields = ["server", "redis", "version", REDIS_VERSION].map(bulk).concat();
-    let rest = ["mode", "standalone", "role", role, "modules"].map(bulk).concat();
+    let rest = ["mode", mode, "role", role, "modules"].map(bulk).concat();
     format!("{begins}\r\n{fields}$5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:0\r\n{rest}*0")
 }

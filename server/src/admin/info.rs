@@ -93,7 +93,10 @@ pub(crate) fn info_text(
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(),
             "modules" => "# Modules\r\n".into(),
-            "cluster" => "# Cluster\r\ncluster_enabled:0\r\n".into(),
+            "cluster" => format!(
+                "# Cluster\r\ncluster_enabled:{}\r\n",
+                u8::from(context.config.discovery.cluster_enabled)
+            ),
             "commandstats" => info_commandstats(&sum.calls),
             "errorstats" => sum.stats.errors.info(),
             "latencystats" => {
@@ -110,7 +113,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
     format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\n\
          redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
-         redis_mode:standalone\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
+         redis_mode:{}\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
          redis_build_id:0\r\nmonotonic_clock:POSIX clock_gettime\r\ngcc_version:0.0.0\r\n\
          process_id:{}\r\ntcp_port:{}\r\n\
          server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
@@ -118,6 +121,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
          executable:{}\r\nconfig_file:{}\r\n{}",
         env!("CARGO_PKG_VERSION"),
+        context.config.discovery.mode(),
         context.config.io.unwrap_or_default().name(),
         std::process::id(),
         context.config.port,
@@ -185,7 +189,9 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
          total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
          quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\n\
-         total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n",
+         total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
+         client_query_buffer_limit_disconnections:{}\r\n\
+         client_output_buffer_limit_disconnections:{}\r\n",
         stats.connections_received,
         stats.commands,
         stats.bytes_in,
@@ -210,6 +216,8 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
         stats.clients_evicted,
         stats.reads,
         stats.writes,
+        stats.query_limits_hit,
+        stats.output_limits_hit,
     )
 }
 

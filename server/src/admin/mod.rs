@@ -6,10 +6,12 @@
 //! - [`session`]: PING, SELECT, AUTH. [`hello`]. [`transaction`]: MULTI, WATCH. [`wait`]: WAIT.
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
+//! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
 //! - [`nodes`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`].
 
 pub mod answers;
 pub mod client;
+pub mod cluster;
 pub mod command_command;
 pub mod config_command;
 pub mod debug;
@@ -25,6 +27,7 @@ pub mod nodes;
 pub mod pause;
 pub mod replication;
 pub mod save;
+pub mod sentinel;
 pub mod session;
 pub mod slowlog;
 pub mod transaction;

@@ -2,7 +2,9 @@
 
 use engine::args::Args;
 use engine::command::parse;
+use engine::command::slots::NO_CLUSTER;
 use engine::command::spec::CommandSpec;
+use engine::command::table::write_help;
 use engine::reply::Protocol;
 
 use crate::connection::Connection;
@@ -16,6 +18,9 @@ pub const REDIS_VERSION: &str = "7.2.4";
 
 /// MODULE LIST and its like.
 pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
+    if args.is(1, "help") && args.len() == 2 {
+        return connection.reply(|reply| write_help(reply, args.at(0)));
+    }
     let lists = args.is(1, "list") && args.len() == 2;
     connection.reply(|reply| match lists {
         true => reply.array(0),
@@ -69,14 +74,20 @@ pub(crate) fn ping(connection: &mut Connection, args: Args<'_>) {
 
 /// READONLY, READWRITE and ASKING.
 pub(crate) fn read_mode(
+    context: &Context,
     replication: &Replication,
     connection: &mut Connection,
     spec: &CommandSpec,
 ) {
-    if !replication.replicas.is_grouped() || spec.name == "asking" {
-        return connection.reply(|reply| reply.error(NO_CLUSTER));
+    let is_asking = spec.name == "asking";
+    if !context.config.discovery.cluster_enabled
+        && (is_asking || !replication.replicas.is_grouped())
+    {
+        return connection.reply(|reply| reply.error(NO_CLUSTER.0));
     }
-    connection.reads_replica = spec.name == "readonly";
+    if !is_asking {
+        connection.reads_replica = spec.name == "readonly";
+    }
     connection.reply_ok();
 }
 
@@ -136,5 +147,3 @@ pub fn check_password(
 fn same_in_constant_time(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
 }
-
-pub const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";

@@ -56,7 +56,7 @@ pub fn write_entries(reply: &mut Reply<'_>, answers: &[Answer], count: usize) {
         .iter()
         .flat_map(|answer| if let Answer::Slowlog(entries) = answer { &entries[..] } else { &[] })
         .collect();
-    entries.sort_by_key(|entry| std::cmp::Reverse((entry.unix_s, entry.id)));
+    entries.sort_by_key(|entry| std::cmp::Reverse((entry.ended_ns, entry.id)));
     entries.truncate(count);
     reply.array(entries.len());
     for entry in entries {

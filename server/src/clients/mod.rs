@@ -75,6 +75,9 @@ impl Clients {
         let client_id = self.next_client_id(context);
         let open = context.config.requirepass.is_none();
         let mut connection = Connection::new(conn, client_id, peer, local, open, context.now);
+        connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
+        connection.authenticated |=
+            connection.is_sentinel && !context.config.discovery.sentinel_auth;
         // The first cores take the remainder: the runtime prefers them too.
         let clients_max = context
             .config

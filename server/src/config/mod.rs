@@ -3,7 +3,7 @@
 //!
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`]: the nodes that this one is one of.
-//! - [`join`]: whom it asks that has no cluster yet.
+//! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
 //! - [`settings`]: a row for each setting, of which all else is made.
 //! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
 //!   [`redis_flags`]: its command line.
@@ -12,6 +12,7 @@
 //! - [`memory_text`], [`output_limits`]: values that have a form of their own.
 
 pub mod cluster;
+pub mod discovery;
 pub mod fixed;
 pub mod flags;
 pub mod join;
@@ -37,6 +38,7 @@ use crate::limits::{
 };
 use crate::runtime::Io;
 use cluster::{Cluster, Token};
+use discovery::Discovery;
 use join::Join;
 use output_limits::{ClientMemory, OutputLimits};
 
@@ -110,6 +112,7 @@ pub struct Config {
     pub cluster: Option<Cluster>,
     /// Whom to ask while the data directory is empty.
     pub join: Option<Join>,
+    pub discovery: Discovery,
     /// The same on all nodes of a cluster: their leases rest on it.
     pub election_timeout_ms: u64,
     /// Bytes of a group's entries kept in memory for replicas that lack them; a follower that has
@@ -193,6 +196,7 @@ impl Default for Config {
             told: Told::default(),
             cluster: None,
             join: None,
+            discovery: Discovery::default(),
             election_timeout_ms: crate::limits::ELECTION_TIMEOUT_MS,
             catch_up_memory_bytes: crate::limits::CATCH_UP_MEMORY_BYTES,
             catch_up_log_bytes: crate::limits::CATCH_UP_LOG_BYTES,
@@ -303,6 +307,7 @@ impl Config {
             encoding: self.encoding,
             string_bytes_max: self.proto_max_bulk_len,
             active_expire: self.active_expire,
+            cluster_enabled: self.discovery.cluster_enabled,
             eviction: self.eviction,
             entry: self.entry,
         }

@@ -21,6 +21,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("bio-cpulist", "taskset says which processors are used"),
     ("bio_cpulist", "taskset says which processors are used"),
     ("busy-reply-threshold", "there are no scripts yet"),
+    ("cluster-announce-", "cluster-announce-ip takes a name or an address"),
     ("cluster-", "--nodes or --join form a cluster"),
     ("commandlog-", "slowlog-log-slower-than and slowlog-max-len hold"),
     ("crash-", ""),
@@ -72,7 +73,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
 /// Settings that are not passed over: whoever has them relies on them.
 const RELIED_ON: &[(&str, &str)] = &[
     ("aclfile", "there are no users yet; requirepass is there"),
-    ("cluster-enabled", "--nodes or --join form a cluster"),
     ("loadmodule", "there are no modules"),
     ("rename-command", "commands cannot be renamed or switched off"),
     ("replicaof", "this server follows no Redis; --nodes or --join form a cluster"),
@@ -341,7 +341,6 @@ mod tests {
             ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
             ("tls-port 6379", "no TLS"),
             ("replicaof 10.0.0.1 6379", "follows no Redis"),
-            ("cluster-enabled yes", "--nodes"),
             ("databases 32", "16 databases"),
             ("prot 7000", "there is no such setting"),
             ("requirepass \"open", "a quote is not closed"),
@@ -357,7 +356,7 @@ mod tests {
             assert!(refused.contains(why), "{refused}");
         }
         for nothing in [
-            "cluster-enabled no\nreplicaof \"\"\naclfile \"\"\nreplicaof no one",
+            "replicaof \"\"\naclfile \"\"\nreplicaof no one",
             "user default on nopass sanitize-payload ~* &* +@all",
         ] {
             assert_eq!(found(nothing), Ok(Found::default()));

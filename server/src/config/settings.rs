@@ -18,9 +18,7 @@ use super::fixed::{self, FIXED, Fixed};
 use super::{Config, Durability};
 
 pub use rows::TOPICS;
-
-/// Why a value was not taken, in Redis's words.
-pub type SetError = String;
+pub use values::SetError;
 
 pub const PASSWORD: &str = "requirepass";
 pub const TOKEN: &str = "cluster-token";

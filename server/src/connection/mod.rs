@@ -103,6 +103,11 @@ pub struct Connection {
     pub no_touch: bool,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
+    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
+    /// which some clients send to leaders too.
+    pub expects_leader: bool,
+    /// It came by the Sentinel port.
+    pub is_sentinel: bool,
     /// What it has with the primary, on a node that follows.
     pub tunnel: Option<Box<Tunnel>>,
     /// Another node's client: that node speaks for it.
@@ -178,6 +183,8 @@ impl Connection {
             no_evict: false,
             no_touch: false,
             reads_replica: false,
+            expects_leader: false,
+            is_sentinel: false,
             tunnel: None,
             speaker: None,
             farewell: None,

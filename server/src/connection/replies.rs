@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use engine::table::alloc_size;
 
+use super::tunnel::scanner::{Scanner, What};
 use crate::limits::{
     EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSWERS_MAX, FIRST_ANSWER_BYTES, IDLE_BUFFER_BYTES_MAX,
     UNSENT_REPLY_BYTES_MAX,
@@ -255,6 +256,23 @@ impl Replies {
                 _ => self.pop_held(),
             }
         }
+    }
+
+    /// Replaces each reply that has not left by an error. Returns how many there were.
+    pub fn replace_all(&mut self, error: &str) -> usize {
+        let mut count = self.held.iter().filter(|held| held.forwarded && !held.silent).count();
+        while !self.held.is_empty() {
+            self.pop_held();
+        }
+        let (mut scanner, mut rest) = (Scanner::default(), &self.ready[..]);
+        while !rest.is_empty() {
+            let (used, what) = scanner.scan(rest);
+            count += usize::from(matches!(what, What::Reply { .. }));
+            rest = &rest[used..];
+        }
+        let ready = format!("-{error}\r\n").repeat(count).into_bytes();
+        *self = Replies { ready, sending_bytes: self.sending_bytes, ..Replies::default() };
+        count
     }
 
     /// A new last stretch, which begins at `start` of `later`.

@@ -44,6 +44,10 @@ impl Subscriptions {
         names.into_iter().collect()
     }
 
+    pub fn names(&self, kind: Kind) -> &BTreeSet<Name> {
+        &self.names[kind as usize]
+    }
+
     pub fn count(&self, kind: Kind) -> usize {
         self.names[kind as usize].len()
     }

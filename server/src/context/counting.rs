@@ -45,6 +45,7 @@ impl Context {
         self.measures.note_event(event, ns, unix_s);
         self.measures.is_slow(spec, ns).then(|| SlowCommand {
             unix_s,
+            ended_ns: timing.began_ns + ns,
             duration_us: ns / 1_000,
             command: kept_args(spec, args),
         })

@@ -5,6 +5,7 @@ use replication::ids::Lsn;
 use replication::log::LogWriter;
 
 use super::Core;
+use crate::admin::sentinel::publish_switch;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
@@ -73,15 +74,16 @@ impl Core {
     fn end_period(&mut self, tell: bool) {
         if self.replication.leave_period(&mut self.context, &self.store, tell) {
             self.dismiss_subscribers();
+            self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
             match self.replication.handover.stops() {
                 true => self.end_waits_of_leader(),
                 false => self.move_waits_of_leader(),
             }
         } else {
-            let all: Vec<_> =
-                self.clients.connections.iter().map(|connection| connection.id).collect();
+            let all = self.clients.connections.iter().filter(|connection| !connection.is_sentinel);
+            let all: Vec<_> = all.map(|connection| connection.id).collect();
             let clients = all.len();
-            all.into_iter().for_each(|conn| self.close_connection(conn));
+            all.into_iter().for_each(|conn| self.close_in_doubt(conn));
             tracing::warn!(
                 core = self.context.id,
                 clients,
@@ -97,6 +99,27 @@ impl Core {
         self.refresh_serving();
     }
 
+    /// Cluster clients repeat the commands of a lost connection, writes too. They repeat none that
+    /// got an error.
+    fn close_in_doubt(&mut self, conn: ConnId) {
+        let is_plain =
+            |c: &mut Connection| !c.is_tunnelled() && c.tunnel.is_none() && !c.is_subscribed();
+        if !self.context.config.discovery.cluster_enabled
+            || !self.clients.connections.get_mut(conn).is_some_and(is_plain)
+        {
+            return self.close_connection(conn);
+        }
+        let Some(mut connection) = self.clients.connections.take(conn) else { return };
+        self.stop_waiting(&mut connection);
+        self.unwatch_all(&mut connection);
+        let error = if is_planted(Fault::DoubtDenied) { "CLUSTERDOWN Try again" } else { IN_DOUBT };
+        for _ in 0..connection.replies.replace_all(error) {
+            self.context.count_error(error.as_bytes());
+        }
+        connection.closing = true;
+        self.settle(connection);
+    }
+
     /// What holds at the time that this turn began at.
     pub(crate) fn refresh_serving(&mut self) {
         if self.replication.replicas.is_grouped() {
@@ -109,6 +132,9 @@ impl Core {
 
     /// What clients may do here has changed.
     pub(crate) fn on_serving_changed(&mut self) {
+        if let Some(leaders) = self.replication.note_leader(&self.context) {
+            publish_switch(&self.context, &self.replication, &mut self.clients, leaders);
+        }
         if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) {
             self.dismiss_tunnelled(|_| true);
         }
@@ -124,7 +150,7 @@ impl Core {
             .clients
             .connections
             .iter()
-            .filter(|c| c.subscriptions.is_some() && !c.is_tunnelled());
+            .filter(|c| c.subscriptions.is_some() && !c.is_tunnelled() && !c.is_sentinel);
         for conn in own.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             connection.closing = true;
@@ -318,3 +344,5 @@ impl Core {
 /// What a client that waits for a key or for nodes is told, as by Redis.
 const UNBLOCKED: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
+
+pub const IN_DOUBT: &str = "ERR This node has lost the lead. The command may or may not have run";

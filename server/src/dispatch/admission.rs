@@ -13,6 +13,7 @@ use replication::fault::{Fault, is_planted};
 
 use crate::admin::debug::check_protected;
 use crate::admin::pause::is_paused;
+use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -34,6 +35,9 @@ impl Core {
             connection.reply_mode = ReplyMode::On;
         }
         connection.commands_total += 1;
+        if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
+            return self.run_as_sentinel(connection, args);
+        }
         self.run_words(connection, args);
     }
 
@@ -75,6 +79,19 @@ impl Core {
             return self.run_as_replica(connection, spec, args);
         }
         self.admit(connection, spec, args);
+    }
+
+    /// A command on the Sentinel port. It never waits, and never reaches a key.
+    #[cold]
+    fn run_as_sentinel(&mut self, connection: &mut Connection, args: Args<'_>) {
+        let result = if sentinel::is_shared(args) {
+            self.check(connection, args).map(|spec| self.run_here(connection, spec, args, &[]))
+        } else {
+            sentinel::run(&mut self.context, &mut self.replication, connection, args)
+        };
+        if let Err(CommandError(text)) = result {
+            self.refuse(connection, args, text);
+        }
     }
 
     /// A command does not run, nor does the transaction that it was for: its client is told so in

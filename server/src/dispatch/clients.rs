@@ -47,6 +47,7 @@ impl Core {
             connection.keep(bytes);
         }
         if connection.query_bytes() > self.context.config.query_bytes_max() {
+            self.context.stats.query_limits_hit += 1;
             self.clients.tell_of_closed(
                 &self.context,
                 connection.peer,
@@ -511,6 +512,7 @@ impl Core {
             return false;
         }
         let client = connection.peer;
+        self.context.stats.output_limits_hit += 1;
         self.clients.tell_of_closed(&self.context, client, why);
         self.close_connection(conn);
         true

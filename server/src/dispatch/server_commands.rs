@@ -12,6 +12,7 @@ use replication::log::LogWriter;
 
 use crate::admin::answers::{client_lines, refusal_of, sum_of};
 use crate::admin::client::{client_command, client_line};
+use crate::admin::cluster::cluster_command;
 use crate::admin::command_command::command_command;
 use crate::admin::config_command::config_command;
 use crate::admin::debug::{apply_debug_setting, debug_command};
@@ -24,9 +25,7 @@ use crate::admin::memory_command::{memory_command, write_memory};
 use crate::admin::nodes::{answer_members, describe_nodes, nodes_command};
 use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
-use crate::admin::session::{
-    NO_CLUSTER, auth, module_command, ping, read_mode, select, shutdown, time,
-};
+use crate::admin::session::{auth, module_command, ping, read_mode, select, shutdown, time};
 use crate::admin::slowlog::{slowlog_command, write_entries};
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
@@ -94,13 +93,13 @@ impl Core {
             Command::Lolwut => lolwut(context, connection, args),
             Command::Lastsave => lastsave(inquiries),
             Command::Bgsave => bgsave(store, inquiries, connection, spec, args),
-            Command::Cluster => connection.reply(|reply| reply.error(NO_CLUSTER)),
+            Command::Cluster => cluster_command(context, replication, connection, name, args),
             Command::Module => module_command(connection, args),
             Command::Replicaof => replicaof(replication, connection, args),
             Command::Sync => refuse_stream(connection),
             Command::Save => save(store, inquiries, connection),
             Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
-            Command::Asking => read_mode(replication, connection, spec),
+            Command::Asking => read_mode(context, replication, connection, spec),
             Command::Wait | Command::Waitaof if in_exec => {
                 wait_in_transaction(context, store, inquiries, connection, args)
             }
@@ -134,6 +133,7 @@ impl Core {
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;
+        connection.reads_replica = false;
         connection.authenticated = self.context.config.requirepass.is_none();
         connection.reply(|reply| reply.simple("RESET"));
     }

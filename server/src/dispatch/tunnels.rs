@@ -6,6 +6,7 @@ use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::command::table::find_command;
+use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
 use crate::connection::Connection;
@@ -19,6 +20,7 @@ use crate::machine::io::{ConnId, OsError, Output};
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
 use crate::tunnel::follower::{place_of, refuse_in_transaction};
+use crate::tunnel::redirect::redirect;
 use crate::tunnel::session::session_of;
 use crate::tunnel::upstream::resume_upstream;
 
@@ -35,9 +37,13 @@ impl Core {
             // It is told so once it is looked at; nobody passes on what was passed on.
             return connection.closing = true;
         }
-        if (self.replication.handover.stops() || self.replication.takes_no_part())
-            && let Some(text) = self.replication.refuse_as_replica(connection, spec)
-        {
+        let moved = redirect(&self.context, &self.replication, connection, spec, args);
+        if let Some(text) = moved.as_ref().filter(|_| is_planted(Fault::MovedUnnoted)) {
+            return connection.behind_tunnel(|c| c.reply(|reply| reply.error(text)));
+        }
+        let leaves = self.replication.handover.stops() || self.replication.takes_no_part();
+        let refusal = || leaves.then(|| self.replication.refuse_as_replica(connection, spec))?;
+        if let Some(text) = moved.or_else(refusal) {
             self.context.measures.calls.reject(spec);
             return self.refuse(connection, args, text.into_bytes().into());
         }

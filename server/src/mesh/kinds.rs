@@ -13,6 +13,8 @@
 //! | 6 | the sender's disk is full: it is not to lead | nothing |
 //! | 7 | a node is elsewhere than its cluster has it | its number u64, its address |
 //! | 8 | where clients reach the sender | see `Entrance` |
+//! | 9 | what cluster and Sentinel clients are told of the sender | see `Announcement` |
+//! | 10 | the leader is asked to hand over | u8: 1 to the sender, 0 to any node |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;
@@ -23,5 +25,7 @@ pub(crate) const JOIN: u8 = 5;
 pub(crate) const FULL: u8 = 6;
 pub(crate) const MOVED: u8 = 7;
 pub(crate) const CLIENTS: u8 = 8;
+pub(crate) const ANNOUNCEMENT: u8 = 9;
+pub(crate) const HAND_OVER: u8 = 10;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

@@ -1,6 +1,6 @@
 //! Messages between a node's cores about the members of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use replication::group::roster::{Known, Roster};
@@ -8,7 +8,7 @@ use replication::group::{Members, NodeId};
 use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
-use super::kinds::CLIENTS;
+use super::kinds::{ANNOUNCEMENT, CLIENTS};
 use super::lead::Period;
 
 /// What the first core knows.
@@ -20,6 +20,7 @@ pub struct Around {
     pub(crate) heard: Roster,
     pub(crate) peers: BTreeMap<NodeId, SocketAddr>,
     pub(crate) entrances: Entrances,
+    pub(crate) outlook: Outlook,
     /// Where names lead, whichever node is where.
     pub(crate) named: Vec<SocketAddr>,
     pub(crate) removed: bool,
@@ -153,6 +154,45 @@ impl Entrance {
 /// By node.
 pub type Entrances = BTreeMap<NodeId, Entrance>;
 
+/// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`), the
+/// Sentinel port u16, the port u16, the name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    pub(crate) cluster_enabled: bool,
+    /// 0: none.
+    pub(crate) sentinel_port: u16,
+    pub(crate) entrance: Entrance,
+}
+
+impl Announcement {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let ports = [self.sentinel_port, self.entrance.port].map(u16::to_le_bytes);
+        let name = self.entrance.name().unwrap_or_default().as_bytes();
+        [&[u8::from(self.cluster_enabled)], ports.as_flattened(), name, &[ANNOUNCEMENT]].concat()
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Option<Announcement> {
+        let (&[flags, low, high], rest) = body.split_first_chunk()?;
+        Some(Announcement {
+            cluster_enabled: flags & 1 != 0,
+            sentinel_port: u16::from_le_bytes([low, high]),
+            entrance: Entrance::decode(rest)?,
+        })
+    }
+}
+
+/// The first core's knowledge for cluster and Sentinel clients. Empty on a node that has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outlook {
+    pub(crate) announcements: BTreeMap<NodeId, Announcement>,
+    /// Other nodes that are linked and not silent.
+    pub(crate) heard: BTreeSet<NodeId>,
+    /// With this one they are a majority of the voters.
+    pub(crate) has_majority: bool,
+    /// The term of the first shard.
+    pub(crate) epoch: u64,
+}
+
 pub(crate) fn with_voter(members: &Members, node: NodeId) -> Members {
     let mut with = members.clone();
     with.learners.retain(|learner| *learner != node);
@@ -177,6 +217,15 @@ impl MembersOrder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_announcement_has_these_bytes() {
+        let entrance = Entrance { name: Some("db".into()), port: 0x0304 };
+        let said = Announcement { cluster_enabled: true, sentinel_port: 0x0102, entrance };
+        assert_eq!(said.encode(), b"\x01\x02\x01\x04\x03db\x09");
+        assert_eq!(Announcement::decode(b"\xff\x02\x01\x04\x03db"), Some(said));
+        assert_eq!(Announcement::decode(b"\x01\x02\x01\x04"), None);
+    }
 
     #[test]
     fn an_entrance_is_said_and_read() {

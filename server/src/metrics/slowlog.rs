@@ -16,6 +16,8 @@ const WORD_BYTES_MAX: usize = 128;
 /// A slow command, before it is known whose it was.
 pub struct SlowCommand {
     pub unix_s: i64,
+    /// Monotonic: the order of the entries of all cores.
+    pub ended_ns: u64,
     pub duration_us: u64,
     /// Cut to what is kept.
     pub command: OwnedArgs,
@@ -25,6 +27,7 @@ pub struct SlowCommand {
 pub struct SlowEntry {
     pub(crate) id: u64,
     pub(crate) unix_s: i64,
+    pub(crate) ended_ns: u64,
     pub(crate) duration_us: u64,
     pub(crate) command: OwnedArgs,
     pub(crate) address: String,
@@ -46,10 +49,11 @@ impl Slowlog {
 
     /// Ids rise on every core and are unique over all, as each counts on its own residue.
     pub fn push(&mut self, slow: SlowCommand, client: &Connection, core: u16, cores: usize) {
-        let SlowCommand { unix_s, duration_us, command } = slow;
+        let SlowCommand { unix_s, ended_ns, duration_us, command } = slow;
         self.entries.push_front(SlowEntry {
             id: self.pushed * cores as u64 + u64::from(core),
             unix_s,
+            ended_ns,
             duration_us,
             command,
             address: client.peer.to_string(),

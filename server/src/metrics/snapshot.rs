@@ -57,6 +57,8 @@ impl Snapshot {
         a.connections_received += b.connections_received;
         a.connections_refused += b.connections_refused;
         a.clients_evicted += b.clients_evicted;
+        a.query_limits_hit += b.query_limits_hit;
+        a.output_limits_hit += b.output_limits_hit;
         a.bytes_in += b.bytes_in;
         a.bytes_out += b.bytes_out;
         a.reads += b.reads;

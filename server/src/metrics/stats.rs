@@ -12,6 +12,9 @@ pub struct CoreStats {
     pub connections_received: u64,
     pub connections_refused: u64,
     pub clients_evicted: u64,
+    /// Clients disconnected at the limit of their query buffer, and of their output buffer.
+    pub query_limits_hit: u64,
+    pub output_limits_hit: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
     /// Receives from clients, and sends to them.

@@ -12,7 +12,6 @@ use crate::connection::Connection;
 use crate::connection::subscriptions::{Kind, Name, Subscriptions};
 use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
 use crate::context::Context;
-use crate::machine::io::ConnId;
 use crate::mesh::question::{Change, Question};
 
 pub fn refused_while_subscribed(full_name: &str) -> CommandError {
@@ -45,7 +44,7 @@ impl Pubsub {
             text.extend_from_slice(if own.is_empty() { UNSUBSCRIBED } else { SUBSCRIBED });
         }
         connection.subscriptions = (!own.is_empty()).then_some(own);
-        let change = self.change_own(context, connection.id, kind, comes, changed);
+        let change = self.change_own(context, connection, kind, comes, changed);
         (change.map(Question::Subscriptions), text)
     }
 
@@ -53,8 +52,7 @@ impl Pubsub {
     pub(crate) fn unsubscribe_all(&mut self, context: &mut Context, connection: &mut Connection) {
         let Some(mut own) = connection.subscriptions.take() else { return };
         for kind in Kind::ALL {
-            if let Some(change) =
-                self.change_own(context, connection.id, kind, false, own.take(kind))
+            if let Some(change) = self.change_own(context, connection, kind, false, own.take(kind))
             {
                 context.tell_others_of(&Question::Subscriptions(change));
             }
@@ -65,12 +63,16 @@ impl Pubsub {
     fn change_own(
         &mut self,
         context: &Context,
-        conn: ConnId,
+        connection: &Connection,
         kind: Kind,
         comes: bool,
         names: Vec<Name>,
     ) -> Option<Change> {
-        let who = Who::Own(conn, self.last_number);
+        if connection.is_sentinel {
+            // The channels of that port are apart from those of the data.
+            return None;
+        }
+        let who = Who::Own(connection.id, self.last_number);
         for name in &names {
             match comes {
                 true => self.directory.add(kind, name, who),

@@ -53,6 +53,7 @@ use reception::{Hearing, Reception};
 pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Result<(), StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
+    check_sentinel_port(&config)?;
     let io = settle_io(&mut config)?;
     runtime::signals::outlive_file_size_limit()?;
     let chance = random_seeds()?;
@@ -152,6 +153,20 @@ fn adopt_copy(lock: &mut DataLock, directory: &Path, tails: &[Tail]) -> Result<(
         );
     }
     lock.adopt().map_err(|e| format!("cannot write LOCK of {}: {e}", directory.display()))?;
+    Ok(())
+}
+
+fn check_sentinel_port(config: &Config) -> Result<(), StartError> {
+    let is_taken = config.discovery.is_sentinel_port(config.port)
+        || config.has_port_for_nodes() && config.discovery.is_sentinel_port(config.peer_port);
+    if is_taken {
+        return Err("--sentinel-port must differ from --port and --peer-port".into());
+    }
+    // Such a server learns its port only once its cores listen.
+    let is_unknown = config.port == 0 && config.durability == Durability::None;
+    if is_unknown && config.discovery.sentinel_port != 0 {
+        return Err("--sentinel-port with --durability none needs a --port other than 0".into());
+    }
     Ok(())
 }
 
@@ -410,11 +425,12 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
         sync: LogSync::EachWrite,
         direct: true,
     });
-    let listen_on = |port| config.bind.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
+    let listen_on = |port| config.bind.iter().map(move |ip| SocketAddr::new(*ip, port));
+    let sentinel = listen_on(config.discovery.sentinel_port).filter(|address| address.port() != 0);
     runtime::Config {
-        listen: listen_on(config.port),
+        listen: listen_on(config.port).chain(sentinel).collect(),
         peer_listen: match config.has_port_for_nodes() {
-            true => listen_on(config.peer_port),
+            true => listen_on(config.peer_port).collect(),
             false => Vec::new(),
         },
         cores: Some(config.cores),

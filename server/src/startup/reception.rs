@@ -23,6 +23,7 @@ pub struct Reception {
     password: Option<Vec<u8>>,
     /// What it says it is: a node leads once it is ready.
     role: &'static str,
+    mode: &'static str,
 }
 
 impl Reception {
@@ -36,7 +37,12 @@ impl Reception {
             || Identity::load(&config.dir).is_ok_and(|identity| identity.is_member());
         let role = if is_node { "slave" } else { "master" };
         let password = config.requirepass.clone();
-        Ok(Reception { talks: Talks::over(listeners), password, role })
+        Ok(Reception {
+            talks: Talks::over(listeners),
+            password,
+            role,
+            mode: config.discovery.mode(),
+        })
     }
 
     /// The first address listened on.
@@ -51,8 +57,8 @@ impl Reception {
         why: &str,
         mut obey: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
-        let (password, role) = (self.password.as_deref(), self.role);
-        let reply = |words: &[&[u8]]| obey(words).unwrap_or_else(|| answer(words, why, role));
+        let (password, role, mode) = (self.password.as_deref(), self.role, self.mode);
+        let reply = |words: &[&[u8]]| obey(words).unwrap_or_else(|| answer(words, why, role, mode));
         let mut reply = reply;
         self.talks.hear(|talk: &mut Talk| talk.obey(password, &mut reply))
     }
@@ -108,17 +114,17 @@ impl Drop for Hearing {
 
 /// What a server says that is not ready: clients find it as they find a Redis that loads, and try
 /// again. What they set holds for a connection that will end.
-fn answer(words: &[&[u8]], why: &str, role: &str) -> String {
+fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str) -> String {
     let is = |place: usize, name: &str| {
         words.get(place).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
     };
     if is(0, "info") {
-        return info(why, role);
+        return info(why, role, mode);
     }
     if is(0, "hello") {
         let protocol = Hello::parse(words).ok().and_then(|hello| hello.protocol);
         let role = if role == "slave" { "replica" } else { role };
-        return hello_early(protocol.unwrap_or_default(), role);
+        return hello_early(protocol.unwrap_or_default(), role, mode);
     }
     if is(0, "shutdown") {
         // Whoever listens to signals ends the process, and with it this connection.
@@ -131,10 +137,10 @@ fn answer(words: &[&[u8]], why: &str, role: &str) -> String {
     format!("-LOADING {why}")
 }
 
-fn info(why: &str, role: &str) -> String {
+fn info(why: &str, role: &str, mode: &str) -> String {
     let text = format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\nquoring_version:{}\r\n\
-         redis_mode:standalone\r\nprocess_id:{}\r\nquoring_ready:0\r\nquoring_waits_for:{why}\r\n\
+         redis_mode:{mode}\r\nprocess_id:{}\r\nquoring_ready:0\r\nquoring_waits_for:{why}\r\n\
          \r\n# Replication\r\nrole:{role}\r\n\r\n# Persistence\r\nloading:1\r\n{}",
         env!("CARGO_PKG_VERSION"),
         std::process::id(),

@@ -7,10 +7,12 @@
 //!
 //! - [`follower`]: commands are passed on. [`session`]: what the client has set goes along.
 //! - [`upstream`]: the connection with the leader. [`silence`]: followers that hang.
+//! - [`redirect`]: cluster clients are sent to the leader instead.
 //!
 //! One client's state is in `connection::tunnel`, the flows are in `dispatch::tunnels`.
 
 pub mod follower;
+pub mod redirect;
 pub mod session;
 pub mod silence;
 pub mod upstream;

@@ -118,6 +118,7 @@ fn main() -> Result<ExitCode> {
                     tells: Plan::tells_of(seed),
                     ends: Plan::ends_of(seed),
                     proves: Plan::proves_of(seed),
+                    redirects: Plan::redirects_of(seed),
                     named: Plan::named_of(seed),
                     transactions_percent: Plan::transactions_of(seed),
                     forgetful: options.forgetful,

@@ -31,6 +31,8 @@ pub struct Client {
     pub wire: Option<u64>,
     /// The machine that it talks to, or will.
     pub machine: usize,
+    /// MOVED has named this one. It goes there once its pipeline is answered.
+    pub moved_to: Option<usize>,
     /// It has said that it asks no more on this connection.
     pub ended: bool,
     /// It asks READONLY and only reads, on this connection.
@@ -107,6 +109,7 @@ impl Client {
     /// The connection is no more: what was asked may or may not have been done.
     pub fn forget(&mut self) -> VecDeque<Asked> {
         self.wire = None;
+        self.moved_to = None;
         self.received.clear();
         std::mem::take(&mut self.asked)
     }

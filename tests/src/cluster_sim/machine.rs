@@ -14,6 +14,7 @@ use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::version::Version;
 use server::config::Config;
 use server::config::cluster::Cluster;
+use server::config::discovery::Discovery;
 use server::machine::acquaintances::{Acquaintances, Remembered};
 use server::machine::io::ConnId;
 use server::placement::home_of;
@@ -148,6 +149,9 @@ impl Machine {
             checkpoint_bytes_per_second: rng.below(2) * 100_000_000,
             catch_up_memory_bytes: 1_000 << rng.below(10),
             cluster: Some(Cluster { keys, ..cluster }),
+            // MOVED names a machine by this port.
+            port: number as u16 + 1,
+            discovery: Discovery { cluster_enabled: plan.redirects, ..Discovery::default() },
             ..Config::default()
         };
         let config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };

@@ -272,7 +272,13 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         return Ok(Some(WATCHED));
     }
     let Some(first) = within else { return Ok(None) };
-    let known = ["READONLY ", "MISCONF ", "EXECABORT ", "CLUSTERDOWN ", "UNBLOCKED "]
+    if first.starts_with("MOVED ")
+        && replies.len() > 2
+        && let Some(Reply::Many(parts)) = replies.last()
+    {
+        return Err(format!("a transaction ran without its redirected commands: {parts:?}"));
+    }
+    let known = ["READONLY ", "MISCONF ", "EXECABORT ", "CLUSTERDOWN ", "UNBLOCKED ", "MOVED "]
         .iter()
         .any(|word| first.starts_with(word));
     if known { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }

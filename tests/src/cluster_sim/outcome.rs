@@ -38,6 +38,8 @@ counts! {
     refused: usize = "refused",
     unknown: usize = "unknown",
     /// Operations of which clients know nothing because a node closed their connection.
+    redirected: usize = "redirected",
+    in_doubt: usize = "told to be in doubt",
     cut_off: usize = "cut off",
     /// Times that clients said that they ask no more, and waited for answers.
     ended: usize = "ended before their answers",

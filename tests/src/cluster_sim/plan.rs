@@ -39,6 +39,8 @@ pub struct Plan {
     pub forgetful: bool,
     /// Nodes prove to each other that they have the cluster's token.
     pub proves: bool,
+    /// Nodes speak the cluster protocol, and clients follow MOVED.
+    pub redirects: bool,
     /// Nodes have names, and may all get other addresses at once.
     pub named: bool,
 }
@@ -79,6 +81,11 @@ impl Plan {
     /// Whether a seed's cluster has a token: as above.
     pub fn proves_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0000_70CE_0A11).below(3) > 0
+    }
+
+    /// Whether the nodes of a seed speak the cluster protocol: as above.
+    pub fn redirects_of(seed: u64) -> bool {
+        Rng::new(seed ^ 0x0000_5107_3FFF).below(4) == 0
     }
 
     /// Whether the nodes of a seed have names: as above.

@@ -48,6 +48,8 @@ planted! {
     holders_assumed HoldersAssumed 0
     heard_unreleased HeardUnreleased 407
     witness_forgotten WitnessForgotten 922
+    moved_unnoted MovedUnnoted 0
+    doubt_denied DoubtDenied 17
     aside_unchecked AsideUnchecked 224
     names_forgotten NamesForgotten 1
 }
@@ -80,6 +82,7 @@ pub fn plan(seed: u64) -> Plan {
         transactions_percent: 0,
         forgetful: false,
         proves: false,
+        redirects: false,
         named: false,
     }
 }
@@ -117,6 +120,7 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         }
         Fault::EmitsUnraised | Fault::VersionsUnchecked => Plan { upgrades: true, ..longer },
         Fault::ReceivedUnchecked => Plan { buggify: true, ..longer },
+        Fault::MovedUnnoted | Fault::DoubtDenied => Plan { redirects: true, ..usual },
         Fault::HoldersAssumed => Plan { waits: true, ..usual },
         Fault::HeardUnreleased => Plan { tells: true, ..usual },
         // What was copied must be lost and the copy not: their cores write and send each by itself.

@@ -1,6 +1,7 @@
 //! The behaviour of clients: they ask, wait, lose patience, go where they are told to.
 
 use engine::rng::Rng;
+use server::core::lead::IN_DOUBT;
 
 use super::client::Asked;
 use super::history::{Ending, Record, Seen};
@@ -160,7 +161,8 @@ impl World {
         if tells && self.rng.below(2) == 0 {
             self.last_value += 1;
             let (key, value) = (self.rng.below(LISTS), self.last_value);
-            let transaction = self.rng.below(2) == 0;
+            // In a pipeline the message would go out although the push is redirected.
+            let transaction = self.rng.below(2) == 0 || self.plan.redirects;
             self.ask(client, Operation::Tell { key, value, transaction });
         }
     }
@@ -242,13 +244,17 @@ impl World {
     /// Its connection is no more: of what it has asked nothing is known.
     fn lose_client(&mut self, client: usize) {
         for asked in self.clients[client].forget() {
-            if let Some(operation) = asked.operation {
-                self.outcome.unknown += 1;
-                self.ask_again(client, operation);
-                // Until something is written there is no end.
-                let goes_on = self.calm && self.written_ns.is_none();
-                self.left += usize::from(goes_on && !self.clients[client].reader);
-            }
+            self.leave_unknown(client, &asked);
+        }
+    }
+
+    fn leave_unknown(&mut self, client: usize, asked: &Asked) {
+        if let Some(operation) = asked.operation {
+            self.outcome.unknown += 1;
+            self.ask_again(client, operation);
+            // Until something is written there is no end.
+            let goes_on = self.calm && self.written_ns.is_none();
+            self.left += usize::from(goes_on && !self.clients[client].reader);
         }
     }
 
@@ -317,9 +323,17 @@ impl World {
         }
         let mut elsewhere = None;
         for asked in self.clients[client].on_bytes(bytes)? {
-            if let Some(text) = self.on_answer(client, &asked)? {
-                elsewhere = Some(named_node(&text));
+            match self.on_answer(client, &asked)? {
+                Some(text) if text.starts_with("MOVED ") => {
+                    self.clients[client].moved_to = named_node(&text)
+                }
+                Some(text) => elsewhere = Some(named_node(&text)),
+                None => {}
             }
+        }
+        let own = &self.clients[client];
+        if own.asked.is_empty() && own.moved_to.is_some() {
+            elsewhere = Some(own.moved_to);
         }
         if let Some(bytes) = self.clients[client].second_step() {
             self.send_bytes(wire, 0, bytes, 0);
@@ -337,6 +351,13 @@ impl World {
 
     /// Returns why it was refused, if that is because of where it was asked.
     fn on_answer(&mut self, client: usize, asked: &Asked) -> Result<Option<String>, String> {
+        if asked.replies.iter().any(|reply| matches!(reply, Reply::Error(text) if text == IN_DOUBT))
+        {
+            self.outcome.in_doubt += 1;
+            asked.record.into_iter().for_each(|record| self.history.cut(record));
+            self.leave_unknown(client, asked);
+            return Ok(Some(IN_DOUBT.into()));
+        }
         let (Some(number), Some(operation)) = (asked.record, asked.operation) else {
             let said = &asked.replies[0];
             let fine = matches!(said, Reply::Simple(_));
@@ -345,6 +366,7 @@ impl World {
         if let Some(text) = refusal(&asked.replies)? {
             self.history.end(number, Ending::Refused);
             self.outcome.refused += 1;
+            self.outcome.redirected += usize::from(text.starts_with("MOVED "));
             let own = &self.clients[client];
             let extra = asked.since.is_some()
                 || matches!(
@@ -386,9 +408,13 @@ fn think_ns(rng: &mut Rng) -> u64 {
     rng.below(most_ns)
 }
 
-/// `READONLY This node follows node 2. …`: the machine that is.
+/// `READONLY This node follows node 2. …` or `MOVED 7 host:2`: the machine that is.
 fn named_node(text: &str) -> Option<usize> {
-    let (_, rest) = text.split_once("follows node ")?;
+    let (_, rest) = if text.starts_with("MOVED ") {
+        text.rsplit_once(':')?
+    } else {
+        text.split_once("follows node ")?
+    };
     let number: usize = rest.split(['.', ' ']).next()?.parse().ok()?;
     number.checked_sub(1)
 }

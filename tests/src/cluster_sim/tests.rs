@@ -57,6 +57,16 @@ fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {
     assert_eq!(never.map(|(kind, _)| kind).collect::<Vec<_>>(), [] as [&Trouble; 0]);
 }
 
+#[test]
+fn clients_that_follow_moved_lose_nothing() {
+    let mut sum = Outcome::default();
+    for seed in 0..10 {
+        let plan = Plan { redirects: true, ..full_plan(seed) };
+        sum.add(&run(plan).unwrap_or_else(|violation| panic!("{plan:?}: {violation}")));
+    }
+    assert!(sum.redirected > 100 && sum.in_doubt > 0 && sum.follower_reads > 100, "{sum}");
+}
+
 /// A machine seldom has an old directory at hand, and a run in which it has is long: so it is asked
 /// for by itself.
 #[test]

@@ -3,6 +3,7 @@
 
 mod catchup;
 mod copies;
+mod discovery;
 mod failover;
 mod handover;
 mod members;

@@ -5,6 +5,7 @@
 
 mod admin;
 mod bitmap;
+mod cluster;
 mod debug;
 mod generic;
 mod geo;
@@ -57,6 +58,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     admin::COMMANDS,
     debug::COMMANDS,
     redis::COMMANDS,
+    cluster::COMMANDS,
 ];
 
 /// Longest name of a command or subcommand.
@@ -137,7 +139,7 @@ pub fn unknown_or_arity(args: Args<'_>) -> CommandError {
 }
 
 #[cold]
-fn unknown_command(args: Args<'_>) -> CommandError {
+pub fn unknown_command(args: Args<'_>) -> CommandError {
     let name = truncated(args.at(0), ECHOED_ARGUMENTS_BYTES_MAX);
     let mut text = [&b"ERR unknown command '"[..], name, b"', with args beginning with: "].concat();
     let start = text.len();

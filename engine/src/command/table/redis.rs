@@ -1,7 +1,7 @@
-//! Rows of the command table: Redis's own files, modules, cluster and replication.
+//! Rows of the command table: Redis's own files, modules and replication.
 
 use super::row::commands;
-use crate::command::call::ServerCommand::{Bgsave, Cluster, Module, Replicaof, Sync};
+use crate::command::call::ServerCommand::{Bgsave, Module, Replicaof, Sync};
 
 commands! {
     "bgrewriteaof" "" {
@@ -10,17 +10,12 @@ commands! {
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
         run: Server(Bgsave), place: Node,
     }
-    "cluster" "subcommand [argument...]" {
-        summary: "Says that the cluster protocol is not spoken.",
-        group: "cluster", since: "3.0.0", cost: "O(1)",
-        arity: -2, flags: [LOADING STALE], acl: [], keys: [],
-        run: Server(Cluster), place: Node,
-    }
     "module" "subcommand [argument...]" {
         summary: "Says that there are no modules.",
         group: "server", since: "4.0.0", cost: "O(1)",
         arity: -2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
         run: Server(Module), place: Node,
+        help: ["LIST", "    The modules: there are none."],
     }
     "replicaof" "host port" {
         summary: "Says whether this server follows another one.",

@@ -3,8 +3,9 @@
 use super::Change::Always;
 use super::Set::Text;
 use super::Setting;
-use super::values::{memory, number, put};
+use super::values::{memory, number, put, switch, yes_no};
 use crate::config::cluster::Cluster;
+use crate::config::discovery::parse_name;
 use crate::limits::{
     CATCH_UP_BYTES_PER_SECOND_MIN, CATCH_UP_MEMORY_BYTES_MIN, ELECTION_TIMEOUT_MS_MAX,
     ELECTION_TIMEOUT_MS_MIN,
@@ -133,4 +134,50 @@ pub static CLUSTERS: &[Setting] = &[
         }),
     )
     .changes(Always),
+];
+
+pub static DISCOVERY: &[Setting] = &[
+    Setting::new(
+        "cluster-enabled",
+        "yes|no",
+        "The node speaks the protocol of Redis Cluster; it may change at any start",
+        |c| yes_no(c.discovery.cluster_enabled),
+        Text(|c, v| put(&mut c.discovery.cluster_enabled, switch(v))),
+    ),
+    Setting::new(
+        "cluster-announce-ip",
+        "HOST",
+        "Name or address of this node that cluster and Sentinel clients are told",
+        |c| c.discovery.announced_host.clone(),
+        Text(|c, v| put(&mut c.discovery.announced_host, parse_name(v))),
+    )
+    .usually("as other nodes reach it"),
+    Setting::new(
+        "cluster-announce-port",
+        "PORT",
+        "The port that they are told; 0: `port`",
+        |c| c.discovery.announced_port.to_string(),
+        Text(|c, v| put(&mut c.discovery.announced_port, number(v, 0, u16::MAX.into()))),
+    ),
+    Setting::new(
+        "sentinel-port",
+        "PORT",
+        "Port on which the node answers as a Sentinel; 0: none",
+        |c| c.discovery.sentinel_port.to_string(),
+        Text(|c, v| put(&mut c.discovery.sentinel_port, number(v, 0, u16::MAX.into()))),
+    ),
+    Setting::new(
+        "sentinel-master-name",
+        "NAME",
+        "The name by which Sentinel clients ask for the leader",
+        |c| c.discovery.master_name.clone(),
+        Text(|c, v| put(&mut c.discovery.master_name, parse_name(v))),
+    ),
+    Setting::new(
+        "sentinel-auth",
+        "yes|no",
+        "`requirepass` holds on that port too; `no`: anyone may ask for addresses",
+        |c| yes_no(c.discovery.sentinel_auth),
+        Text(|c, v| put(&mut c.discovery.sentinel_auth, switch(v))),
+    ),
 ];

@@ -4,7 +4,7 @@ use engine::settings::Policy;
 
 use super::Change::{Always, If};
 use super::Set::{Bytes, Text};
-use super::cluster_rows::CLUSTERS;
+use super::cluster_rows::{CLUSTERS, DISCOVERY};
 use super::values::{
     addresses, memory, number, percentiles, put, segment_bytes, switch, word, yes_no,
 };
@@ -25,6 +25,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Durability and disk", DISK),
     ("Memory", MEMORY),
     ("Clusters", CLUSTERS),
+    ("Cluster and Sentinel clients", DISCOVERY),
     ("What takes long", TIMES),
     ("Packed forms of values", PACKED),
 ];

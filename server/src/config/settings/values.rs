@@ -4,9 +4,11 @@ use std::net::{IpAddr, ToSocketAddrs};
 
 use clap::ValueEnum;
 
-use super::SetError;
 use crate::config::memory_text::parse_memory;
 use crate::limits::SEGMENT_BYTES_MOST;
+
+/// Why a value was not taken, in Redis's words.
+pub type SetError = String;
 
 /// Puts a value in its place, if it is one.
 pub fn put<T>(place: &mut T, value: Result<T, SetError>) -> Result<(), SetError> {

@@ -14,7 +14,8 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
-    CLIENTS, DAMAGED, FULL, JOIN, MOVED, NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, ROSTER,
+    ANNOUNCEMENT, CLIENTS, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP, PIECE, PROGRESS,
+    REMOVED, ROSTER,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -62,6 +63,12 @@ impl Replication {
         }
         if *kind == CLIENTS {
             return self.on_entrance(context, from, body);
+        }
+        if *kind == ANNOUNCEMENT {
+            return self.on_announcement(context, from, body);
+        }
+        if *kind == HAND_OVER {
+            return self.on_hand_over_asked(context, (body == [1]).then_some(from));
         }
         let number = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         match (*kind, number(0), number(8), number(16).zip(number(24))) {

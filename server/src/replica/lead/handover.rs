@@ -26,8 +26,10 @@ use crate::limits::{
     HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
     HANDOVER_SYNC_NS_MAX,
 };
+use crate::mesh::kinds::HAND_OVER;
 use crate::mesh::lead::{Drained, FailoverOrder, Step, Word};
 use crate::mesh::message::Message;
+use crate::mesh::question::Question;
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
 use crate::store::Store;
@@ -75,6 +77,24 @@ impl Replication {
                 self.end_handover(context, "aborted");
             }
             FailoverOrder::Abort => {}
+        }
+    }
+
+    /// CLUSTER FAILOVER and SENTINEL FAILOVER, at any core of any node. The request may get lost.
+    pub(crate) fn ask_hand_over(&mut self, context: &mut Context, leader: NodeId, to_self: bool) {
+        if leader.0 != context.node.node {
+            self.links.send(leader, ShardId(0), &[u8::from(to_self), HAND_OVER]);
+            return;
+        }
+        let order = FailoverOrder::Begin { to: None, sync_ns_max: None };
+        context.tell_others_of(&Question::Failover(order));
+        self.obey_failover(context, order);
+    }
+
+    pub(crate) fn on_hand_over_asked(&mut self, context: &mut Context, to: Option<NodeId>) {
+        let is_wanted = |node| to.is_none_or(|to| to == node);
+        if self.leads_groups() && self.candidates(context).any(is_wanted) {
+            self.obey_failover(context, FailoverOrder::Begin { to, sync_ns_max: None });
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
+use super::topology::own_announcement;
 use crate::context::Context;
 use crate::mesh::members::Entrance;
 use crate::replica::Replication;
@@ -17,6 +18,7 @@ impl Replication {
         let name = context.config.advertised_name().map(str::to_owned);
         let message = Entrance { name, port: context.config.port }.encode();
         self.links.send(to, ShardId(first), &message);
+        self.links.send(to, ShardId(first), &own_announcement(context).encode());
     }
 
     /// Who has just been linked hears it at once: clients may ask there who leads, and where.

@@ -2,6 +2,7 @@
 //!
 //! - [`peers`]: the nodes. [`plan`]: they come and go. [`versions`]: their programs.
 //! - [`moves`], [`names`], [`entrances`]: their addresses. [`space`], [`hanging`]: their disks.
+//! - [`topology`]: the view of cluster and Sentinel clients.
 
 pub mod entrances;
 pub mod hanging;
@@ -10,6 +11,7 @@ pub mod names;
 pub mod peers;
 pub mod plan;
 pub mod space;
+pub mod topology;
 pub mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +21,7 @@ use replication::group::NodeId;
 use replication::group::roster::Roster;
 use replication::ids::Lsn;
 
-use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Plan};
+use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Outlook, Plan};
 
 /// What a core knows of the nodes of its cluster.
 #[derive(Default)]
@@ -49,6 +51,10 @@ pub struct Membership {
     heard: Roster,
     pub(crate) found: BTreeMap<NodeId, Found>,
     pub(crate) entrances: Entrances,
+    /// On the first core.
+    outlook: Outlook,
+    /// During an election, the leader before it.
+    last_leader: Option<NodeId>,
     /// Nodes that are linked, and have heard where clients reach this one.
     pub(crate) greeted: BTreeSet<NodeId>,
     pub(crate) names: Names,

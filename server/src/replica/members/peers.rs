@@ -124,7 +124,8 @@ impl Replication {
         let (peers, heard) = (self.reached(&nodes), self.membership.heard.clone());
         let entrances = self.membership.entrances.clone();
         let named = self.membership.names.found.clone();
-        let around = Around { roster: first, heard, peers, entrances, named, removed };
+        let outlook = self.membership.outlook.clone();
+        let around = Around { roster: first, heard, peers, entrances, outlook, named, removed };
         if around != self.membership.around || !self.membership.around_told {
             self.membership.around_told = true;
             context.tell_others(&Word::Around(Box::new(around.clone())));
@@ -250,6 +251,7 @@ impl Replication {
             self.note_moves(context);
             self.look_up_names(context);
             self.gossip(context, store);
+            self.refresh_outlook(context);
             self.drive_fullness(context);
         }
     }

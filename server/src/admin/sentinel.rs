@@ -1,0 +1,225 @@
+//! The Sentinel port: every node answers as a Sentinel that watches one master, the leader.
+//!
+//! The port gives no access to keys, to the channels of the data, or to other clients.
+
+mod instances;
+
+use engine::args::Args;
+use engine::command::glob;
+use engine::command::table::{find_command, unknown_command};
+use engine::error::{CommandError, CommandResult, wrong_arity};
+use engine::reply::{Protocol, Reply};
+use replication::group::NodeId;
+
+use super::session::REDIS_VERSION;
+use crate::clients::Clients;
+use crate::connection::Connection;
+use crate::connection::subscriptions::Kind;
+use crate::context::Context;
+use crate::pubsub::subscribe::refused_while_subscribed;
+use crate::replica::Replication;
+use crate::replica::members::topology::Topology;
+use instances::Watched;
+
+const SWITCH_CHANNEL: &[u8] = b"+switch-master";
+
+/// Rows of the command table that hold on this port too.
+const SHARED: &str = "auth hello ping quit subscribe psubscribe unsubscribe punsubscribe \
+    client|getname client|id client|info client|setinfo client|setname";
+
+/// Name, whether the master's name follows, and the line of HELP.
+const SUBCOMMANDS: &[(&str, bool, &str)] = &[
+    ("ckquorum", true, "Checks that a majority of the nodes is there."),
+    ("failover", true, "Asks the leader to hand over."),
+    ("get-master-addr-by-name", true, "The address of the leader."),
+    ("master", true, "The state of the leader."),
+    ("masters", false, "The same, as a list of one."),
+    ("myid", false, "The id of this node."),
+    ("replicas", true, "The state of the followers."),
+    ("sentinels", true, "The Sentinel ports of the other nodes."),
+    ("help", false, "Print this help."),
+];
+
+/// Subcommands that configure a Sentinel of Redis.
+const REFUSED: &[&str] = &["config", "flushconfig", "monitor", "remove", "reset", "set"];
+
+/// Whether a command runs as on the port of clients.
+pub(crate) fn is_shared(args: Args<'_>) -> bool {
+    find_command(args).is_ok_and(|spec| SHARED.split(' ').any(|name| name == spec.full_name))
+}
+
+/// Answers any other command.
+pub(crate) fn run(
+    context: &mut Context,
+    replication: &mut Replication,
+    connection: &mut Connection,
+    args: Args<'_>,
+) -> CommandResult {
+    let name = ["sentinel", "info", "role"].into_iter().find(|name| args.is(0, name));
+    let name = name.ok_or_else(|| unknown_command(args))?;
+    if context.is_unauthenticated(connection) {
+        return Err(CommandError::new("NOAUTH Authentication required."));
+    }
+    if connection.is_subscribed() && connection.protocol == Protocol::Resp2 {
+        return Err(refused_while_subscribed(name));
+    }
+    let mut topology = replication.topology(context, connection.local);
+    topology.leader.take_if(|_| replication.takes_no_part());
+    let reply = &mut Reply::new(connection.replies.begin().0, connection.protocol);
+    match (name, args.len()) {
+        ("sentinel", 2..) => return sentinel(context, replication, &topology, reply, args),
+        ("info", _) => reply.verbatim(&info(context, &topology, args)),
+        ("role", 1) => {
+            reply.array(2);
+            reply.bulk(b"sentinel");
+            reply.array(1);
+            reply.bulk(context.config.discovery.master_name.as_bytes());
+        }
+        _ => return Err(wrong_arity(name)),
+    }
+    Ok(())
+}
+
+/// Tells this core's subscribers on the Sentinel port that the lead has moved.
+pub(crate) fn publish_switch(
+    context: &Context,
+    replication: &Replication,
+    clients: &mut Clients,
+    (former, new): (NodeId, NodeId),
+) {
+    let Some(new) = replication.endpoint(context, new) else { return };
+    // The former leader may be removed by now, or run an older program.
+    let former = replication.endpoint(context, former).unwrap_or_else(|| new.clone());
+    let name = &context.config.discovery.master_name;
+    let message = format!("{name} {} {} {} {}", former.host, former.port, new.host, new.port);
+    let mut told = Vec::new();
+    for connection in clients.connections.iter_mut().filter(|c| c.is_sentinel && !c.closing) {
+        let Some(subscriptions) = &connection.subscriptions else { continue };
+        let mut reply = Reply::new(connection.replies.begin().0, connection.protocol);
+        let mut push = |words: &[&[u8]]| {
+            reply.push(words.len());
+            words.iter().for_each(|word| reply.bulk(word));
+        };
+        if subscriptions.names(Kind::Channel).contains(SWITCH_CHANNEL) {
+            push(&[b"message", SWITCH_CHANNEL, message.as_bytes()]);
+        }
+        for pattern in subscriptions.names(Kind::Pattern) {
+            if glob::matches(pattern, SWITCH_CHANNEL) {
+                push(&[b"pmessage", pattern, SWITCH_CHANNEL, message.as_bytes()]);
+            }
+        }
+        told.push(connection.id);
+    }
+    told.into_iter().for_each(|conn| clients.mark_dirty(conn));
+}
+
+fn sentinel(
+    context: &mut Context,
+    replication: &mut Replication,
+    topology: &Topology,
+    reply: &mut Reply<'_>,
+    args: Args<'_>,
+) -> CommandResult {
+    let own_name = context.config.discovery.master_name.as_bytes();
+    let is_meant = args.get(2).is_none_or(|name| name == own_name);
+    match (find_subcommand(args)?, Watched::of(&context.config, topology).filter(|_| is_meant)) {
+        ("help", _) => write_help(reply),
+        ("myid", _) => reply.bulk(topology.id_of(&topology.own).as_bytes()),
+        ("masters", watched) => {
+            reply.array(watched.iter().len());
+            watched.iter().for_each(|watched| watched.write_master(reply));
+        }
+        ("get-master-addr-by-name", None) => reply.null_array(),
+        ("get-master-addr-by-name", Some(watched)) => {
+            reply.array(2);
+            reply.bulk(watched.master.host.as_bytes());
+            reply.bulk_integer(watched.master.port.into());
+        }
+        (_, None) => return Err(CommandError::new("ERR No such master with that name")),
+        ("master", Some(watched)) => watched.write_master(reply),
+        ("replicas", Some(watched)) => watched.write_replicas(reply),
+        ("sentinels", Some(watched)) => watched.write_sentinels(reply),
+        ("ckquorum", Some(watched)) => reply.simple(&watched.check_quorum()?),
+        (_, Some(watched)) => {
+            let leader = watched.master.node;
+            check_failover(context, replication, &watched)?;
+            replication.ask_hand_over(context, leader, false);
+            reply.ok();
+        }
+    }
+    Ok(())
+}
+
+fn find_subcommand(args: Args<'_>) -> Result<&'static str, CommandError> {
+    let word = String::from_utf8_lossy(args.at(1));
+    let lower = word.to_ascii_lowercase();
+    let wanted = match lower.as_str() {
+        "slaves" => "replicas",
+        // Valkey's names.
+        "get-primary-addr-by-name" => "get-master-addr-by-name",
+        "primary" => "master",
+        "primaries" => "masters",
+        name => name,
+    };
+    match SUBCOMMANDS.iter().find(|(name, ..)| *name == wanted) {
+        Some((name, is_named, _)) if args.len() == 2 + usize::from(*is_named) => Ok(name),
+        Some(_) => Err(wrong_arity(&format!("sentinel|{lower}"))),
+        None if REFUSED.contains(&wanted) => Err(CommandError::new(
+            "ERR This Sentinel watches its own cluster. --join and quoring-ctl change that",
+        )),
+        None => Err(CommandError::from_text(format!(
+            "ERR unknown subcommand '{word:.128}'. Try SENTINEL HELP."
+        ))),
+    }
+}
+
+fn write_help(reply: &mut Reply<'_>) {
+    reply.array(1 + 2 * SUBCOMMANDS.len());
+    reply.simple("SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    for (name, is_named, help) in SUBCOMMANDS {
+        reply.simple(&(name.to_uppercase() + if *is_named { " <name>" } else { "" }));
+        reply.simple(&format!("    {help}"));
+    }
+}
+
+fn check_failover(
+    context: &Context,
+    replication: &Replication,
+    watched: &Watched<'_>,
+) -> CommandResult {
+    if context.config.requirepass.is_some() && !context.config.discovery.sentinel_auth {
+        return Err(CommandError::new(
+            "NOPERM This port has no password. Send FAILOVER to the leader",
+        ));
+    }
+    if !watched.is_master_up() || replication.replicas.lead.is_handing_over {
+        return Err(CommandError::new("INPROG Failover already in progress"));
+    }
+    if !watched.replicas().any(|one| one.is_up && replication.may_lead(context, one.node)) {
+        return Err(CommandError::new("NOGOODSLAVE No suitable replica to promote"));
+    }
+    Ok(())
+}
+
+fn info(context: &Context, topology: &Topology, args: Args<'_>) -> String {
+    let server = format!(
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\nquoring_version:{}\r\nredis_mode:sentinel\r\n\
+         run_id:{}\r\ntcp_port:{}\r\n",
+        env!("CARGO_PKG_VERSION"),
+        context.config.run_id,
+        context.config.discovery.sentinel_port,
+    );
+    let master = Watched::of(&context.config, topology).map(|watched| watched.info());
+    let sentinel = format!(
+        "# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\n\
+         sentinel_running_scripts:0\r\nsentinel_scripts_queue_length:0\r\n\
+         sentinel_simulate_failure_flags:0\r\n{}",
+        master.iter().len(),
+        master.as_deref().unwrap_or_default(),
+    );
+    let is_named = |name| (1..args.len()).any(|at| args.is(at, name));
+    let is_whole = args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
+    let sections = [("server", server), ("sentinel", sentinel)].into_iter();
+    let asked = sections.filter(|(name, _)| is_whole || is_named(name));
+    asked.map(|(_, text)| text).collect::<Vec<_>>().join("\r\n")
+}

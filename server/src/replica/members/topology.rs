@@ -1,0 +1,156 @@
+//! The cluster as cluster clients and Sentinel clients see it. Every core can make the view by
+//! itself, so a storm of reconnecting clients sends no message between cores.
+//!
+//! A node is in the view once it has announced itself. Older programs never do.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use replication::group::NodeId;
+
+use crate::context::Context;
+use crate::mesh::members::{Announcement, Entrance};
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
+
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    pub node: NodeId,
+    /// Never empty.
+    pub host: String,
+    pub port: u16,
+    pub peer_port: u16,
+    /// 0: none.
+    pub sentinel_port: u16,
+    pub cluster_enabled: bool,
+    pub is_up: bool,
+}
+
+pub struct Topology {
+    /// By number; this node is one of them.
+    pub endpoints: Vec<Endpoint>,
+    pub own: Endpoint,
+    /// During an election, the leader before it.
+    pub leader: Option<Endpoint>,
+    /// No election is under way.
+    pub is_led: bool,
+    pub has_majority: bool,
+    pub epoch: u64,
+    /// 32 hexadecimal digits.
+    cluster_id: String,
+}
+
+impl Topology {
+    /// 40 hexadecimal digits that stay for the life of the node's directory.
+    pub fn id_of(&self, endpoint: &Endpoint) -> String {
+        format!("{:08x}{}", endpoint.node.0 as u32, self.cluster_id)
+    }
+
+    pub fn shard_id(&self) -> String {
+        format!("{}00000000", self.cluster_id)
+    }
+
+    /// All endpoints except one.
+    pub fn beside(&self, one: &Endpoint) -> impl Iterator<Item = &Endpoint> + Clone {
+        self.endpoints.iter().filter(|endpoint| endpoint.node != one.node)
+    }
+}
+
+impl Replication {
+    /// `local` is the address at which the client has reached this node.
+    pub(crate) fn topology(&self, context: &Context, local: SocketAddr) -> Topology {
+        let (node, is_alone) = (NodeId(context.node.node), !self.replicas.is_grouped());
+        let mut own = self.endpoint(context, node).unwrap_or_else(|| {
+            let address = SocketAddr::new(local.ip(), context.config.peer_port);
+            endpoint_of(node, own_announcement(context), address, true)
+        });
+        if own.port == 0 {
+            own.port = local.port();
+        }
+        let others = self.other_nodes().filter_map(|(node, _)| self.endpoint(context, node));
+        let mut endpoints: Vec<Endpoint> = others.chain([own.clone()]).collect();
+        endpoints.sort_by_key(|endpoint| endpoint.node);
+        let leader = if is_alone { Some(node) } else { self.membership.last_leader };
+        let outlook = &self.membership.around.outlook;
+        Topology {
+            leader: endpoints.iter().find(|endpoint| Some(endpoint.node) == leader).cloned(),
+            endpoints,
+            own,
+            is_led: self.leader(context).is_some(),
+            has_majority: !self.takes_no_part()
+                && (outlook.has_majority || self.leader(context).is_some()),
+            epoch: outlook.epoch,
+            cluster_id: match context.node.cluster {
+                0 => context.config.run_id[..32].into(),
+                cluster => format!("{cluster:032x}"),
+            },
+        }
+    }
+
+    /// `None` for a node that has not announced itself, and for a server without peers.
+    pub(crate) fn endpoint(&self, context: &Context, node: NodeId) -> Option<Endpoint> {
+        let around = &self.membership.around;
+        let address = *around.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
+        if node.0 == context.node.node {
+            return Some(endpoint_of(node, own_announcement(context), address, true));
+        }
+        let said = around.outlook.announcements.get(&node)?.clone();
+        Some(endpoint_of(node, said, address, around.outlook.heard.contains(&node)))
+    }
+
+    /// Returns the former leader and the new one, if the lead has moved since the last call.
+    pub(crate) fn note_leader(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
+        let new = self.leader(context).filter(|_| self.replicas.serving != Serving::Waits)?;
+        let former = self.membership.last_leader.replace(new)?;
+        (former != new).then_some((former, new))
+    }
+
+    pub(crate) fn on_announcement(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
+        let is_wanted = keeps_outlook(context) && self.membership.peers.contains_key(&from);
+        if let Some(said) = Announcement::decode(body).filter(|_| is_wanted) {
+            self.membership.outlook.announcements.insert(from, said);
+            self.refresh_outlook(context);
+        }
+    }
+
+    /// Once a tick.
+    pub(super) fn refresh_outlook(&mut self, context: &mut Context) {
+        let first = self.replicas.iter().next().filter(|_| keeps_outlook(context));
+        let Some((_, first)) = first else { return };
+        let others = self.other_nodes().map(|(node, _)| node);
+        let heard: BTreeSet<NodeId> = others.filter(|node| self.links.is_heard(*node)).collect();
+        let voters = &first.group.members().voters;
+        let is_there = |node: &&NodeId| node.0 == context.node.node || heard.contains(node);
+        let outlook = &mut self.membership.outlook;
+        outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
+        (outlook.heard, outlook.epoch) = (heard, first.group.term().0);
+        outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
+        if *outlook != self.membership.around.outlook {
+            self.tell_around(context);
+        }
+    }
+}
+
+pub(super) fn own_announcement(context: &Context) -> Announcement {
+    let (config, discovery) = (&context.config, &context.config.discovery);
+    let name = Some(discovery.announced_host.as_str()).filter(|host| !host.is_empty());
+    let name = name.or(config.advertised_name()).map(str::to_owned);
+    let port = if discovery.announced_port == 0 { config.port } else { discovery.announced_port };
+    Announcement {
+        cluster_enabled: discovery.cluster_enabled,
+        sentinel_port: discovery.sentinel_port,
+        entrance: Entrance { name, port },
+    }
+}
+
+fn keeps_outlook(context: &Context) -> bool {
+    let discovery = &context.config.discovery;
+    context.is_coordinator() && (discovery.cluster_enabled || discovery.sentinel_port != 0)
+}
+
+/// `address` is the one for other nodes.
+fn endpoint_of(node: NodeId, said: Announcement, address: SocketAddr, is_up: bool) -> Endpoint {
+    let Announcement { cluster_enabled, sentinel_port, entrance: Entrance { name, port } } = said;
+    let host = name.unwrap_or_else(|| address.ip().to_canonical().to_string());
+    Endpoint { node, host, port, peer_port: address.port(), sentinel_port, cluster_enabled, is_up }
+}
