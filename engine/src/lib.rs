@@ -7,6 +7,7 @@
 //! - [`value`]: how strings and collections lie in memory; [`table`]: the hash table under them.
 //! - [`effect`]: changes as they stand in the log; [`image`]: whole values as bytes;
 //!   [`checkpoint`]: a shard at one index, written while it changes.
+//! - [`classes`]: the classes of keyspace notifications.
 //! - [`rdb`]: values and files in Redis's format.
 //! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: the small parts.
 //! - [`settings`]: what an operator can set; [`limits`]: what nobody can.
@@ -15,6 +16,7 @@
 
 pub mod args;
 pub mod checkpoint;
+pub mod classes;
 pub mod command;
 pub mod effect;
 pub mod error;

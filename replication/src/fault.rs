@@ -97,6 +97,14 @@ pub enum Fault {
     AnswersUncommitted,
     /// What is published is heard before what its client wrote is released.
     HeardUnreleased,
+    /// A keyspace notification is published before its entry is released.
+    NotifiedUnreleased,
+    /// A key leaves a full tracking table without an invalidation.
+    UntrackedSilently,
+    /// A shard comes home without the reads and changes of its gathering.
+    NoticesLeftAbroad,
+    /// A follower keeps a tracking client whose leader is gone.
+    CacheOutlivesLeader,
     /// Replies leave although the lease has ended since their commands ran.
     RepliesUnleased,
     /// A leader that loses its term keeps what it has executed.
@@ -199,8 +207,16 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Those that take clients with caches and keyspace notifications.
+    pub const OF_CACHES: [Fault; 4] = [
+        Fault::NotifiedUnreleased,
+        Fault::UntrackedSilently,
+        Fault::NoticesLeftAbroad,
+        Fault::CacheOutlivesLeader,
+    ];
+
     /// Of one node.
-    pub const ALL: [Fault; 25] = [
+    pub const ALL: [Fault; 28] = [
         Fault::ReplyBeforeSync,
         Fault::ReadUnreleased,
         Fault::DurableOutOfOrder,
@@ -220,6 +236,9 @@ impl Fault {
         Fault::SegmentsReleasedEarly,
         Fault::NoFallback,
         Fault::LineJumped,
+        Fault::NotifiedUnreleased,
+        Fault::UntrackedSilently,
+        Fault::NoticesLeftAbroad,
         Fault::HomeForgets,
         Fault::IncarnationKept,
         Fault::WaitsAfterEnd,

@@ -124,6 +124,23 @@ pub const DELIVERED_CLIENTS_PER_TURN_MAX: usize = 1024;
 pub const DELIVERED_BYTES_PER_TURN_MAX: usize = 4 * 1024 * 1024;
 pub const DELIVERY_BYTES_MIN: usize = 256;
 
+/// Notifications, invalidations and lines of MONITOR that one core has made and that are not
+/// delivered. Above this all clients wait. Publishers alone stay below it.
+pub const ANNOUNCED_BYTES_MAX: usize = 4 * PUBLISHED_BYTES_MAX;
+
+/// The tracking tables of a node: a million keys of 100 bytes with a dozen readers each.
+pub const TRACKED_BYTES_MAX: usize = 512 * 1024 * 1024;
+
+/// Keys that leave the tracking tables in a turn, beside one for each that came: about 0.5 ms.
+pub const UNTRACKED_PER_TURN_MAX: usize = 1024;
+
+/// BCAST prefixes of one client, and their bytes together. Each is compared with all others once.
+pub const TRACKING_PREFIXES_MAX: usize = 1024;
+pub const TRACKING_PREFIX_BYTES_MAX: usize = 64 * 1024;
+
+/// Bytes of one command that MONITOR shows. Escaping them takes about 0.3 ms.
+pub const MONITORED_BYTES_MAX: usize = 64 * 1024;
+
 /// The promise: no turn is longer.
 pub const TURN_LONG_NS: u64 = 5_000_000;
 

@@ -45,6 +45,7 @@ pub enum ServerCommand {
     Lolwut,
     Memory,
     Module,
+    Monitor,
     Multi,
     /// Who is in the cluster, and changes of that.
     Nodes,
@@ -66,6 +67,8 @@ pub enum ServerCommand {
     /// SYNC, PSYNC and REPLCONF.
     Sync,
     Time,
+    /// CLIENT TRACKING and its kin.
+    Tracking,
     Unwatch,
     Wait,
     Waitaof,

@@ -207,6 +207,7 @@ fn check_flush_option(call: &Call<'_, '_>) -> CommandResult {
 pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
     check_flush_option(call)?;
     call.space.flush_database();
+    call.space.shards.note_flush();
     call.reply.ok();
     Ok(())
 }
@@ -216,6 +217,7 @@ pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
     for db in 0..DATABASE_COUNT as u16 {
         call.space.in_database(db).flush_database();
     }
+    call.space.shards.note_flush();
     call.reply.ok();
     Ok(())
 }
@@ -232,6 +234,7 @@ pub fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(CommandError::new("ERR DB index is out of range"));
     }
     call.space.swap_databases(a as u16, b as u16);
+    call.space.shards.note_flush();
     call.reply.ok();
     Ok(())
 }

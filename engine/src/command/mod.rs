@@ -6,6 +6,7 @@
 //!   [`set`] with [`set_store`], [`hash_expiry`], [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
+//! - [`events`]: keyspace events and tracked reads of a command.
 //! - [`dump`]: values to and from other servers.
 //! - [`memory`], [`debug`]: what keys cost and how they lie in memory. [`slots`]: keys by slot.
 //! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
@@ -17,6 +18,7 @@ pub mod call;
 pub mod compare;
 pub mod debug;
 pub mod dump;
+pub mod events;
 pub mod expiry;
 pub mod generic;
 pub mod geo;

@@ -38,7 +38,7 @@ pub struct ClientState {
     /// It watches keys on the primary.
     pub watches: bool,
     pub in_multi: bool,
-    /// It has subscriptions on the primary.
+    /// It has subscriptions on the primary, or tracks or monitors there.
     pub subscribed: bool,
 }
 

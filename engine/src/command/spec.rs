@@ -291,6 +291,12 @@ impl CommandSpec {
         matches!(self.run, Run::Server(ServerCommand::Subscribe))
     }
 
+    /// Whether an earlier CLIENT CACHING still holds for the command behind this one.
+    pub fn keeps_caching(&self) -> bool {
+        use ServerCommand::{ClientCommand, Multi, Tracking};
+        matches!(self.run, Run::Server(ClientCommand | Multi | Tracking))
+    }
+
     /// Whether it asks how many nodes have the earlier writes.
     pub fn waits_for_nodes(&self) -> bool {
         matches!(self.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))

@@ -6,6 +6,7 @@
 //! that was used since it was sampled is passed over, and keys with an expiry are found through
 //! the deadlines of the table's segments, however few they are.
 
+use crate::classes::Classes;
 use crate::limits::{EVICTION_POOL_LEN, EVICTION_TRIES, SAMPLED_KEYS_MAX, SAMPLED_SEGMENTS_MAX};
 use crate::rng::Rng;
 use crate::settings::{Eviction, Policy};
@@ -181,6 +182,7 @@ impl Shard {
     fn evict(&mut self, db: u16, hash: u64, key: &[u8]) {
         if self.delete(db, hash, key) {
             self.stats.evicted += 1;
+            self.notices.lapse(Classes::EVICTED, "evicted", db, key);
         }
     }
 

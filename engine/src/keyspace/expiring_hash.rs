@@ -44,15 +44,18 @@ impl Space<'_> {
         key: &[u8],
         fields: impl IntoIterator<Item = &'f [u8]>,
     ) -> Result<bool, CommandError> {
-        let now_ms = self.now_ms();
+        let (db, now_ms, mut has_deleted) = (self.db(), self.now_ms(), false);
         let is_left = self.update_expiring(key, |hash| {
             for field in fields {
                 if hash.deadline_ms(field).is_some_and(|at_ms| at_ms < now_ms) {
-                    hash.delete(field);
+                    has_deleted |= hash.delete(field);
                 }
             }
             !hash.fields().is_empty()
         })?;
+        if has_deleted {
+            self.shards.of_key(key).0.notices.lapse_fields(db, key, is_left != Some(true));
+        }
         Ok(is_left == Some(true))
     }
 

@@ -9,7 +9,7 @@
 //!   [`access`] has noted.
 //! - [`timers`]: expiry inside values.
 //! - [`digest`], [`rebuild`]: data compared, and made anew from images.
-//! - [`touched`], [`watched`], [`waiters`]: who has to know of a change.
+//! - [`touched`], [`watched`], [`waiters`], [`notices`]: who has to know of a change.
 
 pub mod access;
 pub mod digest;
@@ -20,6 +20,7 @@ pub mod garbage;
 pub mod hash;
 pub mod key;
 pub mod list;
+pub mod notices;
 pub mod rebuild;
 pub mod set;
 pub mod shard;

@@ -4,6 +4,7 @@
 use std::cell::Cell;
 
 use crate::checkpoint::walker::{Left, Walker};
+use crate::classes::Classes;
 use crate::effect::EffectLog;
 use crate::effect::Kind as EffectKind;
 use crate::hash::Hasher64;
@@ -15,6 +16,7 @@ use crate::value::limits::EncodingLimits;
 
 use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
+use super::notices::{Notice, Notices};
 use super::touched::Touched;
 use super::waiters::Waiters;
 use super::watched::Watched;
@@ -103,6 +105,7 @@ pub struct Shard {
     id: u16,
     pub(crate) databases: Vec<Database>,
     pub effects: EffectLog,
+    pub notices: Notices,
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
@@ -141,6 +144,7 @@ impl Shard {
             data_bytes: databases.iter().map(Database::memory_bytes).sum(),
             databases,
             effects: EffectLog::default(),
+            notices: Notices::default(),
             waiters: Waiters::default(),
             watched: Watched::default(),
             stats: ShardStats::default(),
@@ -282,15 +286,25 @@ impl Shard {
 
     /// Every change of a key passes here, after its effect was appended.
     pub(crate) fn key_changed(&mut self, db: u16, hash: u64, key: &[u8]) {
-        self.key_changed_unwatched(hash);
+        self.key_changed_unwatched(db, hash, key);
         self.watched.changed(db, key);
     }
 
     /// A change that fails no transaction.
     #[inline]
-    pub(crate) fn key_changed_unwatched(&mut self, hash: u64) {
+    pub(crate) fn key_changed_unwatched(&mut self, db: u16, hash: u64, key: &[u8]) {
         self.stats.changes += 1;
         self.touched.mark(hash, self.open_index);
+        if self.notices.is_on {
+            self.note_change(db, key);
+        }
+    }
+
+    #[cold]
+    fn note_change(&mut self, db: u16, key: &[u8]) {
+        if !self.effects.muted() {
+            self.notices.push(Notice::Changed(None), db, key);
+        }
     }
 
     pub(crate) fn everything_changed(&mut self) {
@@ -387,10 +401,16 @@ impl Shard {
             .and_then(Entry::expires_at_ms)
             .is_some_and(|at_ms| now_ms > at_ms);
         if due {
-            self.stats.expired += 1;
-            self.delete(db, hash, key);
+            self.delete_expired(db, hash, key);
         }
         due
+    }
+
+    #[cold]
+    fn delete_expired(&mut self, db: u16, hash: u64, key: &[u8]) {
+        self.stats.expired += 1;
+        self.delete(db, hash, key);
+        self.notices.lapse(Classes::EXPIRED, "expired", db, key);
     }
 
     /// Deletes a key and logs it. Returns whether it was there.
@@ -455,8 +475,7 @@ impl Shard {
             work += 1 + due.len();
             for key in due {
                 let hash = self.databases[place].table.hash(&key);
-                self.stats.expired += 1;
-                self.delete(db, hash, &key);
+                self.delete_expired(db, hash, &key);
             }
         }
         work.min(max)
@@ -530,6 +549,7 @@ impl Shard {
         self.finish_checkpoint(limits);
         self.waiters = Waiters::default();
         self.watched = Watched::default();
+        self.notices.clear();
     }
 
     /// Counts everything anew and compares: for tests.

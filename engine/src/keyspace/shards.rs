@@ -22,6 +22,10 @@ pub struct Shards {
     places: Vec<Option<Box<Shard>>>,
     hasher: Hasher64,
     known: Known,
+    /// Every shard that is held here notes its changes.
+    wants_notices: bool,
+    /// A shard that is held here may have notices, or may note its changes.
+    pub has_notices: bool,
 }
 
 /// A key whose place was computed before, known by where it lies.
@@ -45,7 +49,7 @@ impl Shards {
     pub fn new(shard_count: usize, hasher: Hasher64) -> Shards {
         assert!(shard_count > 0);
         let places = (0..shard_count).map(|_| None).collect();
-        Shards { places, hasher, known: Known::NOTHING }
+        Shards { places, hasher, known: Known::NOTHING, wants_notices: false, has_notices: false }
     }
 
     /// Number of shards of the node, held here or not.
@@ -93,7 +97,20 @@ impl Shards {
         self.places[shard].is_some()
     }
 
-    pub fn put(&mut self, shard: Box<Shard>) {
+    /// Switches the notices on in all shards that are here or come here. It switches none off.
+    pub fn want_notices(&mut self, wanted: bool) {
+        self.wants_notices = wanted;
+        self.held_mut().for_each(|shard| shard.notices.is_on |= wanted);
+    }
+
+    pub(crate) fn note_flush(&mut self) {
+        self.has_notices = true;
+        self.held_mut().for_each(|shard| shard.notices.flush());
+    }
+
+    pub fn put(&mut self, mut shard: Box<Shard>) {
+        shard.notices.is_on |= self.wants_notices;
+        self.has_notices |= shard.notices.is_on || !shard.notices.is_empty();
         let place = &mut self.places[usize::from(shard.id())];
         assert!(place.is_none(), "a shard exists once");
         *place = Some(shard);

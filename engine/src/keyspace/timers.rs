@@ -76,8 +76,11 @@ impl Shard {
         }
         match count {
             0 => {}
-            _ if is_watched => self.key_changed(db, hash, key),
-            _ => self.key_changed_unwatched(hash),
+            _ if is_watched => {
+                self.key_changed(db, hash, key);
+                self.notices.lapse_fields(db, key, is_empty);
+            }
+            _ => self.key_changed_unwatched(db, hash, key),
         }
         count
     }

@@ -151,7 +151,7 @@ impl Space<'_> {
         if changes > 0 {
             match V::WATCHED_WHOLE || touched || !known {
                 true => shard.key_changed(db, hash, key),
-                false => shard.key_changed_unwatched(hash),
+                false => shard.key_changed_unwatched(db, hash, key),
             }
             if !empty {
                 shard.waiters.signal(db, key);

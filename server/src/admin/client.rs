@@ -6,6 +6,7 @@ use engine::reply::Protocol;
 
 use super::pause::client_pause;
 use crate::connection::filter::{ClientFilter, parse_address};
+use crate::connection::listener::Mode;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
@@ -49,17 +50,6 @@ pub(crate) fn client_command(
             }
             Err(text) => connection.reply(|reply| reply.error(&text)),
         },
-        "getredir" => connection.reply(|reply| reply.integer(-1)),
-        "trackinginfo" => connection.reply(|reply| {
-            reply.map(3);
-            reply.bulk(b"flags");
-            reply.set(1);
-            reply.bulk(b"off");
-            reply.bulk(b"redirect");
-            reply.integer(-1);
-            reply.bulk(b"prefixes");
-            reply.array(0);
-        }),
         "pause" => client_pause(context, inquiries, connection, args),
         "unpause" => inquiries.ask(Question::Unpause, Purpose::Ok),
         "kill" => client_kill(inquiries, connection, args),
@@ -140,22 +130,13 @@ fn client_kill(inquiries: &mut Inquiries, connection: &mut Connection, args: Arg
 /// One line of CLIENT LIST, with Redis's field names. `runs`: it is the client that asks.
 pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> String {
     let seconds = |since_ns: u64| context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
-    let blocked = matches!(c.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
-    let flags = match (c.is_subscribed(), &c.transaction, blocked) {
-        (true, _, true) => "Pb",
-        (true, Some(_), _) => "Px",
-        (true, None, _) => "P",
-        (false, _, true) => "b",
-        (false, Some(_), _) => "x",
-        (false, None, _) => "N",
-    };
     // What is under way is not counted yet.
     let under_way = u64::from(runs || !matches!(c.waiting, Waiting::Nothing));
     let multi = c.transaction.as_ref().map_or(-1, |t| t.commands().len() as i64);
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} \
          psub={} ssub={} multi={} watch={} qbuf={} qbuf-free={} argv-mem=0 multi-mem={} \
-         rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default redir=-1 \
+         rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default redir={} \
          resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
         c.client_id,
         c.peer,
@@ -164,7 +145,7 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
         String::from_utf8_lossy(&c.name),
         seconds(c.created_ns),
         seconds(c.last_active_ns),
-        flags,
+        flags_of(c),
         c.db,
         c.subscription_count(Kind::Channel),
         c.subscription_count(Kind::Pattern),
@@ -177,6 +158,7 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
         c.replies.unsent_bytes(),
         c.memory_bytes(),
         c.last_command.map_or("NULL", |spec| spec.full_name),
+        c.listening.redirect_id(),
         if c.protocol == Protocol::Resp3 { 3 } else { 2 },
         String::from_utf8_lossy(&c.library_name),
         String::from_utf8_lossy(&c.library_version),
@@ -184,6 +166,22 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
         c.bytes_out,
         c.commands_total.saturating_sub(under_way),
     )
+}
+
+fn flags_of(c: &Connection) -> String {
+    let blocked = matches!(c.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
+    let tracking = c.listening.tracking();
+    let flags = [
+        (c.monitors(), 'O'),
+        (c.is_subscribed(), 'P'),
+        (c.transaction.is_some() && !blocked, 'x'),
+        (blocked, 'b'),
+        (tracking.is_some(), 't'),
+        (c.listening.is_redirect_broken, 'R'),
+        (tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast), 'B'),
+    ];
+    let flags: String = flags.iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag).collect();
+    if flags.is_empty() { "N".into() } else { flags }
 }
 
 fn is_plain(text: &[u8]) -> bool {

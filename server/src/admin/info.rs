@@ -56,8 +56,8 @@ const OF_NOTHING: &str = "\
     instantaneous_input_repl_kbps:0.00\r\ninstantaneous_output_repl_kbps:0.00\r\n\
     migrate_cached_sockets:0\r\nslave_expires_tracked_keys:0\r\nactive_defrag_hits:0\r\n\
     active_defrag_misses:0\r\nactive_defrag_key_hits:0\r\nactive_defrag_key_misses:0\r\n\
-    total_active_defrag_time:0\r\ncurrent_active_defrag_time:0\r\ntracking_total_keys:0\r\n\
-    tracking_total_items:0\r\ntracking_total_prefixes:0\r\nunexpected_error_replies:0\r\n";
+    total_active_defrag_time:0\r\ncurrent_active_defrag_time:0\r\n\
+    unexpected_error_replies:0\r\n";
 
 pub(crate) fn info(inquiries: &mut Inquiries, args: Args<'_>) {
     let asked: Vec<String> =
@@ -85,10 +85,12 @@ pub(crate) fn info_text(
         .iter()
         .map(|section| match section.as_str() {
             "server" => info_server(context, store, replication),
-            "clients" => info_clients(context, sum),
+            "clients" => info_clients(context, sum) + &pubsub.info_clients(),
             "memory" => Figures::of(sum, &context.config).info(),
             "persistence" => info_persistence(context, store, sum),
-            "stats" => info_stats(sum, &pubsub.directory) + OF_NOTHING,
+            "stats" => {
+                info_stats(sum, &pubsub.directory) + &pubsub.info_stats(sum.tracked) + OF_NOTHING
+            }
             "turns" => sum.turns.info(),
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(),
@@ -143,7 +145,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
 fn info_clients(context: &Context, sum: &Snapshot) -> String {
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
-         pubsub_clients:{}\r\ntracking_clients:0\r\ncluster_connections:0\r\n\
+         pubsub_clients:{}\r\ncluster_connections:0\r\n\
          client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
          clients_in_timeout_table:{}\r\n",
         sum.clients,

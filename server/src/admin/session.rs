@@ -13,8 +13,8 @@ use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::replica::Replication;
 
-/// Version of Redis whose interface this is.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// Version of Redis whose interface this is. redis-py has no client-side cache below 7.4.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// MODULE LIST and its like.
 pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {

@@ -95,7 +95,6 @@ pub static FIXED: &[Fixed] = fixed! {
     "min-replicas-to-write" = "0": "in a cluster each write waits for a majority";
     "min-slaves-to-write" = "0": "in a cluster each write waits for a majority";
     "no-appendfsync-on-rewrite" = "no": "the log is always synced";
-    "notify-keyspace-events" = "": "there are no keyspace notifications yet";
     "oom-score-adj" = "no";
     "pidfile" = "": "none is written; INFO has process_id";
     "rdbchecksum" = "yes";

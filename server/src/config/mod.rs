@@ -28,6 +28,7 @@ pub mod settings;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use engine::classes::Classes;
 use engine::settings::{EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
 use replication::version::Versions;
@@ -169,6 +170,10 @@ pub struct Config {
     pub latency_threshold_ms: u64,
     /// Whether every command's time is counted for LATENCY HISTOGRAM.
     pub latency_tracking: bool,
+    /// `notify-keyspace-events`.
+    pub notified: Classes,
+    /// `tracking-table-max-keys`; 0 for any number.
+    pub tracked_keys_max: usize,
     /// Those of INFO latencystats.
     pub latency_percentiles: Vec<f64>,
     pub enable_debug: DebugAccess,
@@ -233,6 +238,8 @@ impl Default for Config {
             slowlog_entries_max: SLOWLOG_ENTRIES_MAX,
             latency_threshold_ms: 0,
             latency_tracking: false,
+            notified: Classes::default(),
+            tracked_keys_max: 1_000_000,
             latency_percentiles: vec![50.0, 99.0, 99.9],
             enable_debug: DebugAccess::No,
             active_expire: true,

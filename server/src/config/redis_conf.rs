@@ -65,7 +65,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "it is as long as the system lets it be"),
     ("tls-", "there is no TLS yet"),
-    ("tracking-table-max-keys", ""),
     ("unixsocketgroup", ""),
     ("vset-", ""),
 ];

@@ -2,6 +2,7 @@
 //! Lives on one core.
 
 pub mod filter;
+pub mod listener;
 pub mod patience;
 pub mod publication;
 pub mod query;
@@ -22,6 +23,7 @@ use replication::group::NodeId;
 use crate::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX};
 use crate::machine::io::{ConnId, Now};
 use crate::resp::parser::Parser;
+use listener::Listening;
 use query::Query;
 use replies::Replies;
 use subscriptions::{Kind, Subscriptions};
@@ -92,6 +94,7 @@ pub struct Connection {
     pub subscriptions: Option<Box<Subscriptions>>,
     /// It listens to something at the primary, on a node that follows.
     pub subscribed_upstream: bool,
+    pub listening: Listening,
     pub reply_mode: ReplyMode,
     /// Entries of own shards that commands without a reply rest on, the last of each shard, unless
     /// it is known that they are released.
@@ -175,6 +178,7 @@ impl Connection {
             watched: Watched::default(),
             subscriptions: None,
             subscribed_upstream: false,
+            listening: Listening::default(),
             reply_mode: ReplyMode::On,
             unreleased: Vec::new(),
             name: Vec::new(),
@@ -266,6 +270,21 @@ impl Connection {
     /// Whether it listens to any channel or pattern.
     pub fn is_subscribed(&self) -> bool {
         self.subscribed_upstream || self.subscriptions.is_some()
+    }
+
+    /// Whether it tracks or monitors at the leader, on a node that follows.
+    pub fn listens_upstream(&self) -> bool {
+        self.tunnel.as_ref().is_some_and(|tunnel| tunnel.listens.any())
+    }
+
+    /// Whether the leader sends it anything beside replies, on a node that follows.
+    pub fn hears_upstream(&self) -> bool {
+        self.subscribed_upstream || self.listens_upstream()
+    }
+
+    /// Whether it has sent MONITOR, here or to the leader.
+    pub fn monitors(&self) -> bool {
+        self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.listens.monitors)
     }
 
     /// How many channels or patterns it listens to; those of a client of a node that follows are

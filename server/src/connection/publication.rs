@@ -21,6 +21,12 @@ impl Publication {
         Publication { kind, channel_len: channel.len(), bytes: [channel, payload].concat() }
     }
 
+    /// The last part is the message. Those before it make the channel's name.
+    pub(crate) fn of_parts(parts: &[&[u8]]) -> Publication {
+        let channel_len = parts.iter().rev().skip(1).map(|part| part.len()).sum();
+        Publication { kind: Kind::Channel, channel_len, bytes: parts.concat() }
+    }
+
     pub fn channel(&self) -> &[u8] {
         &self.bytes[..self.channel_len]
     }

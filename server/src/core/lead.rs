@@ -93,6 +93,7 @@ impl Core {
         self.clients.connections.forget_departed();
         self.replication.follow_again(&mut self.context, &mut self.store, &mut self.checkpoints);
         self.forget_gatherings();
+        self.pubsub.forget_unreleased();
         // CLIENT UNPAUSE goes to the next leader from now on.
         self.end_pause();
         self.replication.leave_handover(&mut self.context);
@@ -150,7 +151,8 @@ impl Core {
             .clients
             .connections
             .iter()
-            .filter(|c| c.subscriptions.is_some() && !c.is_tunnelled() && !c.is_sentinel);
+            .filter(|c| c.subscriptions.is_some() || c.listening.is_bound_to_leader())
+            .filter(|c| !c.is_tunnelled() && !c.is_sentinel);
         for conn in own.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             connection.closing = true;

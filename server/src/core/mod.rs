@@ -120,6 +120,7 @@ impl Core {
     fn begun(mut self) -> Core {
         self.replication.begin_membership(&mut self.context);
         self.refresh_serving();
+        self.pubsub.configure(&self.context, &mut self.store.shards);
         self.checkpoints.note_logged_before(&self.context, &self.store);
         self
     }

@@ -321,6 +321,7 @@ impl Core {
     /// while the log has no room for deletions.
     pub(super) fn may_expire(&self) -> bool {
         let pressed = self.store.refuse_entries().is_some()
+            || self.pubsub.holds_clients
             || self.store.log.as_ref().is_some_and(|log| log.queued_bytes() > LOG_QUEUED_BYTES_MAX);
         let decides = self.replication.decides(&self.context) || is_planted(Fault::FollowerExpires);
         decides && self.context.settings.active_expire && !self.context.pause.is_on() && !pressed

@@ -26,7 +26,7 @@ impl Machine for Core {
         let is_full = mesh_waiting.iter().any(|waiting| *waiting > MESH_WAITING_MAX);
         // With groups there is always a next turn.
         let rarely = replication.replicas.is_grouped() && is_taken(Point::MeshFull);
-        context.mesh_pressed = is_full || rarely;
+        context.mesh_pressed = is_full || rarely || self.pubsub.holds_clients;
         replication.replicas.count_ticks(now.mono_ns);
         replication.links.begin_turn(now.mono_ns);
         context.stats.turns += 1;
@@ -112,6 +112,7 @@ impl Core {
         self.drive_groups();
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
+        self.pubsub.announce(&mut self.context, &mut self.store, &mut self.clients);
         self.pubsub.deliver_publications(&mut self.clients);
         self.pubsub.confirm_deliveries(&mut self.context);
         for (asker, answer) in self.replication.news_of_holders(&self.context, &self.store) {
@@ -193,6 +194,9 @@ impl Core {
             Message::Told { ticket, answer } => self.on_told(ticket, answer),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
             Message::Delivered { bytes } => pubsub.on_delivered(bytes),
+            Message::News { from, news } => {
+                pubsub.on_news(context, &mut store.shards, clients, (from, *news))
+            }
             Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
     }

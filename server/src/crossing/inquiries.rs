@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
+use crate::connection::listener::Tracking;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::machine::io::ConnId;
@@ -27,6 +28,12 @@ pub enum Purpose {
     CountUpTo(u64),
     /// CLIENT KILL addr:port: OK if one was killed.
     KillOne,
+    /// CLIENT TRACKING ON, until the client with this id is found.
+    Redirect {
+        tracking: Tracking,
+        id: u64,
+        in_exec: bool,
+    },
     Slowlog {
         count: usize,
     },

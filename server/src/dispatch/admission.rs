@@ -38,7 +38,28 @@ impl Core {
         if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
             return self.run_as_sentinel(connection, args);
         }
+        if self.pubsub.observes_commands {
+            self.observe_command(connection, args);
+        }
         self.run_words(connection, args);
+    }
+
+    /// Ends a CLIENT CACHING that is used up, and feeds the monitors. EXEC feeds them itself.
+    #[cold]
+    fn observe_command(&mut self, connection: &mut Connection, args: Args<'_>) {
+        if session::is_inner(connection, args) {
+            return;
+        }
+        let (spec, in_multi) =
+            (self.check(connection, args).ok(), connection.transaction.is_some());
+        let own = &mut connection.listening;
+        own.set_caching(own.is_caching_given && (in_multi || own.keeps_caching));
+        own.keeps_caching = spec.is_some_and(CommandSpec::keeps_caching);
+        if let Some(spec) = spec.filter(|spec| !in_multi || spec.runs_inside_multi())
+            && !matches!(spec.run, Run::Server(ServerCommand::Exec))
+        {
+            self.pubsub.show_command(&self.context, connection, spec, args);
+        }
     }
 
     /// The same, once what CLIENT REPLY says of it is known.
@@ -253,6 +274,7 @@ impl Core {
             db: connection.db,
             protocol: connection.protocol,
             no_touch: connection.no_touch,
+            is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica,
             period: self.replication.replicas.period,
             words: (0, 0),

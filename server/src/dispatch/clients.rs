@@ -322,7 +322,7 @@ impl Core {
         self.tunnels.end_tunnel(&mut self.context, &mut connection);
         self.stop_waiting(&mut connection);
         self.unwatch_all(&mut connection);
-        self.pubsub.unsubscribe_all(&mut self.context, &mut connection);
+        self.pubsub.forget_client(&mut self.context, &mut self.store.shards, &mut connection);
         self.clients.connections.on_closed(&connection);
         self.context.outputs.push(Output::Close { conn });
     }
@@ -459,7 +459,7 @@ impl Core {
             // Of other nodes' clients that is up to those.
             .filter(|c| {
                 let waits = !matches!(c.waiting, Waiting::Nothing) || c.is_subscribed();
-                !waits && !c.is_tunnelled() && !c.is_tunnel_busy()
+                !waits && !c.monitors() && !c.is_tunnelled() && !c.is_tunnel_busy()
             })
             .filter(|c| now_ns.saturating_sub(c.last_active_ns) > limit_ns)
             .map(|c| c.id)
@@ -489,16 +489,18 @@ impl Core {
     /// Whether somebody has left more unread than he may for long.
     pub(crate) fn watches_unread(&self) -> bool {
         let soft = |class| self.context.config.output_limits.of(class).soft_bytes > 0;
-        soft(ClientClass::Normal) || soft(ClientClass::Pubsub) && self.pubsub.has_subscribers()
+        soft(ClientClass::Normal)
+            || soft(ClientClass::Pubsub)
+                && (self.pubsub.has_subscribers() || self.pubsub.observes_commands)
     }
 
     /// Closes a client that leaves too much unread. Returns whether it was closed.
     #[inline]
     pub(crate) fn close_if_unread(&mut self, conn: ConnId) -> bool {
         let Some(connection) = self.clients.connections.get_mut(conn) else { return false };
-        let class = match connection.subscriptions {
-            None => ClientClass::Normal,
-            Some(_) => ClientClass::Pubsub,
+        let class = match connection.subscriptions.is_some() || connection.listening.is_streamed {
+            false => ClientClass::Normal,
+            true => ClientClass::Pubsub,
         };
         let (limit, why) = match connection.authenticated
             || self.context.config.requirepass.is_none()

@@ -7,18 +7,21 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Block, Call, Run, ServerCommand, reply_too_long};
+use engine::command::events::{Observation, Observed};
 use engine::command::spec::flag::{DENYOOM, TOUCHES, WRITE};
 use engine::command::spec::{CommandSpec, Frees};
 use engine::command::table::find_command;
 use engine::effect::bytes_of_words;
 use engine::error::CommandError;
 use engine::keyspace::Space;
+use engine::keyspace::notices::Client;
 use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::{Protocol, Reply};
 use smallvec::SmallVec;
 
 use crate::admin::transaction::{DISCARDED_BECAUSE, on_unwatch, watched_keys_hold};
 use crate::connection::Connection;
+use crate::connection::listener::client_at;
 use crate::connection::replies::{Hold, Part};
 use crate::core::Core;
 use crate::eviction::OUT_OF_MEMORY;
@@ -69,6 +72,14 @@ impl Recipient<'_> {
                 let ForwardedHead { db, protocol, no_touch, .. } = **head;
                 Caller { db, protocol, no_touch, lacks_memory: false }
             }
+        }
+    }
+
+    /// The client's address, and whether its reads are tracked. `own` is this core.
+    fn reader(&self, own: u16) -> (Client, bool) {
+        match self {
+            Recipient::Client(client) => (client_at(own, client.id), client.listening.tracks_reads),
+            Recipient::Remote { core, head, .. } => (client_at(*core, head.conn), head.is_tracked),
         }
     }
 
@@ -146,8 +157,14 @@ impl Core {
     ) -> (usize, Option<Box<Block>>) {
         let timing = self.context.start_timing(spec, args);
         let who = Caller { lacks_memory, ..to.caller() };
-        let (out, start) = to.begin_reply();
-        let block = self.call_engine(spec, args, who, Reply::new(out, who.protocol));
+        let (start, block) = if self.pubsub.observes_keys {
+            let reader = to.reader(self.context.id);
+            let (out, start) = to.begin_reply();
+            (start, self.call_observed(spec, args, who, reader, out))
+        } else {
+            let (out, start) = to.begin_reply();
+            (start, self.call_engine(spec, args, who, Reply::new(out, who.protocol)))
+        };
         if let Some(timing) = timing
             && block.is_none()
             && let Some(slow) = self.context.note_command(timing, spec, args)
@@ -195,6 +212,25 @@ impl Core {
         self.memory.note_memory(&self.context, &self.store, needed);
         self.close_large_entries(needed);
         self.waiting.wake_keys(&self.store.shards, needed);
+    }
+
+    /// As [`Core::call_engine`], and leaves the command's notices in its shards.
+    #[cold]
+    #[inline(never)]
+    fn call_observed(
+        &mut self,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        who: Caller,
+        (client, is_tracked): (Client, bool),
+        out: &mut Vec<u8>,
+    ) -> Option<Box<Block>> {
+        let (now_ms, classes) = (self.context.now.unix_ms, self.pubsub.wanted_classes());
+        let command = Observed { spec, args, db: who.db, now_ms, client, is_tracked, classes };
+        let (observation, start) = (Observation::begin(&self.store.shards, command), out.len());
+        let block = self.call_engine(spec, args, who, Reply::new(out, who.protocol));
+        observation.end(&mut self.store.shards, out.get(start) == Some(&b'-'));
+        block
     }
 
     /// Calls the function of the command's row, unless the command is refused.
@@ -418,7 +454,7 @@ impl Core {
     fn exec_one(&mut self, connection: &mut Connection, command: &OwnedArgs) {
         let args = command.as_args();
         let Ok(spec) = find_command(args) else { return };
-
+        self.pubsub.show_command(&self.context, connection, spec, args);
         if connection.replies.unsent_bytes() > REPLY_BYTES_MAX {
             // Each reply may have been short, or told what a write has taken away.
             let CommandError(why) = reply_too_long(connection.replies.unsent_bytes());

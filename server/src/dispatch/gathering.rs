@@ -312,6 +312,10 @@ impl Core {
             let id = shard.id();
             shard.release_up_to(self.store.released[usize::from(id)]);
             let part = transaction.filter(|whole| whole.index_in(ShardId(id)).is_some());
+            if is_planted(Fault::NoticesLeftAbroad) {
+                shard.notices.clear();
+            }
+            self.collect_notices(&mut shard);
             if is_planted(Fault::HomeForgets) {
                 shard.effects.clear();
             }
@@ -364,10 +368,19 @@ impl Core {
         }
     }
 
+    /// An own shard leaves or comes home.
+    #[inline]
+    fn collect_notices(&mut self, shard: &mut Shard) {
+        if !shard.notices.is_empty() {
+            self.pubsub.collect(&mut self.context, shard, &self.store.shards.hasher());
+        }
+    }
+
     /// Takes an own shard out of hand, for another core.
     pub(super) fn send_away(&mut self, shard: u16) -> Option<Box<Shard>> {
         let place = usize::from(shard);
-        let taken = self.store.shards.take(place)?;
+        let mut taken = self.store.shards.take(place)?;
+        self.collect_notices(&mut taken);
         if self.store.away.figures.len() <= place {
             self.store.away.figures.resize_with(place + 1, Figures::default);
         }

@@ -40,6 +40,7 @@ use crate::mesh::question::{Answer, Asker, Question, Watching};
 use crate::metrics::memory_figures::Figures;
 use crate::metrics::snapshot::Snapshot;
 use crate::metrics::stats::CheckpointStats;
+use crate::pubsub::tracking::{NO_TARGET, find_target};
 use crate::resp::write_reply;
 
 impl Core {
@@ -67,20 +68,18 @@ impl Core {
             Command::Reset => self.reset(connection),
             Command::Time => time(context, connection),
             Command::Multi => multi(connection),
-            Command::Exec => self.exec(connection, spec, args),
+            Command::Exec => {
+                self.exec(connection, spec, args);
+                self.pubsub.show_command(&self.context, connection, spec, args);
+            }
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, args),
             Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
             Command::Publish => pubsub.publish(context, store, waiting, connection, spec, args),
-            Command::Subscribe => {
-                let (news, said) = pubsub.subscribe(context, connection, spec, args);
-                inquiries.say_once_told(context, waiting, connection, news, said);
+            Command::Subscribe | Command::Monitor | Command::Tracking => {
+                self.listen(connection, spec, args, in_exec)
             }
-            Command::Unwatch => {
-                self.unwatch_all(connection);
-                connection.reply_ok();
-            }
-
+            Command::Unwatch => self.unwatch(connection),
             Command::ClientCommand => client_command(context, inquiries, connection, name, args),
             Command::Config => config_command(context, inquiries, connection, name, args),
             Command::Info => info(inquiries, args),
@@ -111,6 +110,37 @@ impl Core {
         }
     }
 
+    /// SUBSCRIBE, CLIENT TRACKING and their kin, and MONITOR.
+    fn listen(
+        &mut self,
+        connection: &mut Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+        in_exec: bool,
+    ) {
+        let Core { context, store, waiting, pubsub, inquiries, .. } = self;
+        let shards = &mut store.shards;
+        if spec.is_subscribe() {
+            let (news, said) = pubsub.subscribe(context, connection, spec, args);
+            let is_of_follower = connection.is_subscribed() && connection.is_tunnelled();
+            let classes = is_of_follower.then_some(connection.listening.classes);
+            pubsub.change_listener(context, shards, connection, |listener| {
+                listener.classes = classes.unwrap_or_default();
+            });
+            inquiries.say_once_told(context, waiting, connection, news, said);
+        } else if spec.name == "monitor" {
+            pubsub.monitor(context, shards, connection, in_exec);
+        } else {
+            let parts = (context, shards, inquiries);
+            pubsub.tracking_command(parts, connection, spec.name, args, in_exec);
+        }
+    }
+
+    fn unwatch(&mut self, connection: &mut Connection) {
+        self.unwatch_all(connection);
+        connection.reply_ok();
+    }
+
     pub(crate) fn discard(&mut self, connection: &mut Connection) {
         let began = connection.transaction.take().is_some();
         if began {
@@ -125,7 +155,7 @@ impl Core {
     fn reset(&mut self, connection: &mut Connection) {
         connection.transaction = None;
         self.unwatch_all(connection);
-        self.pubsub.unsubscribe_all(&mut self.context, connection);
+        self.pubsub.forget_client(&mut self.context, &mut self.store.shards, connection);
         self.tunnels.unsubscribe_upstream(&mut self.context, connection);
         connection.db = 0;
         connection.protocol = Protocol::Resp2;
@@ -159,6 +189,12 @@ impl Core {
             own => pending.answers.push(own),
         }
         if pending.missing == 0 {
+            self.pubsub.on_answered(
+                &mut self.context,
+                &mut self.store.shards,
+                connection,
+                &mut pending,
+            );
             let bytes = self.answers_reply(connection.protocol, &pending.purpose, &pending.answers);
             return connection.reply(|reply| reply.raw(&bytes));
         }
@@ -196,8 +232,10 @@ impl Core {
         if pending.missing > 0 {
             return;
         }
-        let Some(pending) = self.inquiries.pending.remove(&ticket) else { return };
+        let Some(mut pending) = self.inquiries.pending.remove(&ticket) else { return };
         let Some(mut connection) = self.clients.connections.take(pending.conn) else { return };
+        let shards = &mut self.store.shards;
+        self.pubsub.on_answered(&mut self.context, shards, &mut connection, &mut pending);
         let unsent_bytes = connection.replies.unsent_bytes();
         let bytes = match unsent_bytes > REPLY_BYTES_MAX {
             // A transaction asked over and over.
@@ -236,6 +274,7 @@ impl Core {
                 Answer::Clients(lines.collect())
             }
             Question::KillClients(filter) => Answer::Count(self.kill_clients(filter, asking)),
+            Question::RedirectTarget(id) => find_target(context.id, &mut self.clients, asking, *id),
             Question::Unblock { client_id, error } => {
                 let conn = self.clients.connections.iter().find(|c| c.client_id == *client_id);
                 let error = error.then_some("UNBLOCKED client unblocked via CLIENT UNBLOCK");
@@ -281,6 +320,7 @@ impl Core {
                 context.settings = context.config.engine_settings();
                 memory.account.set_limit(context.config.maxmemory_bytes);
                 context.measures.configure(&context.config);
+                pubsub.configure(context, &mut self.store.shards);
             }
             Question::Shutdown { at_once } => replication.begin_stop(context, *at_once),
             Question::Failover(order) => replication.obey_failover(context, *order),
@@ -324,6 +364,7 @@ impl Core {
             shards,
             clients: self.clients.connections.len(),
             pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
+            tracked: self.pubsub.tables.counts(),
             blocked: waiting.blocked_count(),
             blocked_with_timeout: waiting.deadline_count(),
             databases,
@@ -373,6 +414,7 @@ impl Core {
             Purpose::CountUpTo(most) => reply.integer(count.min(*most) as i64),
             Purpose::KillOne if count > 0 => reply.ok(),
             Purpose::KillOne => reply.error("ERR No such client"),
+            Purpose::Redirect { .. } => reply.error(NO_TARGET),
             Purpose::ClientList => reply.verbatim(&client_lines(answers)),
             Purpose::Info { sections } => {
                 reply.verbatim(&info_text(

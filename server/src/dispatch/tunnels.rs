@@ -19,7 +19,7 @@ use crate::core::Core;
 use crate::machine::io::{ConnId, OsError, Output};
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
-use crate::tunnel::follower::{place_of, refuse_in_transaction};
+use crate::tunnel::follower::{concerns_tracking, place_of, refuse_in_transaction};
 use crate::tunnel::redirect::redirect;
 use crate::tunnel::session::session_of;
 use crate::tunnel::upstream::resume_upstream;
@@ -58,8 +58,15 @@ impl Core {
             Place::Primary if self.is_about_missing_nodes(spec, args) => Place::Node,
             place => place,
         };
+        if place != Place::Primary
+            && concerns_tracking(connection, spec)
+            && !connection.replies.has_held()
+            && self.replication.replicas.serving != Serving::AsReplica(None)
+        {
+            self.tunnels.ping_silently(&mut self.context, &mut self.waiting, connection);
+        }
         match place {
-            Place::Session if connection.subscribed_upstream => {
+            Place::Session if connection.hears_upstream() => {
                 self.change_in_step(connection, spec, args);
             }
             Place::Session => {
@@ -156,7 +163,7 @@ impl Core {
         let needs_primary = |spec: &CommandSpec| {
             // Who listens there is told in step with his messages.
             place_of(connection, spec) == Place::Primary
-                || connection.subscribed_upstream && spec.changes_session()
+                || connection.hears_upstream() && spec.changes_session()
         };
         if !watches && !queued().any(needs_primary) {
             return self.run_on_node(connection, spec, args);
@@ -183,6 +190,11 @@ impl Core {
         self.tunnels.pass(&mut self.context, &mut self.waiting, connection, passed, |text| {
             write_transaction(text, transaction.commands())
         });
+        for command in transaction.commands() {
+            if let (Some(tunnel), Some(spec)) = (&mut connection.tunnel, specs(command)) {
+                tunnel.listens.note(spec, command.as_args(), true);
+            }
+        }
         if changes {
             self.waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
         }

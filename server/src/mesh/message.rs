@@ -13,6 +13,7 @@ use replication::release::{Report, Transaction};
 
 use super::lead::{Drained, Period, Stand, Word};
 use super::members::{Followed, GroupsHave};
+use super::news::News;
 use super::question::{Answer, Asker, Question};
 use crate::connection::publication::Publication;
 use crate::machine::io::ConnId;
@@ -106,6 +107,11 @@ pub enum Message {
     Delivered {
         bytes: usize,
     },
+    /// Of tracking and MONITOR.
+    News {
+        from: u16,
+        news: Box<News>,
+    },
     /// Who asked which nodes have something waits for no more of them.
     WaitEnded(Asker),
 }
@@ -142,6 +148,8 @@ pub struct ForwardedHead {
     pub protocol: Protocol,
     /// CLIENT NO-TOUCH.
     pub no_touch: bool,
+    /// CLIENT TRACKING holds for its keys.
+    pub is_tracked: bool,
     /// READONLY.
     pub reads_replica: bool,
     /// In which it was sent.

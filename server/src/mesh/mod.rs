@@ -1,12 +1,13 @@
 //! Messages between the cores of a node, as plain data, and their way out.
 //!
-//! - [`message`]: all of them, with [`question`], [`lead`] and [`members`]. [`outbox`]: their
-//!   order.
+//! - [`message`]: all of them, with [`question`], [`lead`], [`members`] and [`news`].
+//! - [`outbox`]: their order.
 //! - [`kinds`]: the kinds of those that come from other nodes.
 
 pub mod kinds;
 pub mod lead;
 pub mod members;
 pub mod message;
+pub mod news;
 pub mod outbox;
 pub mod question;

@@ -222,6 +222,7 @@ mod tests {
             db: 0,
             protocol: Protocol::Resp2,
             no_touch: false,
+            is_tracked: false,
             reads_replica: false,
             period: Default::default(),
             words: (0, 0),

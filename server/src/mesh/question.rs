@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engine::keyspace::notices::Client;
 use replication::group::NodeId;
 
 use super::lead::FailoverOrder;
@@ -24,6 +25,8 @@ pub enum Question {
         client_id: u64,
         error: bool,
     },
+    /// The client with this id, for CLIENT TRACKING REDIRECT.
+    RedirectTarget(u64),
     Settings(Vec<(String, Vec<u8>)>),
     /// Without handing over the lead first, or not.
     Shutdown {
@@ -65,6 +68,7 @@ pub enum Answer {
     Snapshot(Box<Snapshot>),
     /// Lines of CLIENT LIST, by client id.
     Clients(Vec<(u64, String)>),
+    Client(Client),
     Count(u64),
     Slowlog(Vec<SlowEntry>),
     Events(Vec<(&'static str, Event)>),

@@ -22,6 +22,8 @@ pub struct Snapshot {
     pub blocked: usize,
     pub blocked_with_timeout: usize,
     pub pubsub_clients: usize,
+    /// Keys in the tracking tables, and pairs of a key and a reader.
+    pub tracked: (usize, usize),
     /// Keys and keys with an expiry, a database each.
     pub databases: [(usize, usize); DATABASE_COUNT],
     pub log_records: u64,
@@ -87,6 +89,7 @@ impl Snapshot {
         for (name, histogram) in &other.histograms {
             self.histograms.entry(name.clone()).or_default().merge(histogram);
         }
+        self.tracked = (self.tracked.0 + other.tracked.0, self.tracked.1 + other.tracked.1);
         self.blocked += other.blocked;
         self.blocked_with_timeout += other.blocked_with_timeout;
         self.pubsub_clients += other.pubsub_clients;

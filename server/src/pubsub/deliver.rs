@@ -46,24 +46,24 @@ impl Pubsub {
 }
 
 /// What a turn may still give.
-struct Allowance {
+pub(super) struct Allowance {
     clients: usize,
     bytes: usize,
 }
 
 impl Allowance {
-    fn of_a_turn() -> Allowance {
+    pub fn of_a_turn() -> Allowance {
         let bytes = DELIVERED_BYTES_PER_TURN_MAX;
         let bytes = buggify::limit(Point::DeliversLittle, bytes, 1);
         Allowance { clients: DELIVERED_CLIENTS_PER_TURN_MAX, bytes }
     }
 
-    fn is_spent(&self) -> bool {
+    pub fn is_spent(&self) -> bool {
         self.clients == 0 || self.bytes == 0
     }
 
     /// Spends a message to a client, to whom nothing else is sent in this turn if `alone`.
-    fn spend(&mut self, bytes: usize, alone: bool) {
+    pub fn spend(&mut self, bytes: usize, alone: bool) {
         self.clients -= usize::from(alone);
         self.bytes = self.bytes.saturating_sub(bytes.max(DELIVERY_BYTES_MIN));
     }
@@ -118,7 +118,7 @@ impl Pubsub {
                 if encoded.is_empty() {
                     encode(encoded, connection.protocol, (*kind, name), &delivery.publication);
                 }
-                push(connection, encoded);
+                begin_push(connection).extend_from_slice(encoded);
                 let alone = !std::mem::replace(&mut connection.dirty, true);
                 if alone {
                     clients.dirty.push(*conn);
@@ -132,14 +132,14 @@ impl Pubsub {
     }
 }
 
-/// The client is told, whatever it has asked of replies.
-fn push(connection: &mut Connection, message: &[u8]) {
+/// The buffer for one message. The client is told, whatever it has asked of replies.
+pub(super) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
     let tunnelled = connection.is_tunnelled();
     let (out, _) = connection.replies.begin();
     if tunnelled {
         out.extend_from_slice(PUSH);
     }
-    out.extend_from_slice(message);
+    out
 }
 
 fn encode(

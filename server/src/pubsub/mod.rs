@@ -10,21 +10,45 @@
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their kin; clients that go.
 //! - [`publish`]: PUBLISH, and what waits until it may be heard. [`command`]: PUBSUB.
 //! - [`deliver`]: messages become bytes of clients, a bounded part in each turn.
+//!
+//! Keyspace notifications, tracking and MONITOR (`docs/adr/0038`):
+//! - [`announce`]: their stage of a turn. [`listeners`]: trackers and monitors of the node.
+//! - [`notify`]: events that wait for a release. [`monitor`]: the lines of MONITOR.
+//! - [`tracking`]: the commands. [`tracked`]: a table. [`invalidate`]: changes meet readers.
+//! - [`pushes`]: messages for single clients. [`queues`]: those that wait.
 
+pub mod announce;
 pub mod command;
 pub mod deliver;
 pub mod directory;
+pub mod invalidate;
+pub mod listeners;
+pub mod monitor;
+pub mod notify;
 pub mod publish;
+pub mod pushes;
+pub mod queues;
 pub mod subscribe;
+pub mod tracked;
+pub mod tracking;
 
 use std::collections::VecDeque;
 
+use engine::classes::Classes;
+
 use crate::connection::publication::Publication;
+use crate::context::Context;
 use crate::limits::PUBLISHED_BYTES_MAX;
+use crate::mesh::message::Message;
+use crate::mesh::news::News;
 use deliver::Delivery;
 use directory::Directory;
+use listeners::Listeners;
+use queues::{Pushes, Unreleased};
+use tracked::Tables;
 
 /// A core's part of it.
+#[derive(Default)]
 pub struct Pubsub {
     pub directory: Directory,
     /// What this core's subscribers are yet to be given, in the order in which it came.
@@ -41,21 +65,29 @@ pub struct Pubsub {
     delivered_bytes: Vec<usize>,
     /// Push messages of the subscription at hand, as each protocol has them; kept for their room.
     encoded: [Vec<u8>; 2],
+
+    pub listeners: Listeners,
+    pub tables: Tables,
+    /// The keyspace events that are published.
+    classes: Classes,
+    unreleased: Unreleased,
+    pushes: Pushes,
+    /// This turn's lines for monitors.
+    monitored: Vec<u8>,
+    /// Commands take the longer way at their shards, and at their client's core.
+    pub observes_keys: bool,
+    pub observes_commands: bool,
+    /// The stage of [`announce`] runs; it needs a turn even if nothing else happens.
+    is_announcing: bool,
+    has_unannounced: bool,
+    /// Cores with too much to deliver, and whether the last stage saw any.
+    congested: Vec<u16>,
+    pub holds_clients: bool,
 }
 
 impl Pubsub {
     pub fn new(cores: usize) -> Pubsub {
-        Pubsub {
-            directory: Directory::default(),
-            deliveries: VecDeque::new(),
-            last_number: 0,
-            undelivered_bytes: 0,
-            has_room_again: false,
-            in_transaction: Vec::new(),
-
-            delivered_bytes: vec![0; cores],
-            encoded: Default::default(),
-        }
+        Pubsub { delivered_bytes: vec![0; cores], ..Pubsub::default() }
     }
 
     /// Whether publishers have to wait: cores have much to deliver.
@@ -70,6 +102,12 @@ impl Pubsub {
 
     /// Whether something is left to do here: to deliver, or to publish.
     pub fn has_rest(&self) -> bool {
-        !self.deliveries.is_empty() || self.has_room_again
+        !self.deliveries.is_empty() || self.has_room_again || self.has_unannounced
+    }
+}
+
+fn tell_others(context: &mut Context, news: impl Fn() -> News) {
+    for core in context.other_cores() {
+        context.outbox.send(core, Message::News { from: context.id, news: Box::new(news()) });
     }
 }

@@ -79,7 +79,11 @@ impl Pubsub {
 
     /// Sends a message to all cores that have somebody for it. Returns how many subscriptions it
     /// meets.
-    fn send_publication(&mut self, context: &mut Context, publication: Publication) -> u64 {
+    pub(super) fn send_publication(
+        &mut self,
+        context: &mut Context,
+        publication: Publication,
+    ) -> u64 {
         let reach = self.directory.reach(publication.kind, publication.channel());
         if reach.count == 0 {
             return 0;
@@ -106,6 +110,7 @@ impl Pubsub {
     /// Another core has delivered so much of what was published here.
     pub(crate) fn on_delivered(&mut self, bytes: usize) {
         self.undelivered_bytes -= bytes;
+        self.has_unannounced |= self.holds_clients;
     }
 
     /// Tells the cores of publishers how much this turn has delivered.
@@ -114,9 +119,12 @@ impl Pubsub {
         for core in 0..context.config.cores as u16 {
             let place = usize::from(core);
             let delivered_bytes = std::mem::take(&mut self.delivered_bytes[place]);
+            if delivered_bytes == 0 {
+                continue;
+            }
             if core == context.id {
                 self.on_delivered(delivered_bytes);
-            } else if delivered_bytes > 0 {
+            } else {
                 context.outbox.send(core, Message::Delivered { bytes: delivered_bytes });
             }
         }

@@ -42,6 +42,10 @@ impl Tunnels {
             Run::Server(ServerCommand::Subscribe) => Kind::Subscribe,
             _ => Kind::Plain,
         };
+        if kind == Kind::Subscribe {
+            connection.listening.classes = context.config.notified;
+            connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
+        }
         let passed = Passed {
             kind,
             silent: connection.is_silent(),
@@ -55,6 +59,9 @@ impl Tunnels {
         self.pass(context, waiting, connection, passed, |text| {
             write_command(text, args.iter_from(0))
         });
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.listens.note(spec, args, false);
+        }
         if spec.is_subscribe() && !connection.closing {
             // What is answered here depends on what it listens to.
             waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
@@ -103,6 +110,22 @@ impl Tunnels {
         }
     }
 
+    /// Sends the leader a PING whose reply is dropped. The client's current command goes on.
+    pub(crate) fn ping_silently(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let protocol = connection.protocol;
+        let passed = Passed { silent: true, harmless: true, protocol, ..Passed::default() };
+        self.pass(context, waiting, connection, passed, |text| {
+            write_command(text, [&b"PING"[..]].into_iter());
+        });
+        waiting.leave(connection);
+        connection.tunnel.iter_mut().for_each(|tunnel| tunnel.listens.is_caching_given = false);
+    }
+
     /// Watches at the primary end, without a word to the client.
     pub(crate) fn unwatch_upstream(
         &mut self,
@@ -146,11 +169,27 @@ pub(crate) fn refuse_passed(context: &mut Context, connection: &mut Connection, 
     context.count_error(text.as_bytes());
 }
 
+/// Whether the leader has to hear of a command that the follower answers. That command uses up a
+/// CLIENT CACHING, or it is CLIENT ID, whose answer may be named in a REDIRECT.
+pub(crate) fn concerns_tracking(connection: &Connection, spec: &CommandSpec) -> bool {
+    let tunnel = connection.tunnel.as_deref();
+    match spec.full_name {
+        "client|id" => !connection.reads_replica && tunnel.and_then(Tunnel::node).is_none(),
+        _ => !spec.keeps_caching() && tunnel.is_some_and(|it| it.listens.is_caching_given),
+    }
+}
+
 /// Which node a client's command is for, where another one leads than the one it is connected to.
 pub(crate) fn place_of(connection: &Connection, spec: &CommandSpec) -> Place {
     // Between WATCH and EXEC what is read must be as new as what is watched.
     let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
-    let reads_here = connection.reads_replica && !watches || is_planted(Fault::FollowerAnswers);
-    let (in_multi, subscribed) = (connection.transaction.is_some(), connection.subscribed_upstream);
+    // Only the leader tracks reads. A cache's PING asks whether invalidations still arrive.
+    let listens = connection.listens_upstream();
+    if listens && matches!(spec.run, Run::Server(ServerCommand::Ping)) {
+        return Place::Primary;
+    }
+    let reads_here =
+        connection.reads_replica && !watches && !listens || is_planted(Fault::FollowerAnswers);
+    let (in_multi, subscribed) = (connection.transaction.is_some(), connection.hears_upstream());
     spec.place(ClientState { reads_here, watches, in_multi, subscribed })
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use engine::args::Args;
+use engine::classes::Classes;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_planted};
@@ -29,6 +30,10 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
         (true, false) => b"e",
         (false, true) => b"t",
         (true, true) => b"et",
+    };
+    let flags = &match connection.listening.classes {
+        Classes(0) => flags.to_vec(),
+        Classes(bits) => [flags, bits.to_string().as_bytes()].concat(),
     };
     let (name, version) = (&connection.library_name[..], &connection.library_version[..]);
     let words = [SESSION, db.as_bytes(), protocol, &connection.name, name, version, flags];
@@ -105,5 +110,7 @@ fn set_session(connection: &mut Connection, args: Args<'_>) -> Option<()> {
     connection.library_version = args.at(5).to_vec();
     connection.no_evict = args.at(6).contains(&b'e');
     connection.no_touch = args.at(6).contains(&b't');
+    let digits = args.at(6).rsplit(|byte| !byte.is_ascii_digit()).next();
+    connection.listening.classes = Classes(digits.and_then(parse_i64).unwrap_or(0) as u16);
     Some(())
 }

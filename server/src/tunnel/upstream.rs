@@ -16,7 +16,7 @@ use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::tunnel::scanner::What;
 use crate::connection::tunnel::words::{
-    CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER,
+    CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER, TARGETED_LETTER,
     UNSUBSCRIBED_LETTER, write_command, write_mode,
 };
 use crate::connection::tunnel::{Tunnel, Until, Upstream};
@@ -60,7 +60,8 @@ impl Tunnels {
         }
         tunnel.queue.begin_wait(context.now.mono_ns);
         if let Upstream::Open { node, .. } | Upstream::Greeting { node, .. } = tunnel.upstream {
-            let strays = leader.is_some_and(|leader| leader != node);
+            // A cache must not outlive its leader, even where this node knows of no other.
+            let strays = leader.map_or(tunnel.listens.any(), |leader| leader != node);
             if !strays {
                 tunnel.strays_since_ns = None;
             } else if !self.await_farewell(context, waiting, connection) {
@@ -266,6 +267,7 @@ impl Tunnels {
                 }
             }
             What::Inner(None | Some(PUSH_LETTER)) => {}
+            What::Inner(Some(TARGETED_LETTER)) => tunnel.listens.is_target = true,
             What::Inner(Some(letter @ (SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER)))
                 if tunnel.queue.is_asked() =>
             {
@@ -344,8 +346,10 @@ impl Tunnels {
         self.close(&tunnel.upstream, &mut context.outputs);
         let under_way = tunnel.queue.is_under_way();
         let sure = told || !under_way || is_planted(Fault::TunnelRepeats);
+        let has_listened = tunnel.listens.any() && tunnel.node().is_some();
         tunnel.forget_upstream();
-        if connection.subscribed_upstream {
+        if connection.subscribed_upstream || has_listened && !is_planted(Fault::CacheOutlivesLeader)
+        {
             tracing::info!(
                 client = %connection.peer,
                 "closed: what is published at another primary it would not hear"
@@ -373,7 +377,7 @@ impl Tunnels {
         context: &mut Context,
         connection: &mut Connection,
     ) {
-        if std::mem::take(&mut connection.subscribed_upstream) {
+        if std::mem::take(&mut connection.subscribed_upstream) || connection.listens_upstream() {
             self.end_tunnel(context, connection);
         }
     }
@@ -407,11 +411,12 @@ impl Tunnels {
 pub(crate) fn end_upstream(context: &mut Context, connection: &mut Connection) {
     let Waiting::Tunnel { command, .. } = &connection.waiting else { return };
     let more = command.is_some() || !connection.query.is_empty();
+    let hears = connection.hears_upstream();
     let Some(tunnel) = &mut connection.tunnel else { return };
     if let Upstream::Open { conn, .. } = tunnel.upstream
         && !tunnel.queue.is_empty()
         && tunnel.queue.is_sent()
-        && !(more && (connection.subscribed_upstream || tunnel.queue.binds_connection()))
+        && !(more && (hears || tunnel.queue.binds_connection()))
         && !std::mem::replace(&mut tunnel.ended, true)
     {
         context.outputs.push(Output::EndSend { conn });

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Parser;
+use tests::differential::events::is_comparable;
 use tests::differential::generate::{families, families_of, seed_steps};
 use tests::differential::known::KNOWN;
 use tests::differential::run::{Counts, Difference, run_and_shrink};
@@ -32,6 +33,9 @@ struct Flags {
     /// and compared again
     #[arg(long)]
     restart: bool,
+    /// Compares the keyspace notifications too
+    #[arg(long)]
+    events: bool,
     /// The server to compare with: a Redis of 7.0 or newer
     #[arg(long, default_value = "redis-server")]
     redis: String,
@@ -55,6 +59,7 @@ fn main() -> Result<ExitCode> {
     }
     let first = flags.seed.unwrap_or_else(|| RandomState::new().hash_one(0) >> 24);
     let mut servers = Servers::start(&flags.redis, flags.cores, flags.restart)?;
+    servers.notifies = flags.events;
     let all = families_of(servers.redis.version());
     let chosen = if flags.family.is_empty() { &all } else { &flags.family };
     let since = Instant::now();
@@ -68,7 +73,8 @@ fn main() -> Result<ExitCode> {
         if !goes_on {
             break;
         }
-        let steps = seed_steps(seed, SEED_COMMANDS, chosen);
+        let mut steps = seed_steps(seed, SEED_COMMANDS, chosen);
+        steps.retain(|step| !flags.events || is_comparable(step));
         if flags.print {
             steps.iter().flat_map(|step| &step.commands).for_each(|c| println!("{}", show(c)));
         }
@@ -88,6 +94,9 @@ fn main() -> Result<ExitCode> {
         counts.errors,
         since.elapsed().as_secs_f64()
     );
+    if flags.events {
+        println!("  {} notifications", counts.events);
+    }
     for (known, count) in KNOWN.iter().zip(&counts.known).filter(|(_, count)| **count > 0) {
         println!("  meant, {count} times: {}", known.why);
     }
@@ -120,9 +129,10 @@ fn print_difference(
     let families: String = flags.family.iter().map(|name| format!(" --family {name}")).collect();
     println!(
         "repeat: cargo run -p tests --bin differential -- --seed {seed} --commands 1 \
-         --cores {} --redis {}{}{families}",
+         --cores {} --redis {}{}{}{families}",
         flags.cores,
         flags.redis,
+        if flags.events { " --events" } else { "" },
         if flags.restart { " --restart" } else { "" }
     );
 }

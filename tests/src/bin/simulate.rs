@@ -116,6 +116,7 @@ fn main() -> Result<ExitCode> {
                     waits: Plan::waits_of(seed),
                     ending_keys: Plan::ending_keys_of(seed),
                     tells: Plan::tells_of(seed),
+                    caches: seed % 11 > 2,
                     ends: Plan::ends_of(seed),
                     proves: Plan::proves_of(seed),
                     redirects: Plan::redirects_of(seed),
@@ -149,7 +150,16 @@ fn main() -> Result<ExitCode> {
                 let crashes = options.crashes.unwrap_or((seed % 4) as usize);
                 let buggify = options.buggify.unwrap_or_else(|| Plan::buggifies(seed));
                 let streams = seed % 7 < 3;
-                sim::world::Plan { seed, clients, operations, crashes, cut: None, buggify, streams }
+                sim::world::Plan {
+                    seed,
+                    clients,
+                    operations,
+                    crashes,
+                    cut: None,
+                    buggify,
+                    caches: seed % 11 > 2,
+                    streams,
+                }
             },
             sim::world::run,
             sim::outcome::Outcome::add,

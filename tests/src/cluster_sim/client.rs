@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::holders::Since;
 use super::operation::Operation;
+use crate::sim::cache::Cache;
 use crate::sim::client::{Reply, parse};
 
 /// An operation under way.
@@ -51,6 +52,8 @@ pub struct Client {
     /// It listens to what others publish, and does nothing else; what it has heard so far.
     pub listens: bool,
     heard: BTreeSet<u64>,
+    /// A listener that has this runs it.
+    pub cache: Option<Cache>,
     received: Vec<u8>,
     /// Answers so far: silence is when there is none more.
     pub answers: u64,
@@ -111,6 +114,7 @@ impl Client {
         self.wire = None;
         self.moved_to = None;
         self.received.clear();
+        self.cache.iter_mut().for_each(Cache::on_disconnect);
         std::mem::take(&mut self.asked)
     }
 }

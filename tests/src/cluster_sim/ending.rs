@@ -64,6 +64,7 @@ impl World {
         let hold_ns = self.history.leases_hold_ns();
         self.run_until(SETTLE_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
         self.audit()?;
+        self.audit_caches()?;
         for machine in &self.machines {
             let Some(node) = machine.node() else { continue };
             let seen = (0..node.cores()).map(|core| node.core(core).see().checkpoints_received());

@@ -154,7 +154,10 @@ impl Machine {
             discovery: Discovery { cluster_enabled: plan.redirects, ..Discovery::default() },
             ..Config::default()
         };
-        let config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
+        let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
+        if plan.caches {
+            crate::sim::cache::configure(&mut config, plan.seed);
+        }
         Machine {
             number,
             config,

@@ -50,6 +50,7 @@ counts! {
     holders: usize = "nodes that they gave",
     /// Messages that listeners heard.
     heard: usize = "messages heard",
+    compared: usize = "cached values and events compared",
     kills: usize = "kills",
     power_cuts: usize = "power cuts",
     /// Ended in good order by SIGTERM.

@@ -31,6 +31,8 @@ pub struct Plan {
     pub ending_keys: bool,
     /// Clients publish what they write, and others listen.
     pub tells: bool,
+    /// Further clients cache values and subscribe to notifications.
+    pub caches: bool,
     /// Clients say now and then that they ask no more, and wait for their answers.
     pub ends: bool,
     /// Of a hundred operations of clients that are no readers, so many are of several keys.

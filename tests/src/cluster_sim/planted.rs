@@ -47,6 +47,8 @@ planted! {
     starts_unchecked StartsUnchecked 353
     holders_assumed HoldersAssumed 0
     heard_unreleased HeardUnreleased 407
+    notified_unreleased NotifiedUnreleased 0
+    cache_outlives_leader CacheOutlivesLeader 0
     witness_forgotten WitnessForgotten 922
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 17
@@ -78,6 +80,7 @@ pub fn plan(seed: u64) -> Plan {
         waits: false,
         ending_keys: false,
         tells: false,
+        caches: false,
         ends: false,
         transactions_percent: 0,
         forgetful: false,
@@ -179,5 +182,6 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
 
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
-    try_plan(fault, seed, plan_to_find(fault, seed), run)
+    let caches = Fault::OF_CACHES.contains(&fault);
+    try_plan(fault, seed, Plan { caches, ..plan_to_find(fault, seed) }, run)
 }

@@ -24,6 +24,15 @@ fn full_plan(seed: u64) -> Plan {
     Plan { election_timeout_ms, retimed, buggify, upgrades, proves, named, ..plan }
 }
 
+#[test]
+fn caches_and_notifications_agree_with_the_leader() {
+    let compared = (0..4).map(|seed| {
+        let plan = Plan { caches: true, ..plan(seed) };
+        run(plan).unwrap_or_else(|violation| panic!("{plan:?}: {violation}")).compared
+    });
+    assert!(compared.sum::<usize>() > 40);
+}
+
 /// What the seeds of the tests meet is asked for too: troubles that never come would prove nothing.
 #[test]
 fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {

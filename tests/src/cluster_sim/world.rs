@@ -219,6 +219,9 @@ impl World {
             outcome: Outcome::default(),
             rare_ways: Vec::new(),
         };
+        if plan.caches {
+            world.add_caches();
+        }
         if plan.upgrades {
             world.begin_upgrades();
         }

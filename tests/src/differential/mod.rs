@@ -11,11 +11,12 @@
 //! - [`resp`]: replies as trees, a pipelining connection.
 //! - [`servers`]: starts both servers.
 //! - [`compare`]: when two replies are the same. [`known`]: the differences that are meant.
-//! - [`times`]: replies with times inside.
+//! - [`times`]: replies with times inside. [`events`]: keyspace notifications.
 //! - [`run`]: sends steps to both and finds the first difference. [`state`]: all keys of both.
 //! - [`shrink`]: fewer steps with a difference.
 
 pub mod compare;
+pub mod events;
 pub mod generate;
 pub mod known;
 pub mod random;

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 
 use super::compare::Comparer;
+use super::events::Events;
 use super::known;
 use super::resp::{Connection, Node};
 use super::servers::Servers;
@@ -33,6 +34,7 @@ pub struct Pair {
     pub redis: Connection,
     pub quoring: Connection,
     comparer: Comparer,
+    events: Option<Events>,
 }
 
 /// What was run without a difference.
@@ -40,6 +42,7 @@ pub struct Pair {
 pub struct Counts {
     pub commands: usize,
     pub errors: usize,
+    pub events: usize,
     pub known: Vec<usize>,
 }
 
@@ -47,6 +50,7 @@ impl Counts {
     pub fn add(&mut self, other: &Counts) {
         self.commands += other.commands;
         self.errors += other.errors;
+        self.events += other.events;
         self.known.resize(known::KNOWN.len(), 0);
         self.known.iter_mut().zip(&other.known).for_each(|(sum, more)| *sum += more);
     }
@@ -61,7 +65,11 @@ pub fn run(
 ) -> Result<Option<Difference>> {
     let mut pair = Pair::open(servers, resp3)?;
     pair.prepare(&words!["FLUSHALL"])?;
+    pair.events = servers.notifies.then(|| Events::subscribe(servers)).transpose()?;
     let mut difference = pair.run_steps(steps, counts)?;
+    if let Some(events) = pair.events.take().filter(|_| difference.is_none()) {
+        difference = events.compare(steps.len(), counts)?;
+    }
     if difference.is_none() {
         difference = state::compare(&mut pair, steps.len(), Look::Whole, counts)?;
     }
@@ -84,6 +92,7 @@ impl Pair {
             redis: Connection::open(servers.redis.address())?,
             quoring: Connection::open(servers.quoring()?)?,
             comparer: Comparer::new(servers.redis.version()),
+            events: None,
         };
         if resp3 {
             pair.prepare(&words!["HELLO", "3"])?;
@@ -240,7 +249,9 @@ impl Pair {
             let mut fix = words![command, key.clone()];
             fix.extend(from.iter().filter(|member| !without.contains(member)).cloned());
             if fix.len() > 2 && !redis.is_error() {
+                self.events.iter_mut().try_for_each(|events| events.mute(true))?;
                 self.quoring.call(&fix)?;
+                self.events.iter_mut().try_for_each(|events| events.mute(false))?;
             }
         }
         Ok(None)

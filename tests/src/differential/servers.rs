@@ -54,6 +54,11 @@ impl Redis {
         self.address
     }
 
+    /// Whether it has the events `overwritten` and `type_changed`. Version 9 is Valkey.
+    pub fn has_overwritten(&self) -> bool {
+        matches!(self.version, (8, 2..))
+    }
+
     /// Its first two numbers.
     pub fn version(&self) -> (u32, u32) {
         self.version
@@ -93,6 +98,8 @@ pub struct Servers {
     cores: usize,
     /// It is killed and started again after each run.
     pub restarts: bool,
+    /// Keyspace notifications are compared too.
+    pub notifies: bool,
 }
 
 /// Starts have one core, then two, up to this, and one again.
@@ -102,7 +109,8 @@ impl Servers {
     pub fn start(program: &str, cores: usize, restarts: bool) -> Result<Servers> {
         let redis = Redis::start(program)?;
         let directory = TempDir::new()?;
-        let mut servers = Servers { redis, quoring: None, directory, cores, restarts };
+        let mut servers =
+            Servers { redis, quoring: None, directory, cores, restarts, notifies: false };
         servers.start_quoring()?;
         Ok(servers)
     }
@@ -121,6 +129,10 @@ impl Servers {
         }
         self.cores = self.cores % RESTART_CORES_MAX + 1;
         self.start_quoring()
+    }
+
+    pub fn has_one_shard(&self) -> bool {
+        self.cores == 1 && !self.restarts
     }
 
     pub fn quoring(&self) -> Result<SocketAddr> {

@@ -45,3 +45,19 @@ pub fn words(texts: &[&str]) -> Value {
 pub fn confirmation(verb: &str, name: &str, count: i64) -> Value {
     Value::Array(vec![Value::bulk(verb), Value::bulk(name), Value::Integer(count)])
 }
+
+/// Runs commands that are separated by `; `. Each may be followed by ` => ` and its flat reply.
+#[track_caller]
+pub fn converse(client: &mut Client, script: &str) {
+    for line in script.split("; ") {
+        let mut parts = line.split(" => ");
+        let reply = client.run(parts.next().unwrap_or_default()).expect("a reply").flat();
+        assert_eq!(parts.next().unwrap_or(&reply), reply, "{line}");
+    }
+}
+
+/// Compares the next message, in its flat form.
+#[track_caller]
+pub fn hear(client: &mut Client, expected: &str) {
+    assert_eq!(client.read().expect(expected).flat(), expected);
+}

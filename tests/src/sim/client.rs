@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 
 use server::machine::io::ConnId;
 
+use super::cache::Cache;
 use super::workload::Operation;
 
-/// A reply in the second version of the protocol.
+/// A reply. Maps and pushes of RESP3 are lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Simple(String),
@@ -52,6 +53,8 @@ pub struct Client {
     pub answered_until_ns: u64,
     /// Connections it has had.
     pub generation: u32,
+    /// It runs this in place of operations.
+    pub cache: Option<Cache>,
 }
 
 impl Client {
@@ -81,6 +84,7 @@ impl Client {
         self.connected = None;
         (self.ended, self.gone) = (false, false);
         self.received.clear();
+        self.cache.iter_mut().for_each(Cache::on_disconnect);
         self.asked.drain(..).collect()
     }
 }
@@ -105,9 +109,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, String> {
             used += len + 2;
             Reply::Bulk(text.to_vec())
         }
-        b'*' => {
+        b'_' => Reply::Null,
+        kind @ (b'*' | b'>' | b'%') => {
             let mut items = Vec::new();
-            for _ in 0..number()? {
+            for _ in 0..number()? * if kind == b'%' { 2 } else { 1 } {
                 let Some((item, len)) = parse(&bytes[used..])? else { return Ok(None) };
                 used += len;
                 items.push(item);

@@ -9,9 +9,11 @@
 //! - [`checker`]: what their histories must obey; [`own_keys`] and [`accounts`]: what may have
 //!   become of those. [`world`]: one seed, from start to verdict;
 //!   [`outcome`]: what came of it. [`planted`]: rules that are switched off.
+//! - [`cache`]: a client with a cache and keyspace notifications.
 //! - [`streams`]: the workload on streams, with its rules. `trouble`: failing and full disks.
 
 pub mod accounts;
+pub mod cache;
 pub mod checker;
 pub mod client;
 pub mod disk;

@@ -29,6 +29,8 @@ pub struct Outcome {
     pub ended: usize,
     /// Starts that were refused because a log's newest segment was gone.
     pub segments_missed: usize,
+    /// Cached values and notifications that were compared with the server.
+    pub compared: usize,
     pub disk_operations: u64,
     pub virtual_ns: u64,
     /// Of everything that the clients heard, and when: the same for the same seed.
@@ -51,6 +53,7 @@ impl Outcome {
         self.evicted += other.evicted;
         self.expired += other.expired;
         self.popped += other.popped;
+        self.compared += other.compared;
         self.ended += other.ended;
         self.segments_missed += other.segments_missed;
         self.disk_operations += other.disk_operations;
@@ -66,7 +69,7 @@ impl std::fmt::Display for Outcome {
              stops, {} flipped bits refused, {} checkpoints, {} damaged, {} without space, \
              {} keys evicted and {} expired, {} elements popped, {} clients that left, \
              {} segments missed, {} writes refused for lack of space, {} watched transactions, \
-             {} aborted, {:.1} s of virtual time",
+             {} aborted, {} cached values and events compared, {:.1} s of virtual time",
             self.operations,
             self.disk_operations,
             self.crashes,
@@ -84,6 +87,7 @@ impl std::fmt::Display for Outcome {
             self.refusals,
             self.watches_kept,
             self.watches_broken,
+            self.compared,
             self.virtual_ns as f64 / 1e9
         )
     }

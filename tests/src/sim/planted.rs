@@ -27,6 +27,9 @@ planted! {
     segments_released_early SegmentsReleasedEarly 12
     no_fallback NoFallback 3
     line_jumped LineJumped 1591
+    notified_unreleased NotifiedUnreleased 0
+    untracked_silently UntrackedSilently 0
+    notices_left_abroad NoticesLeftAbroad 0
     home_forgets HomeForgets 0
     incarnation_kept IncarnationKept 0
     waits_after_end WaitsAfterEnd 257
@@ -45,5 +48,6 @@ pub fn plan_to_find(seed: u64) -> Plan {
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let streams = fault == Fault::LastIdUnresolved;
-    try_plan(fault, seed, Plan { streams, ..plan_to_find(seed) }, run)
+    let caches = Fault::OF_CACHES.contains(&fault);
+    try_plan(fault, seed, Plan { caches, streams, ..plan_to_find(seed) }, run)
 }

@@ -1,8 +1,8 @@
 //! The bounds of `server/src/limits.rs` that are about publishing and subscribing.
 
-use server::limits::{DELIVERED_BYTES_PER_TURN_MAX, PUBLISHED_BYTES_MAX};
+use server::limits::{ANNOUNCED_BYTES_MAX, DELIVERED_BYTES_PER_TURN_MAX, PUBLISHED_BYTES_MAX};
 
-use super::hand::{Hand, config};
+use super::hand::{Hand, config, key};
 use crate::harness::client::encode;
 
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -62,4 +62,26 @@ fn publishers_that_waited_go_on_though_nothing_else_happens() {
     hand.read(1);
     hand.settle();
     assert_eq!(hand.replies(1), 3);
+}
+
+/// Misses at another core's shard queue up behind a write that the disk does not answer.
+#[test]
+fn clients_of_all_cores_wait_while_many_events_are_unreleased() {
+    let mut hand = start(2, 3);
+    hand.send(0, encode(&["CONFIG", "SET", "notify-keyspace-events", "Em"]));
+    hand.send(1, encode(&["SUBSCRIBE", "__keyevent@0__:keymiss"]));
+    hand.settle();
+    assert_eq!((hand.replies(0), hand.replies(1)), (1, 1));
+    hand.send(2, encode(&["SET", &key(1, "k"), "v"]));
+    let miss = encode(&["GET", &format!("{{{}}}{}", key(1, "k"), "x".repeat(MESSAGE_BYTES))]);
+    let most = ANNOUNCED_BYTES_MAX / MESSAGE_BYTES;
+    for _ in 0..most + 4 {
+        hand.send(0, miss.clone());
+        for core in [0, 1, 0, 1, 0] {
+            hand.turn(core);
+        }
+    }
+    assert_eq!((hand.replies(0), hand.replies(1)), (most, 0));
+    hand.settle();
+    assert_eq!((hand.replies(0), hand.replies(1)), (4, most + 4));
 }

@@ -22,6 +22,15 @@ fn histories_are_right_without_and_with_power_cuts() {
 }
 
 #[test]
+fn caches_and_notifications_agree_with_the_server() {
+    let compared = (0..20).map(|seed| {
+        let plan = Plan { caches: true, buggify: seed % 2 == 1, ..plan(seed, seed as usize % 3) };
+        run(plan).unwrap_or_else(|violation| panic!("{plan:?}: {violation}")).compared
+    });
+    assert!(compared.sum::<usize>() > 200);
+}
+
+#[test]
 fn histories_of_streams_are_right() {
     for seed in 0..40 {
         let plan = Plan { streams: true, buggify: seed % 2 == 1, ..plan(seed, seed as usize % 3) };

@@ -1,5 +1,7 @@
 //! One seed: a node, its clients, time, and the power cuts between.
 
+mod caches;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -32,6 +34,8 @@ pub struct Plan {
     pub buggify: bool,
     /// Half of the operations are on streams and expiring fields.
     pub streams: bool,
+    /// Further clients cache values and subscribe to notifications.
+    pub caches: bool,
 }
 
 /// Virtual time without an answer after which the node counts as stuck.
@@ -123,6 +127,7 @@ fn live(plan: Plan) -> Result<Outcome, String> {
         world.crash(None)?;
     }
     world.run_until(World::is_over)?;
+    world.audit_caches()?;
     world.finish()?;
     world.outcome.virtual_ns = world.now_ns;
     (world.outcome.watches_kept, world.outcome.watches_broken) = world.checker.watched;
@@ -154,6 +159,9 @@ impl World {
             // Nearly every operation ends its entries: as with large values, before its turn does.
             config.entry.closed_bytes = 60;
         }
+        if plan.caches {
+            super::cache::configure(&mut config, plan.seed);
+        }
         let trouble = Trouble::random(&mut rng);
         let node = Node::start(&config, Disk::default(), &mut rng).map_err(|no| no.message)?;
         let mut checker = Checker::of_shards(shards);
@@ -168,7 +176,7 @@ impl World {
         let mut world = World {
             turns: vec![None; config.cores],
             checker,
-            clients: (0..plan.clients).map(|_| Client::default()).collect(),
+            clients: caches::clients(plan),
             events: BTreeMap::new(),
             last_event: 0,
             now_ns: 1,
@@ -267,6 +275,7 @@ impl World {
                 }
             }
             Event::Back(client) => self.come_back(client),
+            Event::Step(client) if self.clients[client].cache.is_some() => self.cache_step(client),
             Event::Step(client) => self.client_step(client),
         }
         if std::mem::take(&mut self.failed) {
@@ -470,6 +479,9 @@ impl World {
         for byte in bytes.iter().chain(&self.now_ns.to_le_bytes()) {
             self.outcome.digest =
                 (self.outcome.digest ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        }
+        if state.cache.is_some() {
+            return self.on_cache_bytes(client, bytes);
         }
         let mut refused = false;
         let ended = state.ended;

@@ -493,7 +493,7 @@ fn what_is_written_of_commands() {
         assert!(lines.len() > 6 && text(&lines[0]) == first, "{lines:?}");
     }
     let art = text(&client.run("LOLWUT").unwrap());
-    assert!(art.ends_with("Redis ver. 7.2.4\n"), "{art}");
+    assert!(art.ends_with("Redis ver. 7.4.0\n"), "{art}");
     assert_eq!(text(&client.run("LOLWUT VERSION 5 20 3").unwrap()).lines().count(), 5);
     let role = array(client.run("ROLE").unwrap());
     assert_eq!((&role[0], &role[2]), (&Value::bulk("master"), &Value::Array(Vec::new())));

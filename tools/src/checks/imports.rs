@@ -37,7 +37,7 @@ const ARROWS: &[(&str, &str)] = &[
     ),
     ("clients", "config connection context mesh metrics resp store"),
     ("crossing", "clients connection context mesh"),
-    ("pubsub", "clients connection context mesh store"),
+    ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
     ("tunnel", "clients connection context replica"),
     (
         "admin",

@@ -1,9 +1,15 @@
 //! Rows of the command table: publishing and subscribing.
 
 use super::row::commands;
-use crate::command::call::ServerCommand::{Help, Publish, Pubsub, Subscribe};
+use crate::command::call::ServerCommand::{Help, Monitor, Publish, Pubsub, Subscribe};
 
 commands! {
+    "monitor" "" {
+        summary: "Shows the commands of all clients as they come.",
+        group: "server", since: "1.0.0", cost: "",
+        arity: 1, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+        run: Server(Monitor), place: Primary,
+    }
     "psubscribe" "pattern..." {
         summary: "Listens to the channels that match patterns.",
         group: "pubsub", since: "2.0.0", cost: "O(N), N the number of channels or patterns named",

@@ -3,7 +3,7 @@
 use super::row::commands;
 use crate::command::call::ServerCommand::{
     Auth, ClientCommand, Command, Config, Echo, Failover, Hello, Help, Info, Nodes, Ping, Quit,
-    Reset, Select, Shutdown, Time,
+    Reset, Select, Shutdown, Time, Tracking,
 };
 
 commands! {
@@ -20,6 +20,13 @@ commands! {
         arity: -2, flags: [], acl: [], keys: [],
         run: Server(ClientCommand), place: Session,
         subcommands: {
+            "caching" "(YES | NO):mode" {
+                summary: "Says whether the keys of the next command are tracked.",
+                group: "connection", since: "6.0.0", cost: "O(1)",
+                arity: 3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                run: Server(Tracking), place: PrimaryIfSubscribed,
+                help: ["CACHING (YES|NO)", "    Tracks the next command, or not: OPTIN, OPTOUT."],
+            }
             "getname" "" {
                 summary: "Returns the name of the connection.",
                 group: "connection", since: "2.6.9", cost: "O(1)",
@@ -31,7 +38,7 @@ commands! {
                 summary: "Returns the client that gets the notes of tracking.",
                 group: "connection", since: "6.0.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
-                run: Server(ClientCommand), place: Session,
+                run: Server(Tracking), place: PrimaryIfSubscribed,
                 help: [
                     "GETREDIR",
                     "    Who gets the notes of tracking for this connection; -1 for nobody.",
@@ -143,11 +150,23 @@ commands! {
                 tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
                 help: ["SETNAME <name>", "    Gives this connection a name."],
             }
+            "tracking" "(ON | OFF):status [REDIRECT client-id:int] [PREFIX prefix]... [BCAST] \
+                        [OPTIN] [OPTOUT] [NOLOOP]" {
+                summary: "Switches invalidations for a client-side cache on or off.",
+                group: "connection", since: "6.0.0", cost: "O(1); O(N^2) for N prefixes",
+                arity: -3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                run: Server(Tracking), place: Primary,
+                help: [
+                    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...]",
+                    "         [OPTIN] [OPTOUT] [NOLOOP]",
+                    "    Sends invalidations for the keys that this connection may have cached.",
+                ],
+            }
             "trackinginfo" "" {
                 summary: "Returns how keys are tracked for the connection.",
                 group: "connection", since: "6.2.0", cost: "O(1)",
                 arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
-                run: Server(ClientCommand), place: Session,
+                run: Server(Tracking), place: PrimaryIfSubscribed,
                 help: ["TRACKINGINFO", "    How keys are tracked for this connection."],
             }
             "unblock" "client-id:int [TIMEOUT | ERROR]:unblock-type" {

@@ -6,7 +6,7 @@ use super::Change::{Always, If};
 use super::Set::{Bytes, Text};
 use super::cluster_rows::{CLUSTERS, DISCOVERY};
 use super::values::{
-    addresses, memory, number, percentiles, put, segment_bytes, switch, word, yes_no,
+    addresses, classes, memory, number, percentiles, put, segment_bytes, switch, word, yes_no,
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::output_limits::ClientMemory;
@@ -332,6 +332,22 @@ static TIMES: &[Setting] = &[
         "Commands that SLOWLOG keeps",
         |c| c.slowlog_entries_max.to_string(),
         Text(|c, v| put(&mut c.slowlog_entries_max, number(v, 0, i64::MAX))),
+    )
+    .changes(Always),
+    Setting::new(
+        "notify-keyspace-events",
+        "LETTERS",
+        "Classes of keyspace notifications, such as Ex or KEA",
+        |c| c.notified.to_string(),
+        Text(|c, v| put(&mut c.notified, classes(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "tracking-table-max-keys",
+        "COUNT",
+        "Keys that are tracked for client-side caches; 0: any number",
+        |c| c.tracked_keys_max.to_string(),
+        Text(|c, v| put(&mut c.tracked_keys_max, number(v, 0, i64::MAX))),
     )
     .changes(Always),
     Setting::new(

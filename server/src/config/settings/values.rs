@@ -3,6 +3,7 @@
 use std::net::{IpAddr, ToSocketAddrs};
 
 use clap::ValueEnum;
+use engine::classes::Classes;
 
 use crate::config::memory_text::parse_memory;
 use crate::limits::SEGMENT_BYTES_MOST;
@@ -102,4 +103,9 @@ pub fn percentiles(text: &str) -> Result<Vec<f64>, SetError> {
         _ => Err(format!("Invalid {WHAT}")),
     };
     text.split_whitespace().map(percentile).collect()
+}
+
+pub fn classes(letters: &str) -> Result<Classes, String> {
+    Classes::parse(letters.as_bytes())
+        .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
 }

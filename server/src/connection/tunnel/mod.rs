@@ -1,6 +1,7 @@
 //! One client's way to the leader: its [`queue`] of commands, the [`scanner`] of replies, and the
-//! [`words`] between the nodes.
+//! [`words`] between the nodes. [`listens`]: its tracking and MONITOR.
 
+pub mod listens;
 pub mod queue;
 pub mod scanner;
 pub mod words;
@@ -13,6 +14,7 @@ use replication::link::proof::{Caller, Step};
 
 use crate::limits::{TUNNEL_RETRIES_DOUBLED_MAX, TUNNEL_RETRY_NS_MIN};
 use crate::machine::io::ConnId;
+use listens::Listens;
 use queue::Queue;
 use scanner::Scanner;
 
@@ -22,6 +24,7 @@ pub struct Tunnel {
     pub queue: Queue,
     pub(crate) upstream: Upstream,
     pub(crate) scanner: Scanner,
+    pub(crate) listens: Listens,
     /// A message of which the rest is still to come: the client gets it whole, or what this node
     /// says itself could stand in its middle.
     pub(crate) message: Vec<u8>,

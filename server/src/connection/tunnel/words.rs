@@ -6,6 +6,9 @@
 //! | `\0client id peer local age_ms` | whose commands follow; once, first |
 //! | `\0session db protocol name lib-name lib-ver flags` | how they are to be run from here on |
 //!
+//! The flags are `e` (NO-EVICT), `t` (NO-TOUCH) or `-`. Those of a subscriber end with the bits of
+//! its node's `notify-keyspace-events` as a decimal number.
+//!
 //! Neither has a reply. Where a node has become the primary itself, what its clients had waiting is
 //! read again from their own input, with these beside `\0session`:
 //!
@@ -24,6 +27,7 @@
 //! | `\0P\n` | a message that is no reply follows, though it may look like one |
 //! | `\0R\n` | a command follows that replaces the blocked one, should the next primary be asked |
 //! | `\0S\n` or `\0U\n` | SUBSCRIBE or its kin is done: the client listens to something, or not |
+//! | `\0T\n` | invalidations are redirected to this client |
 
 use std::ops::Range;
 
@@ -46,6 +50,10 @@ pub const UNSUBSCRIBED_LETTER: u8 = b'U';
 
 /// Said of XREAD alone, which programs that lack this word never pass on.
 pub const RESOLVED_LETTER: u8 = b'R';
+
+/// Said of the target of CLIENT TRACKING REDIRECT, unless it is a subscriber.
+pub const TARGETED: &[u8] = b"\0T\n";
+pub const TARGETED_LETTER: u8 = b'T';
 
 pub(crate) const CLIENT: &[u8] = b"\0client";
 pub(crate) const SESSION: &[u8] = b"\0session";

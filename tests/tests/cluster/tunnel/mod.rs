@@ -1,5 +1,6 @@
 //! Clients at nodes that follow: they use them as if they were the primary, whoever that is.
 
+mod caches;
 mod leavers;
 mod listeners;
 mod primaries;

@@ -1,0 +1,192 @@
+//! The notices of one command: its keyspace events, its client, and the keys that it read.
+//!
+//! Commands know nothing of this. An [`Observation`] looks at their keys before and after the run,
+//! and the mutators say which of them changed. `names` has the event of each command.
+
+mod names;
+
+use smallvec::SmallVec;
+
+use super::keys::key_positions;
+use super::parse;
+use super::scan::type_name;
+use super::spec::CommandSpec;
+use crate::args::Args;
+use crate::classes::Classes;
+use crate::keyspace::notices::{Client, Notice};
+use crate::keyspace::{Shards, ValueRef};
+
+/// A command that is observed.
+#[derive(Clone, Copy)]
+pub struct Observed<'a> {
+    pub spec: &'static CommandSpec,
+    pub args: Args<'a>,
+    pub db: u16,
+    pub now_ms: i64,
+    pub client: Client,
+    /// The client may cache the reply.
+    pub is_tracked: bool,
+    /// The events that are wanted.
+    pub classes: Classes,
+}
+
+/// The state of a command's keys before it ran.
+pub struct Observation<'a> {
+    command: Observed<'a>,
+    keys: SmallVec<[Key; 2]>,
+    /// The shards of the keys, each with the length of its notices.
+    marks: SmallVec<[(usize, usize); 2]>,
+}
+
+#[derive(Clone, Copy)]
+struct Key {
+    /// Its position among the words.
+    at: usize,
+    db: u16,
+    before: Option<Shape>,
+}
+
+/// The part of a value that events depend on.
+#[derive(Clone, Copy, Default)]
+struct Shape {
+    type_name: &'static str,
+    /// Entries of a stream, or live fields of a hash.
+    len: usize,
+    entries_added: u64,
+    /// Consumers of the group that the command names.
+    consumers: usize,
+}
+
+impl<'a> Observation<'a> {
+    pub fn begin(shards: &Shards, command: Observed<'a>) -> Observation<'a> {
+        let (mut keys, mut marks) = (SmallVec::new(), SmallVec::<[(usize, usize); 2]>::new());
+        for (at, db) in command.keys() {
+            let place = shards.shard_of(command.args.at(at));
+            let Some(shard) = shards.get(place) else { continue };
+            if marks.iter().all(|(marked, _)| *marked != place) {
+                marks.push((place, shard.notices.len()));
+            }
+            let before = command.classes.has_channel().then(|| command.shape(shards, db, at));
+            keys.push(Key { at, db, before: before.flatten() });
+        }
+        Observation { command, keys, marks }
+    }
+
+    /// The command has run. `has_failed`: its reply is an error.
+    pub fn end(self, shards: &mut Shards, has_failed: bool) {
+        let command = &self.command;
+        for &(place, mark) in &self.marks {
+            let Some(shard) = shards.get_mut(place) else { continue };
+            shard.notices.attribute(mark, command.client);
+        }
+        if command.is_tracked && command.spec.is_read() {
+            self.keys.iter().for_each(|key| self.note(shards, key, Notice::Read(command.client)));
+        }
+        if has_failed || !command.classes.has_channel() {
+            return;
+        }
+        if command.classes.has(Classes::MISS) {
+            for key in self.keys.iter().filter(|key| key.before.is_none() && command.reads(key.at))
+            {
+                self.note(shards, key, Notice::Event(Classes::MISS, "keymiss"));
+            }
+        }
+        if !command.spec.is_read() {
+            self.note_events(shards);
+        }
+    }
+
+    fn note_events(&self, shards: &mut Shards) {
+        let (command, mut changed) = (&self.command, self.changed(shards));
+        let mut events = SmallVec::<[_; 4]>::new();
+        for key in &self.keys {
+            let name = (key.db, shards.hash(command.args.at(key.at)));
+            let is_repeated = match changed.binary_search_by_key(&name, |(name, _)| *name) {
+                Ok(found) => std::mem::replace(&mut changed[found].1, true),
+                Err(_) if command.tells_without_change(key) => false,
+                Err(_) => continue,
+            };
+            if is_repeated && !command.tells_each_mention() {
+                continue;
+            }
+            let after = command.shape(shards, key.db, key.at);
+            let key = Key { before: if is_repeated { after } else { key.before }, ..*key };
+            command.name_events(&key, after, |class, name| events.push((key, class, name)));
+        }
+        if matches!(command.spec.name, "rename" | "renamenx" | "move") {
+            events.sort_by_key(|(_, class, _)| *class != Classes::NEW);
+        }
+        for (key, class, name) in events {
+            if command.classes.has(class) {
+                self.note(shards, &key, Notice::Event(class, name));
+            }
+        }
+    }
+
+    /// Database and hash of the keys that the command changed, sorted, each with an unset flag.
+    fn changed(&self, shards: &Shards) -> SmallVec<[((u16, u64), bool); 2]> {
+        let notices =
+            |(place, mark): &(usize, usize)| Some(shards.get(*place)?.notices.since(*mark));
+        let all = self.marks.iter().filter_map(notices).flatten();
+        let changes = all.filter(|(notice, ..)| matches!(notice, Notice::Changed(_)));
+        let mut changed: SmallVec<_> =
+            changes.map(|(_, db, key)| ((db, shards.hash(key)), false)).collect();
+        changed.sort_unstable();
+        changed.dedup();
+        changed
+    }
+
+    fn note(&self, shards: &mut Shards, key: &Key, notice: Notice) {
+        let name = self.command.args.at(key.at);
+        shards.of_key(name).0.notices.push(notice, key.db, name);
+    }
+}
+
+impl Observed<'_> {
+    /// Position and database of each key, in the order of their events.
+    fn keys(&self) -> SmallVec<[(usize, u16); 2]> {
+        let Observed { spec, args, db, .. } = *self;
+        let database = |at| args.get(at).and_then(|word| parse::database(word).ok()).unwrap_or(db);
+        match spec.name {
+            "move" => [(1, db), (1, database(2))].into(),
+            "copy" => {
+                let option = (3..args.len()).rfind(|at| args.is(*at, "db"));
+                [(1, db), (2, option.map_or(db, |at| database(at + 1)))].into()
+            }
+            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => [(2, db), (1, db)].into(),
+            _ => key_positions(spec, args).iter().flatten().map(|at| (*at as usize, db)).collect(),
+        }
+    }
+
+    fn shape(&self, shards: &Shards, db: u16, at: usize) -> Option<Shape> {
+        let (key, now_ms) = (self.args.at(at), self.now_ms);
+        let place = shards.locate(key);
+        let value = shards.get(place.shard.into())?.live_value(db, place.hash, key, now_ms)?;
+        let shape = Shape { type_name: type_name(value), ..Shape::default() };
+        Some(match value {
+            ValueRef::Hash(hash) => Shape { len: hash.len(), ..shape },
+            ValueRef::ExpiringHash(hash) => Shape { len: hash.live(now_ms).len(), ..shape },
+            ValueRef::Stream(stream) => {
+                let group = self.group().and_then(|name| stream.group(name));
+                let consumers = group.map_or(0, |group| group.consumer_count());
+                Shape {
+                    len: stream.len(),
+                    entries_added: stream.entries_added(),
+                    consumers,
+                    ..shape
+                }
+            }
+            _ => shape,
+        })
+    }
+
+    /// The group of a command that may create a consumer.
+    fn group(&self) -> Option<&[u8]> {
+        let args = self.args;
+        match self.spec.name {
+            "xreadgroup" => args.get((1..args.len()).find(|at| args.is(*at, "group"))? + 1),
+            "xclaim" | "xautoclaim" => args.get(2),
+            _ => None,
+        }
+    }
+}

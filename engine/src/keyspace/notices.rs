@@ -1,0 +1,118 @@
+//! The notices of a shard: changes and reads that clients may have to hear of, in their order.
+//!
+//! They are plain data beside the open effects, and travel with the shard. Its home takes them at
+//! the end of a turn. Until then nothing has followed from them, so they can be cut back.
+
+use crate::classes::Classes;
+use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
+
+/// A client of this node, as the server numbers it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Client {
+    pub core: u16,
+    pub index: u32,
+    pub generation: u32,
+}
+
+/// A fact about one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// By a command, of this client if it is known.
+    Changed(Option<Client>),
+    /// Changed by expiry or eviction.
+    Lapsed,
+    /// The client may cache what it has read.
+    Read(Client),
+    /// A keyspace notification.
+    Event(Classes, &'static str),
+    /// Any key may have changed. This one is noted even while notices are off.
+    Flushed,
+}
+
+#[derive(Debug)]
+struct Item {
+    notice: Notice,
+    db: u16,
+    /// The start of its key in `keys`.
+    start: usize,
+}
+
+#[derive(Debug, Default)]
+pub struct Notices {
+    /// Mutators note their changes. Any core may switch this on; only the home switches it off.
+    pub is_on: bool,
+    items: Vec<Item>,
+    keys: Vec<u8>,
+}
+
+impl Notices {
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Takes back what was noted since it had this length.
+    pub fn truncate(&mut self, len: usize) {
+        if let Some(first) = self.items.get(len) {
+            self.keys.truncate(first.start);
+            self.items.truncate(len);
+        }
+    }
+
+    /// Forgets everything, and gives large buffers back.
+    pub fn clear(&mut self) {
+        self.truncate(0);
+        let bytes = self.keys.capacity() + self.items.capacity() * size_of::<Item>();
+        if bytes > EFFECT_BUFFER_KEPT_BYTES_MAX {
+            (self.items, self.keys) = Default::default();
+        }
+    }
+
+    /// Each notice from a position on, with its database and key.
+    pub fn since(&self, first: usize) -> impl Iterator<Item = (Notice, u16, &[u8])> {
+        (first..self.len()).map(|at| {
+            let Item { notice, db, start } = self.items[at];
+            let end = self.items.get(at + 1).map_or(self.keys.len(), |next| next.start);
+            (notice, db, &self.keys[start..end])
+        })
+    }
+
+    pub(crate) fn push(&mut self, notice: Notice, db: u16, key: &[u8]) {
+        self.items.push(Item { notice, db, start: self.keys.len() });
+        self.keys.extend_from_slice(key);
+    }
+
+    /// Names the client of the changes from a position on.
+    pub(crate) fn attribute(&mut self, first: usize, client: Client) {
+        for item in &mut self.items[first..] {
+            if let Notice::Changed(by) = &mut item.notice {
+                *by = Some(client);
+            }
+        }
+    }
+
+    /// The change that was just noted is no command's, and has this event.
+    pub(crate) fn lapse(&mut self, class: Classes, name: &'static str, db: u16, key: &[u8]) {
+        if let Some(last) = self.items.last_mut().filter(|_| self.is_on) {
+            last.notice = Notice::Lapsed;
+            self.push(Notice::Event(class, name), db, key);
+        }
+    }
+
+    /// The same for expired fields, which may have been the last of their hash.
+    pub(crate) fn lapse_fields(&mut self, db: u16, key: &[u8], is_gone: bool) {
+        self.lapse(Classes::HASH, "hexpired", db, key);
+        if self.is_on && is_gone {
+            self.push(Notice::Event(Classes::GENERIC, "del"), db, key);
+        }
+    }
+
+    pub(crate) fn flush(&mut self) {
+        if self.items.last().is_none_or(|last| last.notice != Notice::Flushed) {
+            self.push(Notice::Flushed, 0, b"");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The trackers and monitors of the whole node, as each core knows them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engine::classes::Classes;
+use engine::keyspace::notices::Client;
+
+use crate::connection::listener::{Listener, Tracking};
+use crate::connection::subscriptions::Name;
+
+#[derive(Default)]
+pub struct Listeners {
+    trackers: BTreeMap<Client, Tracking>,
+    /// The clients of each BCAST prefix, by the prefix's length.
+    prefixes: BTreeMap<usize, BTreeMap<Name, BTreeSet<Client>>>,
+    pub(super) monitors: BTreeSet<Client>,
+    /// The subscribers of followers, by the setting of their node.
+    by_classes: Vec<(Classes, BTreeSet<Client>)>,
+}
+
+impl Listeners {
+    pub(super) fn set(&mut self, client: Client, listener: Option<Arc<Listener>>) {
+        self.remove(client);
+        let Some(listener) = listener else { return };
+        if let Some(tracking) = &listener.tracking {
+            for prefix in &tracking.prefixes {
+                let of_length = self.prefixes.entry(prefix.len()).or_default();
+                of_length.entry(Name::clone(prefix)).or_default().insert(client);
+            }
+            self.trackers.insert(client, tracking.clone());
+        }
+        if listener.monitors {
+            self.monitors.insert(client);
+        }
+        if listener.classes.has_channel() {
+            match self.by_classes.iter_mut().find(|(classes, _)| *classes == listener.classes) {
+                Some((_, clients)) => clients.extend([client]),
+                None => self.by_classes.push((listener.classes, [client].into())),
+            }
+        }
+    }
+
+    pub fn tracker_count(&self) -> usize {
+        self.trackers.len()
+    }
+
+    pub fn prefix_count(&self) -> usize {
+        self.prefixes.values().map(BTreeMap::len).sum()
+    }
+
+    pub(super) fn tracking(&self, client: Client) -> Option<&Tracking> {
+        self.trackers.get(&client)
+    }
+
+    pub(super) fn trackers(&self) -> impl Iterator<Item = (Client, &Tracking)> {
+        self.trackers.iter().map(|(client, tracking)| (*client, tracking))
+    }
+
+    /// The BCAST prefixes that a key begins with.
+    pub(super) fn prefixes_of(&self, key: &[u8]) -> impl Iterator<Item = &Name> {
+        let short_enough = self.prefixes.range(..=key.len());
+        short_enough.filter_map(|(len, prefixes)| Some(prefixes.get_key_value(&key[..*len])?.0))
+    }
+
+    pub(super) fn trackers_of(&self, prefix: &[u8]) -> impl Iterator<Item = (Client, &Tracking)> {
+        let clients = self.prefixes.get(&prefix.len()).and_then(|prefixes| prefixes.get(prefix));
+        clients.into_iter().flatten().filter_map(|client| Some((*client, self.tracking(*client)?)))
+    }
+
+    /// The events that this node's setting and the followers' subscribers ask for.
+    pub(super) fn classes(&self, own: Classes) -> Classes {
+        self.by_classes.iter().fold(own, |all, (classes, _)| all | *classes)
+    }
+
+    fn remove(&mut self, client: Client) {
+        self.monitors.remove(&client);
+        self.by_classes.retain_mut(|(_, clients)| !clients.remove(&client) || !clients.is_empty());
+        for prefix in self.trackers.remove(&client).into_iter().flat_map(|old| old.prefixes) {
+            let Some(of_length) = self.prefixes.get_mut(&prefix.len()) else { continue };
+            if of_length.get_mut(&prefix).is_some_and(|all| all.remove(&client) && all.is_empty()) {
+                of_length.remove(&prefix);
+            }
+            if of_length.is_empty() {
+                self.prefixes.remove(&prefix.len());
+            }
+        }
+    }
+}

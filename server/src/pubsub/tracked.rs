@@ -1,0 +1,114 @@
+//! The tracking table of one shard: the clients that may have cached each key. It stays at the
+//! shard's home. As in Redis, a name stands for the keys of all databases.
+
+use std::collections::BTreeMap;
+
+use engine::hash::Hasher64;
+use engine::keyspace::notices::Client;
+use engine::table::{Entry, Table, alloc_size};
+use smallvec::SmallVec;
+
+use crate::connection::subscriptions::Name;
+
+/// The tables of a core's own shards.
+#[derive(Default)]
+pub struct Tables {
+    pub(super) by_shard: BTreeMap<u16, Tracked>,
+    /// To be freed in slices.
+    pub(super) discarded: Vec<Tracked>,
+    /// By BCAST prefix: the keys that this turn changed, each with its writer if it had only one.
+    pub(super) broadcast: BTreeMap<Name, BTreeMap<Name, Option<Client>>>,
+    /// Reads since the tables were last trimmed.
+    pub(super) reads: usize,
+}
+
+impl Tables {
+    /// Keys, and pairs of a key and a reader.
+    pub fn counts(&self) -> (usize, usize) {
+        let tables = self.by_shard.values();
+        tables.fold((0, 0), |(keys, items), table| (keys + table.key_count(), items + table.items))
+    }
+
+    pub(super) fn discard_all(&mut self) {
+        self.discarded.extend(std::mem::take(&mut self.by_shard).into_values());
+    }
+}
+
+pub(super) struct Tracked {
+    table: Table<TrackedKey>,
+    /// Pairs of a key and a reader.
+    pub items: usize,
+    /// Of the entries, without their readers.
+    key_bytes: usize,
+}
+
+pub(super) struct Readers {
+    pub key: Name,
+    /// Sorted.
+    pub clients: SmallVec<[Client; 1]>,
+}
+
+struct TrackedKey(Box<Readers>);
+
+impl Entry for TrackedKey {
+    fn key(&self) -> &[u8] {
+        &self.0.key
+    }
+}
+
+impl Tracked {
+    pub fn new(hasher: Hasher64) -> Tracked {
+        Tracked { table: Table::new(hasher), items: 0, key_bytes: 0 }
+    }
+
+    pub fn key_count(&self) -> usize {
+        self.table.len()
+    }
+
+    /// A list of readers may be half empty.
+    pub fn bytes(&self) -> usize {
+        self.key_bytes + self.items * 2 * size_of::<Client>()
+    }
+
+    /// Readers for which `tracks` is false are dropped before a key's list grows.
+    pub fn add(&mut self, key: &[u8], reader: Client, tracks: impl Fn(Client) -> bool) {
+        let hash = self.table.hash(key);
+        let Some(TrackedKey(readers)) = self.table.get_mut(hash, key) else {
+            self.items += 1;
+            self.key_bytes += bytes_of(key);
+            let readers = Readers { key: key.into(), clients: [reader].into() };
+            return self.table.insert(hash, TrackedKey(Box::new(readers)));
+        };
+        let clients = &mut readers.clients;
+        if clients.binary_search(&reader).is_ok() {
+            return;
+        }
+        self.items -= clients.len();
+        if clients.len() == clients.capacity() {
+            clients.retain(|client| tracks(*client));
+        }
+        clients.insert(clients.partition_point(|client| *client < reader), reader);
+        self.items += clients.len();
+    }
+
+    pub fn remove(&mut self, key: &[u8]) -> Option<Readers> {
+        let TrackedKey(readers) = self.table.remove(self.table.hash(key), key)?;
+        self.items -= readers.clients.len();
+        self.key_bytes -= bytes_of(key);
+        Some(*readers)
+    }
+
+    pub fn remove_random(&mut self, random: u64) -> Option<Readers> {
+        let key = Name::clone(&self.table.random(random)?.0.key);
+        self.remove(&key)
+    }
+
+    /// Frees so many keys of a table that is used no more. True once none is left.
+    pub fn free_slice(&mut self, max: usize) -> bool {
+        self.table.drain_slice(max, drop)
+    }
+}
+
+fn bytes_of(key: &[u8]) -> usize {
+    alloc_size(size_of::<Readers>()) + alloc_size(key.len() + 2 * size_of::<usize>())
+}

@@ -1,0 +1,91 @@
+//! The keyspace notifications of a seed at both servers, compared key by key.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+
+use super::resp::Connection;
+use super::run::{Counts, Difference};
+use super::servers::Servers;
+use super::step::{Step, Words, lower, name};
+use crate::words;
+
+/// A subscriber and a second connection at each server, Redis first.
+pub struct Events {
+    ends: Vec<(Connection, Connection)>,
+    classes: &'static str,
+    /// With one shard the order over all keys is compared too.
+    is_ordered: bool,
+    /// Redis 7.0 has no event for a consumer that a read or claim creates.
+    skips_consumers: bool,
+}
+
+impl Events {
+    pub fn subscribe(servers: &Servers) -> Result<Events> {
+        // `keymiss` differs on purpose.
+        let classes = if servers.redis.has_overwritten() { "KEAnoc" } else { "KEAn" };
+        let mut ends = Vec::new();
+        for address in [servers.redis.address(), servers.quoring()?] {
+            let (mut subscriber, mut other) =
+                (Connection::open(address)?, Connection::open(address)?);
+            set_classes(&mut other, classes)?;
+            subscriber.call(&words!["PSUBSCRIBE", "*"])?;
+            ends.push((subscriber, other));
+        }
+        let skips_consumers = servers.redis.version() < (7, 2);
+        Ok(Events { ends, classes, skips_consumers, is_ordered: servers.has_one_shard() })
+    }
+
+    /// Switches Quoring's events off and on again, around commands that Redis does not get.
+    pub fn mute(&mut self, is_muted: bool) -> Result<()> {
+        set_classes(&mut self.ends[1].1, if is_muted { "" } else { self.classes })
+    }
+
+    pub fn compare(mut self, step: usize, counts: &mut Counts) -> Result<Option<Difference>> {
+        let mut by_key: BTreeMap<Vec<u8>, [Vec<String>; 2]> = BTreeMap::new();
+        for (side, (subscriber, other)) in self.ends.iter_mut().enumerate() {
+            other.call(&words!["PUBLISH", "end", ""])?;
+            loop {
+                let message = subscriber.read()?.leaves();
+                let [_, _, channel, payload] = &message[..] else {
+                    bail!("no message: {message:?}")
+                };
+                let Some(name) = channel.splitn(2, |byte| *byte == b':').nth(1) else { break };
+                let key = match channel.starts_with(b"__keyspace") {
+                    _ if self.is_ordered => b"*",
+                    true => name,
+                    false => payload,
+                };
+                let shown = format!("{} {}", channel.escape_ascii(), payload.escape_ascii());
+                if self.skips_consumers && shown.contains("xgroup-createconsumer") {
+                    continue;
+                }
+                by_key.entry(key.to_vec()).or_default()[side].push(shown);
+                counts.events += side;
+            }
+        }
+        let differing = by_key.into_iter().find(|(_, [redis, ours])| redis != ours);
+        Ok(differing.map(|(key, sides)| {
+            let same =
+                sides[0].iter().zip(&sides[1]).take_while(|(one, other)| one == other).count();
+            let [redis, quoring] = sides.map(|all| all[same..all.len().min(same + 8)].join(", "));
+            Difference { step, command: words!["events", key], redis, quoring, happens_again: true }
+        }))
+    }
+}
+
+/// False for steps whose events differ on purpose: see `docs/compatibility.md`.
+pub fn is_comparable(step: &Step) -> bool {
+    let differs = |words: &Words| match name(words).as_str() {
+        "set" => words.windows(2).any(|two| lower(&two[0]).ends_with("xat") && two[1].len() < 10),
+        "bitfield" => words.iter().any(|word| lower(word) == "fail"),
+        _ => false,
+    };
+    !step.commands.iter().any(differs)
+}
+
+fn set_classes(connection: &mut Connection, classes: &str) -> Result<()> {
+    let reply = connection.call(&words!["CONFIG", "SET", "notify-keyspace-events", classes])?;
+    ensure!(!reply.is_error(), "{}", reply.show());
+    Ok(())
+}
