@@ -103,3 +103,17 @@ pub const CHECKPOINT_WHOLE_BYTES_MAX: usize = in_tests_a_64th(32 * 1024);
 
 /// Bytes of a piece, but that an element is never cut: some 10 µs of work.
 pub const CHECKPOINT_PIECE_BYTES: usize = in_tests_a_64th(32 * 1024);
+
+/// The work of one read of an export, about half a millisecond, and the most that it returns.
+pub const EXPORT_SLICE_BYTES: usize = CHECKPOINT_BLOCK_BYTES / 2;
+pub const EXPORT_REPLY_BYTES_MAX: usize = 2 * CHECKPOINT_BLOCK_BYTES;
+
+/// An export holds back checkpoints, so it ends after this time without a read. Its client needs
+/// some seconds for a value of gigabytes.
+pub const EXPORT_IDLE_MS_MAX: u64 = 60_000;
+
+/// New checkpoints wait so long for an export that was told to try again.
+pub const EXPORT_RESERVED_MS: u64 = 2_000;
+
+/// Old values that writes may force out of one shard ahead of an export's client.
+pub const EXPORT_WAITING_BYTES_MAX: usize = 256 << 20;

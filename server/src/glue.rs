@@ -8,6 +8,7 @@ use replication::log::{BlockBuffer, LogOperation, LogWriter};
 
 use crate::core::Core;
 use crate::runtime::Drives;
+use crate::runtime::exchange::carry_out;
 use crate::runtime::file::call::LogBuffer;
 use crate::runtime::file::prepare::PrepareSegment;
 use crate::runtime::file::{Done, Operation, SideOperation, Write};
@@ -53,6 +54,10 @@ impl Drives for Core {
             StorageOperation::ReadLog(order) => Operation::Job(Box::new(move || {
                 let bytes = read_log_piece(&order).map_err(|error| error.to_string());
                 Box::new(LogDone::LogPiece { order, bytes })
+            })),
+            StorageOperation::Exchange(mut exchange) => Operation::Job(Box::new(move || {
+                carry_out(&mut exchange);
+                Box::new(LogDone::Exchanged(exchange))
             })),
             StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
                 let (found, unknown) = look_up(&order.names, &order.own);

@@ -217,6 +217,11 @@ pub const MEMORY_STEP_BYTES_MIN: u64 = 1024;
 /// a millisecond. More wait for the next trip.
 pub const GATHERED_OPERATIONS_MAX: usize = 128;
 
+pub use crate::runtime::limits::MIGRATE_SOCKETS_MAX;
+
+/// An unused socket of MIGRATE is closed after this time, as in Redis.
+pub const MIGRATE_IDLE_NS_MAX: u64 = 10_000_000_000;
+
 /// How often clients' idle times and expiries are looked at: ten times a second, as Redis does.
 pub const HOUSEKEEPING_PERIOD_NS: u64 = 100_000_000;
 

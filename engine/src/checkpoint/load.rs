@@ -47,11 +47,11 @@ impl std::fmt::Display for LoadError {
 impl std::error::Error for LoadError {}
 
 /// A large value whose end has not come.
-struct Unfinished {
-    db: u16,
-    key: Box<[u8]>,
-    expires_at_ms: Option<i64>,
-    parts: Parts,
+pub(super) struct Unfinished {
+    pub db: u16,
+    pub key: Box<[u8]>,
+    pub expires_at_ms: Option<i64>,
+    pub parts: Parts,
 }
 
 /// A whole value on its way into its table.

@@ -7,8 +7,10 @@
 //!
 //! - [`walker`]: the walk; [`text`]: long strings in it; [`output`]: records become blocks.
 //! - [`record`], [`contents`]: the format. [`load`], [`parts`]: reading it back.
+//! - [`export`]: the same walk for a client, which reads it with [`values`].
 
 pub mod contents;
+pub mod export;
 pub mod load;
 pub mod output;
 pub mod parts;
@@ -16,6 +18,7 @@ pub mod record;
 #[cfg(test)]
 mod tests;
 pub mod text;
+pub mod values;
 pub mod walker;
 
 use std::ops::Range;
@@ -88,6 +91,9 @@ impl Shard {
     /// to hold was written and every block taken.
     pub fn finish_checkpoint(&mut self, limits: &EncodingLimits) -> bool {
         let Some(mut walker) = self.walker.take() else { return false };
+        if self.is_exporting() {
+            self.export = None;
+        }
         let whole = walker.is_sound() && walker.output().waiting_bytes() == 0;
         let left = walker.end(&mut self.databases, limits);
         self.discard_left(left);

@@ -44,6 +44,7 @@ pub enum ServerCommand {
     Latency,
     Lolwut,
     Memory,
+    Migrate,
     Module,
     Monitor,
     Multi,

@@ -7,7 +7,7 @@
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
 //! - [`events`]: keyspace events and tracked reads of a command.
-//! - [`dump`]: values to and from other servers.
+//! - [`dump`], [`migrate`], [`export`]: values to and from other servers.
 //! - [`memory`], [`debug`]: what keys cost and how they lie in memory. [`slots`]: keys by slot.
 //! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a command in process, and the law of effects. For tests only.
@@ -20,6 +20,7 @@ pub mod debug;
 pub mod dump;
 pub mod events;
 pub mod expiry;
+pub mod export;
 pub mod generic;
 pub mod geo;
 pub mod glob;
@@ -31,6 +32,7 @@ pub mod lcs;
 pub mod list;
 pub mod list_move;
 pub mod memory;
+pub mod migrate;
 mod overlay;
 pub mod parse;
 pub mod place;

@@ -178,6 +178,11 @@ impl KeySpec {
         KeySpec::new(Begin::Index(at), Find::KeyCount { count_index: 0, first: 1, step })
     }
 
+    /// All words behind a keyword.
+    pub const fn behind(keyword: &'static str, from: i32) -> KeySpec {
+        KeySpec { begin: Begin::Keyword(keyword, from), ..KeySpec::rest(0) }
+    }
+
     pub const fn sort_target() -> KeySpec {
         KeySpec::new(Begin::Unknown, Find::SortTarget)
     }

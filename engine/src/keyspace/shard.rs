@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 
+use crate::checkpoint::export::Export;
 use crate::checkpoint::walker::{Left, Walker};
 use crate::classes::Classes;
 use crate::effect::EffectLog;
@@ -127,6 +128,7 @@ pub struct Shard {
     effects_before: usize,
     /// The checkpoint under way.
     pub(crate) walker: Option<Box<Walker>>,
+    pub(crate) export: Option<Box<Export>>,
     /// What the entries and tables of all databases take.
     data_bytes: usize,
     /// Databases that have timers.
@@ -156,6 +158,7 @@ impl Shard {
             observed: 0,
             effects_before: 0,
             walker: None,
+            export: None,
             timed_databases: 0,
             garbage: Garbage::default(),
         }

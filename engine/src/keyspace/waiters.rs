@@ -59,6 +59,8 @@ pub struct Waiters {
     ready: Vec<DatabaseKey>,
     /// What the keys of the queues take.
     key_bytes: usize,
+    /// Keys that a reader of a group waits for.
+    group_key_count: usize,
 }
 
 /// A place of a `HashMap` of queues, with its control byte.
@@ -79,6 +81,9 @@ impl Waiters {
         if queue.is_empty() {
             self.key_bytes += alloc_size(key.len());
         }
+        if matches!(reading, Some(Reading::Group(_))) && !has_group_reader(queue) {
+            self.group_key_count += 1;
+        }
         // A reader may name a key twice, with different ids.
         if reading.is_some() || queue.iter().all(|(other, _)| *other != waiter) {
             queue.push_back((waiter, reading));
@@ -88,12 +93,19 @@ impl Waiters {
     pub fn unregister(&mut self, db: u16, key: &[u8], waiter: Waiter) {
         let id = (db, Box::from(key));
         if let Some(queue) = self.queues.get_mut(&id) {
+            let was_counted = self.group_key_count > 0 && has_group_reader(queue);
             queue.retain(|(other, _)| *other != waiter);
+            self.group_key_count -= usize::from(was_counted && !has_group_reader(queue));
             if queue.is_empty() {
                 self.queues.remove(&id);
                 self.key_bytes -= alloc_size(key.len());
             }
         }
+    }
+
+    /// Keys with waiters, and those of them whose deletion ends a wait.
+    pub fn key_counts(&self) -> [usize; 2] {
+        [self.queues.len(), self.group_key_count]
     }
 
     pub fn is_empty(&self) -> bool {
@@ -141,4 +153,8 @@ impl Waiters {
             .filter(move |(waiter, reading)| waiter.awaited.is_served(reading.as_ref(), value))
             .map(|(waiter, _)| *waiter)
     }
+}
+
+fn has_group_reader(queue: &VecDeque<Queued>) -> bool {
+    queue.iter().any(|(_, reading)| matches!(reading, Some(Reading::Group(_))))
 }

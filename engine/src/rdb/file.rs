@@ -10,12 +10,12 @@ const FUNCTIONS: u8 = 245;
 const MODULE_STATE: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
-const PROPERTY: u8 = 250;
-const TABLE_SIZES: u8 = 251;
-const EXPIRY_MS: u8 = 252;
+pub(super) const PROPERTY: u8 = 250;
+pub(super) const TABLE_SIZES: u8 = 251;
+pub(super) const EXPIRY_MS: u8 = 252;
 const EXPIRY_S: u8 = 253;
-const DATABASE: u8 = 254;
-const END: u8 = 255;
+pub(super) const DATABASE: u8 = 254;
+pub(super) const END: u8 = 255;
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 

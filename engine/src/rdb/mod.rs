@@ -2,8 +2,8 @@
 //!
 //! - [`input`]: lengths and strings; `packed`: the containers inside strings.
 //! - [`walk`], with `stream`: a value of any encoding as a sequence of items.
-//! - `build`: items into a value; `write`: a value into the encodings of Redis 7.2.
-//! - [`file`](mod@file): the records of a file.
+//! - `build`: items into a value; `write`: a value into plain encodings.
+//! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
 //!
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
 
@@ -14,17 +14,19 @@ mod packed;
 mod stream;
 pub mod walk;
 mod write;
+pub mod writer;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use build::build;
-pub use write::dump;
+pub use write::{Format, dump};
 
 /// The checksum of payloads and files.
 pub static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 const REDIS_7_2: u16 = 11;
 const REDIS_7_4: u16 = 12;
+const REDIS_8_6: u16 = 13;
 const REDIS_8_8: u16 = 14;
 const VALKEY_9: u16 = 80;
 

@@ -23,8 +23,8 @@ const PENDING: &str = "pending entry";
 type Unclaimed = BTreeMap<Id, Delivery>;
 
 pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
-    let mut len = 0;
-    counted(input, |input| node(input, visit).map(|live| len += live))?;
+    let (mut len, mut first_id) = (0, Id::MAX);
+    counted(input, |input| node(input, &mut first_id, visit).map(|live| len += live))?;
     require(input.length()? == len, "length of a stream")?;
     let (last_id, mut max_deleted_id, mut entries_added) = (id(input)?, Id::ZERO, len);
     if kind >= kind::STREAM_2 {
@@ -33,12 +33,18 @@ pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
     }
     require((len..=i64::MAX as u64).contains(&entries_added), "counter of a stream")?;
     visit(Item::Stream(Edit::SetCounters { last_id, max_deleted_id, entries_added }))?;
-    counted(input, |input| group(input, kind, visit))?;
+    // The oldest encoding has no counters of groups. They are known at the ends of the stream.
+    let estimate = |id: Id| match id {
+        _ if len == 0 || id == last_id => len as i64,
+        _ if id <= first_id => i64::from(id == first_id),
+        _ => UNKNOWN,
+    };
+    counted(input, |input| group(input, kind, estimate, visit))?;
     if kind >= kind::STREAM_4 { idempotence(input, visit) } else { Ok(()) }
 }
 
 /// Returns the number of entries that are not deleted.
-fn node(input: &mut Input<'_>, visit: Visit<'_>) -> Result<u64> {
+fn node(input: &mut Input<'_>, first_id: &mut Id, visit: Visit<'_>) -> Result<u64> {
     let base = <[u8; 16]>::try_from(&*input.string()?).map_err(|_| RdbError::Malformed(NODE))?;
     let (base, bytes) = (Id::from(u128::from_be_bytes(base)), input.string()?);
     let mut node = Packed::open(Container::Listpack, &bytes)?;
@@ -70,6 +76,7 @@ fn node(input: &mut Input<'_>, visit: Visit<'_>) -> Result<u64> {
             continue;
         }
         live += 1;
+        *first_id = id.min(*first_id);
         input.expand(if shares { shared.len() as u64 } else { 0 })?;
         let fields = Words::new(if shares { &shared } else { &own });
         visit(Item::Stream(Edit::Add { id, fields, values: Words::new(&values) }))?;
@@ -77,9 +84,15 @@ fn node(input: &mut Input<'_>, visit: Visit<'_>) -> Result<u64> {
     require([live, deleted] == announced, NODE).map(|()| live as u64)
 }
 
-fn group(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
+fn group(
+    input: &mut Input<'_>,
+    kind: u8,
+    estimate: impl Fn(Id) -> i64,
+    visit: Visit<'_>,
+) -> Result<()> {
     let (group, last_id) = (&*input.string()?, id(input)?);
-    let entries_read = if kind >= kind::STREAM_2 { input.length()? as i64 } else { UNKNOWN };
+    let entries_read =
+        if kind >= kind::STREAM_2 { input.length()? as i64 } else { estimate(last_id) };
     require(entries_read >= UNKNOWN, "counter of a group")?;
     visit(Item::Stream(Edit::SetGroup { group, last_id, entries_read }))?;
     let mut unclaimed = Unclaimed::new();

@@ -1,69 +1,155 @@
-//! The writer of payloads. It uses the plain encodings; the reading server packs what is small.
+//! The writer of values. It uses the plain encodings; the reading server packs what is small.
+
+use std::collections::BTreeMap;
 
 use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
 use super::packed::{fits, listpack};
 use super::stream::SHARED_FIELDS;
-use super::{REDIS_7_2, REDIS_7_4, kind, seal};
+use super::{REDIS_7_2, REDIS_7_4, REDIS_8_6, VALKEY_9, kind, seal};
 use crate::keyspace::ValueRef;
 use crate::number::parse_i64;
-use crate::value::Hash;
-use crate::value::expiring_hash::ExpiringHash;
-use crate::value::stream::{Group, Id, Stream, StreamEntry, Word};
+use crate::value::LiveFields;
+use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, Word};
+
+/// The oldest server that reads the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Hash fields lose their deadlines.
+    Redis72,
+    Redis74,
+    /// The only one with idempotent ids.
+    Redis86,
+    Valkey9,
+}
+
+impl Format {
+    pub(super) fn version(self) -> u16 {
+        match self {
+            Format::Redis72 => REDIS_7_2,
+            Format::Redis74 => REDIS_7_4,
+            Format::Redis86 => REDIS_8_6,
+            Format::Valkey9 => VALKEY_9,
+        }
+    }
+}
 
 /// The payload of a value, as DUMP returns it.
 pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
-    let mut out = Output(Vec::new());
-    match value {
-        ValueRef::Integer(integer) => out.kind(kind::STRING).string(integer.to_string().as_bytes()),
-        ValueRef::Embedded(text) => out.kind(kind::STRING).string(text),
-        ValueRef::Raw(text) => out.kind(kind::STRING).string(text),
-        ValueRef::List(list) => {
-            out.kind(kind::LIST).count(list.len());
-            list.iter().for_each(|element| out.string(element));
-        }
-        ValueRef::Set(set) => {
-            out.kind(kind::SET).count(set.len());
-            set.iter().for_each(|member| out.string(&member));
-        }
-        ValueRef::ZSet(zset) => {
-            out.kind(kind::ZSET).count(zset.len());
-            // Redis's skip list loads fastest from the highest score down.
-            for (member, score) in zset.iter().rev() {
-                out.string(member);
-                out.0.extend(score.to_le_bytes());
-            }
-        }
-        ValueRef::Hash(hash) => out.hash(hash),
-        ValueRef::ExpiringHash(hash) => out.expiring_hash(hash),
-        ValueRef::Stream(stream) => out.stream(stream),
-    }
-    let Output(mut bytes) = out;
-    let version = if bytes[0] == kind::HASH_DELAYS { REDIS_7_4 } else { REDIS_7_2 };
-    seal(&mut bytes, version);
-    bytes
+    let mut out = Output { bytes: Vec::new(), format: Format::Redis74, now_ms: 0 };
+    out.value(None, value);
+    let version = if out.bytes[0] == kind::HASH_DELAYS { REDIS_7_4 } else { REDIS_7_2 };
+    seal(&mut out.bytes, version);
+    out.bytes
 }
 
-struct Output(Vec<u8>);
+pub(super) struct Output {
+    pub bytes: Vec<u8>,
+    pub format: Format,
+    /// Fields that have expired by then are left out.
+    pub now_ms: i64,
+}
 
 impl Output {
-    fn hash(&mut self, hash: &Hash) {
-        self.kind(kind::HASH).count(hash.len());
-        hash.iter().flat_map(<[_; 2]>::from).for_each(|text| self.string(text));
+    /// In a file the key stands between the type byte and the content.
+    pub fn value(&mut self, key: Option<&[u8]>, value: ValueRef<'_>) {
+        let kind = self.kind_of(value);
+        self.kind(kind);
+        key.into_iter().for_each(|key| self.string(key));
+        match value {
+            ValueRef::Integer(integer) => self.string(integer.to_string().as_bytes()),
+            ValueRef::Embedded(text) => self.string(text),
+            ValueRef::Raw(text) => self.string(text),
+            ValueRef::List(list) => {
+                self.count(list.len());
+                list.iter().for_each(|element| self.string(element));
+            }
+            ValueRef::Set(set) => {
+                self.count(set.len());
+                set.iter().for_each(|member| self.string(&member));
+            }
+            ValueRef::ZSet(zset) => {
+                self.count(zset.len());
+                // Redis's skip list loads fastest from the highest score down.
+                for (member, score) in zset.iter().rev() {
+                    self.string(member);
+                    self.bytes.extend(score.to_le_bytes());
+                }
+            }
+            ValueRef::Hash(hash) => self.hash(kind, hash.into(), 0),
+            ValueRef::ExpiringHash(hash) => {
+                let earliest_ms = hash.earliest().map_or(0, |(_, at_ms)| at_ms);
+                self.hash(kind, hash.live(self.now_ms), earliest_ms);
+            }
+            ValueRef::Stream(stream) => {
+                self.stream(stream);
+                if let (kind::STREAM_4, Some(idempotence)) = (kind, stream.idempotence()) {
+                    self.idempotence(stream, idempotence);
+                }
+            }
+        }
     }
 
-    fn expiring_hash(&mut self, hash: &ExpiringHash) {
-        let Some((_, earliest_ms)) = hash.earliest() else { return self.hash(hash.fields()) };
-        self.kind(kind::HASH_DELAYS).time(earliest_ms);
-        self.count(hash.fields().len());
-        for (name, value) in hash.fields().iter() {
-            self.length(hash.deadline_ms(name).map_or(0, |at_ms| at_ms.abs_diff(earliest_ms) + 1));
+    fn kind_of(&self, value: ValueRef<'_>) -> u8 {
+        match value {
+            ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => kind::STRING,
+            ValueRef::List(_) => kind::LIST,
+            ValueRef::Set(_) => kind::SET,
+            ValueRef::ZSet(_) => kind::ZSET,
+            ValueRef::ExpiringHash(hash) if hash.earliest().is_some() => match self.format {
+                Format::Redis72 => kind::HASH,
+                Format::Redis74 | Format::Redis86 => kind::HASH_DELAYS,
+                Format::Valkey9 => kind::HASH_DEADLINES,
+            },
+            ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => kind::HASH,
+            ValueRef::Stream(stream) => match (self.format, stream.idempotence()) {
+                (Format::Redis86, Some(_)) => kind::STREAM_4,
+                _ => kind::STREAM_3,
+            },
+        }
+    }
+
+    fn hash(&mut self, kind: u8, fields: LiveFields<'_>, earliest_ms: i64) {
+        if kind == kind::HASH_DELAYS {
+            self.time(earliest_ms);
+        }
+        self.count(fields.len());
+        for (name, value) in fields.iter() {
+            if kind == kind::HASH_DELAYS {
+                let delay_ms = fields.deadline_ms(name).map(|at_ms| at_ms.abs_diff(earliest_ms));
+                self.length(delay_ms.map_or(0, |ms| ms + 1));
+            }
             self.string(name);
             self.string(value);
+            if kind == kind::HASH_DEADLINES {
+                self.time(fields.deadline_ms(name).unwrap_or(-1));
+            }
         }
+    }
+
+    fn idempotence(&mut self, stream: &Stream, idempotence: &Idempotence) {
+        let mut producers: BTreeMap<Vec<u8>, Vec<(Vec<u8>, Id)>> = BTreeMap::new();
+        stream.for_each_edit(|edit| {
+            if let Edit::Remember { producer, name, id } = edit {
+                producers.entry(producer.into()).or_default().push((name.into(), id));
+            }
+        });
+        self.length(idempotence.duration_s);
+        self.length(idempotence.len_max);
+        self.count(producers.len());
+        for (producer, marks) in producers {
+            self.string(&producer);
+            self.count(marks.len());
+            for (name, id) in marks {
+                self.string(&name);
+                self.id(id);
+            }
+        }
+        self.length(idempotence.added);
+        self.length(idempotence.duplicates);
     }
 
     fn stream(&mut self, stream: &Stream) {
-        self.kind(kind::STREAM_3).count(stream.node_count());
+        self.count(stream.node_count());
         let mut entries = stream.entries_from(Id::ZERO);
         for (len, ..) in stream.nodes() {
             let node: Vec<_> = entries.by_ref().take(len).collect();
@@ -99,20 +185,20 @@ impl Output {
         }
     }
 
-    fn kind(&mut self, kind: u8) -> &mut Output {
-        self.0.push(kind);
+    pub fn kind(&mut self, kind: u8) -> &mut Output {
+        self.bytes.push(kind);
         self
     }
 
-    fn string(&mut self, text: &[u8]) {
+    pub fn string(&mut self, text: &[u8]) {
         if let Some(integer) = parse_i64(text)
             && let Some(size) = (0..3).find(|size| fits(integer, 1 << size))
         {
-            self.0.push(INTEGER_8 + size);
-            self.0.extend(&integer.to_le_bytes()[..1 << size]);
+            self.bytes.push(INTEGER_8 + size);
+            self.bytes.extend(&integer.to_le_bytes()[..1 << size]);
         } else {
             self.count(text.len());
-            self.0.extend(text);
+            self.bytes.extend(text);
         }
     }
 
@@ -120,17 +206,17 @@ impl Output {
         self.length(count as u64);
     }
 
-    fn length(&mut self, length: u64) {
+    pub fn length(&mut self, length: u64) {
         match u32::try_from(length) {
-            Ok(..0x40) => self.0.push(length as u8),
-            Ok(0x40..0x4000) => self.0.extend((0x4000 | length as u16).to_be_bytes()),
-            Ok(length) => self.0.extend([LENGTH_32].into_iter().chain(length.to_be_bytes())),
-            Err(_) => self.0.extend([LENGTH_64].into_iter().chain(length.to_be_bytes())),
+            Ok(..0x40) => self.bytes.push(length as u8),
+            Ok(0x40..0x4000) => self.bytes.extend((0x4000 | length as u16).to_be_bytes()),
+            Ok(length) => self.bytes.extend([LENGTH_32].into_iter().chain(length.to_be_bytes())),
+            Err(_) => self.bytes.extend([LENGTH_64].into_iter().chain(length.to_be_bytes())),
         }
     }
 
-    fn time(&mut self, at_ms: i64) {
-        self.0.extend(at_ms.to_le_bytes());
+    pub fn time(&mut self, at_ms: i64) {
+        self.bytes.extend(at_ms.to_le_bytes());
     }
 
     fn id(&mut self, id: Id) {
@@ -139,7 +225,7 @@ impl Output {
     }
 
     fn raw_id(&mut self, id: Id) {
-        self.0.extend(u128::from(id).to_be_bytes());
+        self.bytes.extend(u128::from(id).to_be_bytes());
     }
 }
 

@@ -54,7 +54,7 @@ const OF_NOTHING: &str = "\
     total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
     total_net_repl_input_bytes:0\r\ntotal_net_repl_output_bytes:0\r\n\
     instantaneous_input_repl_kbps:0.00\r\ninstantaneous_output_repl_kbps:0.00\r\n\
-    migrate_cached_sockets:0\r\nslave_expires_tracked_keys:0\r\nactive_defrag_hits:0\r\n\
+    slave_expires_tracked_keys:0\r\nactive_defrag_hits:0\r\n\
     active_defrag_misses:0\r\nactive_defrag_key_hits:0\r\nactive_defrag_key_misses:0\r\n\
     total_active_defrag_time:0\r\ncurrent_active_defrag_time:0\r\n\
     unexpected_error_replies:0\r\n";
@@ -145,12 +145,15 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
 fn info_clients(context: &Context, sum: &Snapshot) -> String {
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
+         total_blocking_keys:{}\r\ntotal_blocking_keys_on_nokey:{}\r\n\
          pubsub_clients:{}\r\ncluster_connections:0\r\n\
          client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
          clients_in_timeout_table:{}\r\n",
         sum.clients,
         context.config.maxclients,
         sum.blocked,
+        sum.blocking_keys[0],
+        sum.blocking_keys[1],
         sum.pubsub_clients,
         sum.blocked_with_timeout
     )
@@ -190,7 +193,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
          expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
          total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
-         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\n\
+         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\nmigrate_cached_sockets:{}\r\n\
          total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
          client_query_buffer_limit_disconnections:{}\r\n\
          client_output_buffer_limit_disconnections:{}\r\n",
@@ -216,6 +219,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
         stats.gathered,
         stats.tunnelled_commands,
         stats.clients_evicted,
+        sum.migrate_sockets,
         stats.reads,
         stats.writes,
         stats.query_limits_hit,

@@ -7,7 +7,7 @@
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
-//! - [`nodes`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`].
+//! - [`nodes`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
 
 pub mod answers;
 pub mod client;
@@ -23,6 +23,7 @@ pub mod info;
 pub mod latency;
 pub mod lolwut;
 pub mod memory_command;
+pub mod migrate;
 pub mod nodes;
 pub mod pause;
 pub mod replication;

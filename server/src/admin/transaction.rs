@@ -7,7 +7,7 @@ use crate::clients::waiting_room::{Parked, WaitingRoom};
 use crate::connection::watched::WatchedKey;
 use crate::connection::{Connection, Transaction};
 use crate::context::Context;
-use crate::mesh::message::UnwatchedKey;
+use crate::mesh::message::{Message, UnwatchedKey};
 use crate::store::Store;
 
 pub(crate) const DISCARDED_BECAUSE: &str = "EXECABORT Transaction discarded because of: ";
@@ -50,6 +50,28 @@ pub(crate) fn watch(
         }
     }
     connection.reply_ok();
+}
+
+/// Ends watches, wherever their shards are.
+pub(crate) fn unwatch_keys(
+    context: &mut Context,
+    store: &mut Store,
+    waiting: &mut WaitingRoom,
+    keys: impl Iterator<Item = WatchedKey>,
+) {
+    let mut by_core = vec![Vec::new(); context.config.cores];
+    for watched in keys {
+        let shard = store.shards.shard_of(&watched.key);
+        let core = if store.shards.holds(shard) { context.id } else { context.homes[shard] };
+        by_core[usize::from(core)].push(watched);
+    }
+    for (core, keys) in by_core.into_iter().enumerate() {
+        match core as u16 {
+            own if own == context.id => on_unwatch(store, waiting, keys),
+            other if !keys.is_empty() => context.outbox.send(other, Message::Unwatch(keys)),
+            _ => {}
+        }
+    }
 }
 
 pub(crate) fn on_unwatch(store: &mut Store, waiting: &mut WaitingRoom, keys: Vec<UnwatchedKey>) {

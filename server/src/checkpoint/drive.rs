@@ -108,6 +108,13 @@ impl Checkpoints {
         group: Option<&Group>,
     ) -> bool {
         let Some(held) = store.shards.get_mut(usize::from(shard)) else { return false };
+        if self.stopping || self.space.is_short {
+            held.end_export(&context.settings.encoding);
+        }
+        held.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
+        if held.has_export() {
+            return false;
+        }
         if !held.effects.is_empty() {
             // Who waited for a release has gone on behind the turn's entries.
             return false;

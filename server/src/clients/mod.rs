@@ -2,9 +2,11 @@
 //!
 //! - [`table`]: their connections. [`ahead`]: a pipeline, read ahead. [`unread`]: output limits.
 //! - [`waiting_room`]: those that cannot go on. [`blocking`]: those of them that wait for keys.
+//! - [`migrations`]: those that wait for another server.
 
 pub mod ahead;
 pub mod blocking;
+pub mod migrations;
 pub mod table;
 pub mod unread;
 pub mod waiting_room;
@@ -27,6 +29,7 @@ pub struct Clients {
     pub runnable: VecDeque<ConnId>,
     /// The commands of the client that is served now.
     pub ahead: Ahead,
+    pub migrations: migrations::Migrations,
     last_client: u64,
 }
 

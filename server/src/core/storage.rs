@@ -187,6 +187,7 @@ impl Core {
             LogDone::LogPiece { order, bytes } => {
                 return replication.on_log_read(context, store, &order, bytes);
             }
+            LogDone::Exchanged(_) => unreachable!("it concerns no log"),
             LogDone::LookedUp { found, unknown } => {
                 return replication.on_looked_up(context, found, unknown);
             }
@@ -277,6 +278,8 @@ impl Core {
                 self.clients.connections.bytes(),
             );
             self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
+            self.store.end_stalled_exports(&self.context);
+            self.clients.migrations.close_idle(self.context.now.mono_ns);
             self.close_idle_clients();
             self.watch_silences();
             self.close_unread_clients();

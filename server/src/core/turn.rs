@@ -4,6 +4,7 @@
 use replication::buggify::{Point, is_taken};
 
 use super::Core;
+use crate::admin::migrate::on_exchanged;
 use crate::admin::transaction::on_unwatch;
 use crate::limits::MESH_WAITING_MAX;
 use crate::machine::io::{ConnId, Input, Machine, Now, Output, Port};
@@ -74,6 +75,9 @@ impl Machine for Core {
             Input::SentPart { conn } => self.clients.on_sent_part(&self.context, conn),
             Input::SendFailed { conn, .. } => self.on_send_failed(conn),
             Input::Mesh { message, .. } => self.on_message(message),
+            Input::Log(LogDone::Exchanged(exchange)) => {
+                on_exchanged(&mut self.context, &mut self.clients, &mut self.waiting, *exchange);
+            }
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }
@@ -268,6 +272,7 @@ impl Core {
         let next_deadline = waiting.next_deadline_ns();
         let idle = store.shards.held().all(|shard| !shard.has_volatile())
             && context.config.timeout_s == 0
+            && self.clients.migrations.socket_count() == 0
             && !self.watches_unread()
             && store
                 .log

@@ -175,7 +175,9 @@ impl Core {
         };
         match self.route(&needed) {
             Route::Here => self.run_here(connection, spec, args, &needed),
-            Route::Core { core, shard } if !exec && !spec.has(BLOCKING) => {
+            Route::Core { core, shard }
+                if matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING) =>
+            {
                 self.forward(connection, (core, shard), spec, args);
             }
             Route::Away(shard) => {

@@ -6,6 +6,7 @@ use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::log::LogWriter;
 
+use crate::admin::transaction::unwatch_keys;
 use crate::clients::ahead::{Ahead, Next, read_ahead};
 use crate::clients::unread::{UNAUTHENTICATED, is_over};
 use crate::config::output_limits::ClientClass;
@@ -323,6 +324,8 @@ impl Core {
         self.stop_waiting(&mut connection);
         self.unwatch_all(&mut connection);
         self.pubsub.forget_client(&mut self.context, &mut self.store.shards, &mut connection);
+        let migrating = self.clients.migrations.forget(conn);
+        unwatch_keys(&mut self.context, &mut self.store, &mut self.waiting, migrating);
         self.clients.connections.on_closed(&connection);
         self.context.outputs.push(Output::Close { conn });
     }

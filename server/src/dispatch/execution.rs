@@ -19,7 +19,7 @@ use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::{Protocol, Reply};
 use smallvec::SmallVec;
 
-use crate::admin::transaction::{DISCARDED_BECAUSE, on_unwatch, watched_keys_hold};
+use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_hold};
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::connection::replies::{Hold, Part};
@@ -476,21 +476,8 @@ impl Core {
     /// Ends all watches of a connection without asking whether the keys changed.
     pub(crate) fn unwatch_all(&mut self, connection: &mut Connection) {
         let Core { context, store, waiting, tunnels, .. } = self;
-        if connection.watched.is_empty() {
-            return tunnels.unwatch_upstream(context, waiting, connection);
-        }
-        let mut by_core = vec![Vec::new(); context.config.cores];
-        for watched in connection.watched.take() {
-            let shard = store.shards.shard_of(&watched.key);
-            let core = if store.shards.holds(shard) { context.id } else { context.homes[shard] };
-            by_core[usize::from(core)].push(watched);
-        }
-        for (core, keys) in by_core.into_iter().enumerate() {
-            match core as u16 {
-                own if own == context.id => on_unwatch(store, waiting, keys),
-                other if !keys.is_empty() => context.outbox.send(other, Message::Unwatch(keys)),
-                _ => {}
-            }
+        if !connection.watched.is_empty() {
+            unwatch_keys(context, store, waiting, connection.watched.take());
         }
         tunnels.unwatch_upstream(context, waiting, connection);
     }

@@ -5,11 +5,13 @@
 //! - [`admission`]: a command is checked and routed. [`tunnels`]: the same at a follower.
 //! - [`execution`]: it runs. [`server_commands`]: those that the server runs itself.
 //! - [`gathering`]: its shards are at other cores. [`waiting`]: it has waited, and goes on.
+//! - `migration`: MIGRATE, which waits for another server.
 
 pub mod admission;
 pub mod clients;
 pub mod execution;
 pub mod gathering;
+mod migration;
 pub mod server_commands;
 pub mod tunnels;
 pub mod waiting;

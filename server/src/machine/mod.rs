@@ -2,8 +2,10 @@
 //!
 //! - [`io`]: inputs and outputs. [`host`]: questions within a turn. [`acquaintances`]: known nodes.
 //! - [`line_rate`]: the bound on log lines that outsiders cause.
+//! - [`exchange`]: commands for another server.
 
 pub mod acquaintances;
+pub mod exchange;
 pub mod host;
 pub mod io;
 pub mod line_rate;

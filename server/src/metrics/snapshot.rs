@@ -21,6 +21,9 @@ pub struct Snapshot {
     pub clients: usize,
     pub blocked: usize,
     pub blocked_with_timeout: usize,
+    /// Keys with blocked clients, and those of them whose deletion ends a wait.
+    pub blocking_keys: [usize; 2],
+    pub migrate_sockets: usize,
     pub pubsub_clients: usize,
     /// Keys in the tracking tables, and pairs of a key and a reader.
     pub tracked: (usize, usize),
@@ -92,6 +95,8 @@ impl Snapshot {
         self.tracked = (self.tracked.0 + other.tracked.0, self.tracked.1 + other.tracked.1);
         self.blocked += other.blocked;
         self.blocked_with_timeout += other.blocked_with_timeout;
+        self.blocking_keys = [0, 1].map(|at| self.blocking_keys[at] + other.blocking_keys[at]);
+        self.migrate_sockets += other.migrate_sockets;
         self.pubsub_clients += other.pubsub_clients;
         self.log_records += other.log_records;
         self.log_durable += other.log_durable;

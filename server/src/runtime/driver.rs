@@ -371,9 +371,6 @@ impl<M: Drives> Driver<M> {
                     self.mesh.send(usize::from(to), Packet::Message(message));
                 }
                 Output::Log(operation) => {
-                    let Some(files) = &mut self.files else {
-                        unreachable!("a machine without a log has no log operations");
-                    };
                     let operation = match M::into_operation(operation) {
                         Operation::Job(job) => {
                             let now_ns = timer::monotonic_ns();
@@ -381,6 +378,9 @@ impl<M: Drives> Driver<M> {
                             continue;
                         }
                         operation => operation,
+                    };
+                    let Some(files) = &mut self.files else {
+                        unreachable!("a machine without a log has no log operations");
                     };
                     self.done.extend(files.start(&mut self.ring, operation)?);
                 }

@@ -99,11 +99,15 @@ pub const FILE_OPERATIONS_MAX: usize = 64;
 /// more the longest open one that nothing uses is closed; it is opened again when it is needed.
 pub const OPEN_SEGMENTS_MAX: usize = 8;
 
+/// Connections of a core to the targets of MIGRATE. Each takes a descriptor, and a thread while it
+/// is in use. Further commands wait in line.
+pub const MIGRATE_SOCKETS_MAX: usize = 4;
+
 /// Descriptors beside the clients': each core has a ring (or epoll and the eventfd of its threads),
-/// an eventfd, a listener, two directories, a segment in preparation, a side file (8) and open
-/// segments, the process some 32 (as Redis reserves).
+/// an eventfd, a listener, two directories, a segment in preparation, a side file (8), open
+/// segments and the sockets of MIGRATE, the process some 32 (as Redis reserves).
 pub const DESCRIPTORS_PROCESS: u64 = 32;
-pub const DESCRIPTORS_CORE: u64 = 8 + OPEN_SEGMENTS_MAX as u64;
+pub const DESCRIPTORS_CORE: u64 = 8 + (OPEN_SEGMENTS_MAX + MIGRATE_SOCKETS_MAX) as u64;
 
 /// Descriptors for links and connects a core, where there is a port for other nodes: links to some
 /// eight nodes with eight times as many cores, or more nodes of the same size.

@@ -25,7 +25,7 @@
 //! - [`log_output`]: log lines, which can be lost.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: which segments a start must find. [`disk`]: blocking reads at start, locks.
-//!   [`jobs`]: what blocks for long.
+//!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server.
 //!
 //! Invariant: an operation owns its buffer until its completion has been collected; a ring is
 //! closed
@@ -43,6 +43,7 @@ pub mod disk;
 mod driver;
 mod epoll;
 pub mod error;
+pub mod exchange;
 pub mod file;
 pub mod host;
 pub mod jobs;

@@ -14,6 +14,7 @@ use replication::log::{BlockBuffer, LogOperation};
 use replication::version::Versions;
 
 use super::identity::Identity;
+use crate::machine::exchange::Exchange;
 use crate::machine::io::OsError;
 
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub enum StorageOperation {
     ReadLog(Box<LogPieceOrder>),
     /// Look up names; one at a time.
     LookUp(Box<LookUpOrder>),
+    /// Talk to the target of a MIGRATE.
+    Exchange(Box<Exchange>),
 }
 
 /// How a log operation ended.
@@ -69,6 +72,7 @@ pub enum LogDone {
         order: Box<LogPieceOrder>,
         bytes: Result<Vec<u8>, String>,
     },
+    Exchanged(Box<Exchange>),
     /// Names were looked up: where they lead, and those that have no address.
     LookedUp {
         found: Vec<SocketAddr>,

@@ -11,6 +11,7 @@ pub struct Figures {
     pub stats: ShardStats,
     pub effect_bytes: u64,
     pub unfreed: usize,
+    pub blocking_keys: [usize; 2],
     /// Keys, keys with an expiry, and what the table takes, a database each.
     pub databases: [(usize, usize, u64); DATABASE_COUNT],
 }
@@ -25,6 +26,7 @@ impl Figures {
             stats: shard.stats,
             effect_bytes: shard.effects.memory_bytes() as u64,
             unfreed: shard.unfreed(),
+            blocking_keys: shard.waiters.key_counts(),
             databases: std::array::from_fn(database),
         }
     }

@@ -95,6 +95,17 @@ impl Store {
         }
     }
 
+    /// As `Waiters::key_counts`, over the shards of this core.
+    pub(crate) fn blocking_keys(&self, context: &Context) -> [usize; 2] {
+        [0, 1].map(|at| self.figures(context).map(|shard| shard.blocking_keys[at]).sum())
+    }
+
+    pub(crate) fn end_stalled_exports(&mut self, context: &Context) {
+        for shard in self.shards.held_mut() {
+            shard.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
+        }
+    }
+
     pub(super) fn bury(&mut self, context: &Context, mut shard: Box<Shard>) {
         shard.bury(&context.settings.encoding);
         self.graves.push(shard);

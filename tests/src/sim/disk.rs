@@ -212,6 +212,7 @@ impl Disk {
             StorageOperation::ReadPiece(order) => UnderWay::ReadPiece(order),
             StorageOperation::VerifyCheckpoint(order) => UnderWay::Verify(order),
             StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
+            StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),
         };
         self.under_way.insert((core, self.last_operation), under_way);

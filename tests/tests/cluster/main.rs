@@ -4,6 +4,7 @@
 mod catchup;
 mod copies;
 mod discovery;
+mod exports;
 mod failover;
 mod handover;
 mod members;

@@ -10,9 +10,9 @@ use tests::harness::cases::check;
 use tests::harness::server::binary;
 use tests::harness::{Server, Value};
 
-/// Open files, and what of them is not for clients: 32, and 16 for each core.
+/// Open files, and what of them is not for clients: 32, and 20 for each core.
 const LIMIT: usize = 120;
-const RESERVED: [usize; 2] = [48, 64];
+const RESERVED: [usize; 2] = [52, 72];
 
 fn limited() -> Command {
     let mut command = Command::new("sh");

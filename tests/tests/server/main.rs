@@ -13,6 +13,7 @@ mod descriptors;
 mod faults;
 mod limits;
 mod memory;
+mod migrate;
 mod notifications;
 mod processes;
 mod protocol;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use tools::ctl::{import, log, nodes, status, token, verify};
+use tools::ctl::{export, import, log, nodes, status, token, verify};
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]
@@ -32,6 +32,13 @@ enum Action {
     Import {
         #[command(flatten)]
         options: import::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Write one instant of a running server's data to an RDB file
+    Export {
+        #[command(flatten)]
+        options: export::Options,
         #[command(flatten)]
         at: At,
     },
@@ -168,6 +175,9 @@ fn main() -> ExitCode {
         }),
         Action::Import { options, at } => {
             at.server().and_then(|server| import::import(&options, &server, &mut out))
+        }
+        Action::Export { options, at } => {
+            at.server().and_then(|server| export::export(&options, &server, &mut out))
         }
         Action::Ready(at) => at.server().and_then(|server| status::ready(&server, &mut out)),
         Action::Init(at) => at.server().and_then(|server| nodes::init(&server, &mut out)),

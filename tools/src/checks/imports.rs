@@ -35,7 +35,7 @@ const ARROWS: &[(&str, &str)] = &[
         "checkpoint config connection context links mesh metrics storage::identity::Identity \
          storage::orders store",
     ),
-    ("clients", "config connection context mesh metrics resp store"),
+    ("clients", "config connection context mesh metrics resp storage::orders store"),
     ("crossing", "clients connection context mesh"),
     ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
     ("tunnel", "clients connection context replica"),

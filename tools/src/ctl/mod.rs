@@ -3,12 +3,13 @@
 //! - [`log`]: prints what lies in segments. [`verify`]: says whether a directory is sound.
 //! - [`effects`]: effects as a person reads them.
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
-//! - [`import`]: an RDB file into a running server.
+//! - [`import`]: an RDB file into a running server. [`export`]: the way back.
 //! - [`owner`]: root writes as the user whose directory it is.
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
 
 pub mod cluster;
 pub mod effects;
+pub mod export;
 pub mod import;
 pub mod log;
 pub mod nodes;

@@ -24,6 +24,7 @@ mod stream;
 mod string;
 pub mod syntax;
 mod transaction;
+mod transfer;
 mod zset;
 mod zset_range;
 
@@ -52,6 +53,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     zset::COMMANDS,
     zset_range::COMMANDS,
     stream::COMMANDS,
+    transfer::COMMANDS,
     server::COMMANDS,
     transaction::COMMANDS,
     pubsub::COMMANDS,

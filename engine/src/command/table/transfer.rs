@@ -1,0 +1,29 @@
+//! Rows of the command table: data on its way out.
+
+use super::row::commands;
+use crate::command::call::ServerCommand::Migrate;
+use crate::command::export;
+
+commands! {
+    "exportbegin" "" {
+        summary: "Fixes the instant of an export.",
+        group: "server", since: "7.2.4", cost: "O(N), N the number of shards",
+        arity: 1, flags: [READONLY ADMIN NOSCRIPT NO_MULTI ALL_SHARDS], acl: [], keys: [],
+        run: Engine(export::begin), place: Primary,
+    }
+    "exportread" "shard:int id:int reads:int" {
+        summary: "Returns the next bytes of a shard's export.",
+        group: "server", since: "7.2.4", cost: "O(1)",
+        arity: 4, flags: [READONLY ADMIN NOSCRIPT NO_MULTI SHARD_CURSOR], acl: [], keys: [],
+        run: Engine(export::read), place: Primary,
+    }
+    "migrate" "host port:int key destination-db:int timeout:int [COPY] [REPLACE] [AUTH \
+               auth\"password\" | AUTH2 (username password):auth2]:authentication [KEYS \
+               keys:key\"key\"@1...]" {
+        summary: "Moves keys to another server.",
+        group: "generic", since: "2.6.0", cost: "O(N), N the size of the values",
+        arity: -6, flags: [WRITE NOSCRIPT NO_MULTI], acl: [KEYSPACE DANGEROUS],
+        keys: [one(3) [RW ACCESS DELETE], behind("KEYS", -2) [RW ACCESS DELETE INCOMPLETE]],
+        run: Server(Migrate), place: Primary, frees: Something, tips: ["nondeterministic_output"],
+    }
+}

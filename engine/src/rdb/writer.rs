@@ -1,0 +1,89 @@
+//! The writer of an RDB file. Keys may come in any order of databases.
+
+use crc::{Digest, Table};
+
+use super::file::{DATABASE, END, EXPIRY_MS, PROPERTY, TABLE_SIZES};
+use super::write::{Format, Output};
+use super::{CHECKSUM, VALKEY_9};
+use crate::checkpoint::Contents;
+use crate::checkpoint::record::Head;
+use crate::keyspace::ValueRef;
+
+pub struct FileWriter {
+    out: Output,
+    digest: Digest<'static, u64, Table<16>>,
+    /// The sizes of the databases that have no key in the file yet.
+    unannounced: Contents,
+    db: Option<u16>,
+    pub counts: Counts,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Counts {
+    pub written: u64,
+    /// Keys whose time was over.
+    pub expired: u64,
+    /// Keys with parts that the format cannot hold.
+    pub without_field_deadlines: u64,
+    pub without_idempotent_ids: u64,
+}
+
+impl FileWriter {
+    /// Keys and fields that have expired at `now_ms` are left out.
+    pub fn new(format: Format, now_ms: i64, contents: Contents) -> FileWriter {
+        let header = match format.version() {
+            VALKEY_9 => format!("VALKEY{VALKEY_9:03}"),
+            version => format!("REDIS{version:04}"),
+        };
+        let mut out = Output { bytes: header.into_bytes(), format, now_ms };
+        out.kind(PROPERTY).string(b"ctime");
+        out.string((now_ms / 1000).to_string().as_bytes());
+        let (digest, counts) = (CHECKSUM.digest(), Counts::default());
+        FileWriter { out, digest, unannounced: contents, db: None, counts }
+    }
+
+    pub fn add(&mut self, head: Head<'_>, value: ValueRef<'_>) {
+        let FileWriter { out, counts, .. } = self;
+        if head.expires_at_ms.is_some_and(|at_ms| out.now_ms > at_ms)
+            || matches!(value, ValueRef::ExpiringHash(hash) if hash.live(out.now_ms).is_empty())
+        {
+            return counts.expired += 1;
+        }
+        counts.written += 1;
+        match value {
+            ValueRef::ExpiringHash(hash) if out.format == Format::Redis72 => {
+                counts.without_field_deadlines += u64::from(hash.earliest().is_some());
+            }
+            ValueRef::Stream(stream) if out.format != Format::Redis86 => {
+                counts.without_idempotent_ids += u64::from(stream.idempotence().is_some());
+            }
+            _ => {}
+        }
+        if self.db.replace(head.db) != Some(head.db) {
+            out.kind(DATABASE).length(head.db.into());
+            let size = self.unannounced.keys.get_mut(usize::from(head.db)).map(std::mem::take);
+            if let Some(key_count @ 1..) = size {
+                out.kind(TABLE_SIZES).length(key_count);
+                out.length(0);
+            }
+        }
+        if let Some(at_ms) = head.expires_at_ms {
+            out.kind(EXPIRY_MS).time(at_ms);
+        }
+        out.value(Some(head.key), value);
+    }
+
+    /// The bytes since the last call.
+    pub fn take(&mut self) -> Vec<u8> {
+        self.digest.update(&self.out.bytes);
+        std::mem::take(&mut self.out.bytes)
+    }
+
+    /// The last bytes of the file.
+    pub fn finish(mut self) -> Vec<u8> {
+        self.out.kind(END);
+        let mut bytes = self.take();
+        bytes.extend(self.digest.finalize().to_le_bytes());
+        bytes
+    }
+}

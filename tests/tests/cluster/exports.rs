@@ -1,0 +1,84 @@
+//! Data into a cluster and out of it, through a follower: import, export and MIGRATE.
+
+use std::ffi::OsStr;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tests::harness::cluster::Cluster;
+use tests::harness::server::ctl;
+use tests::harness::{Client, Server, Value};
+
+const FLAGS: [&str; 4] = ["--cores", "2", "--enable-debug-command", "yes"];
+
+#[track_caller]
+fn transfer(words: &str, file: &Path, at: SocketAddr) -> String {
+    let line = format!("{words} --at {at} {}", file.display());
+    let (is_done, said) = ctl(&line.split(' ').map(OsStr::new).collect::<Vec<_>>()).unwrap();
+    assert!(is_done, "{said}");
+    said
+}
+
+/// Returns the last reply.
+#[track_caller]
+fn run(client: &mut Client, script: &str) -> String {
+    let replies: Vec<_> = script.split("; ").map(|line| client.run(line).unwrap()).collect();
+    assert!(!replies.iter().any(|reply| matches!(reply, Value::Error(_))), "{replies:?}");
+    replies.last().unwrap().flat()
+}
+
+#[test]
+fn all_types_go_into_a_cluster_and_come_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(&directory.path().join("data"), &FLAGS).unwrap();
+    let (client, file) = (&mut server.client().unwrap(), &directory.path().join("dump.rdb"));
+    let many: String = (0..4000).map(|number| format!(" {number} m{number}")).collect();
+    run(client, &format!("RPUSH l{many}; SADD s{many}; ZADD z{many}; HSET h{many}; MSET{many}"));
+    run(client, &format!("HSET wide f {}; SETBIT bits 9000000 1", "x".repeat(1_200_000)));
+    run(client, "HEXPIRE h 9000 FIELDS 2 1 7; SELECT 5; SET t v EX 9000; PFADD p a");
+    run(client, "XADD x IDMP p 1 * f v; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >");
+    let expected = run(client, "DEBUG DIGEST");
+    let cluster = Cluster::start_steady(3).unwrap();
+    let follower = cluster.addresses()[(cluster.leader().unwrap() + 1) % 3];
+    transfer("export --format redis-8.6", file, server.address());
+    cluster.ask("FLUSHALL").unwrap();
+    transfer("import", file, follower);
+    assert!(transfer("export --format redis-8.6", file, follower).contains("exported 4009 keys"));
+    run(client, "FLUSHALL");
+    transfer("import", file, server.address());
+    let migrate = format!("MIGRATE 127.0.0.1 {} l 0 60000 REPLACE", server.address().port());
+    assert_eq!(run(&mut Client::connect(follower).unwrap(), &(migrate + "; EXISTS l")), "0");
+    assert_eq!(run(client, "DEBUG DIGEST"), expected);
+
+    for (format, keeps) in [("redis-7.4", true), ("valkey-9", true), ("redis-7.2", false)] {
+        let said = transfer(&format!("export --format {format}"), file, server.address());
+        assert!(said.contains("1 hashes lack") != keeps, "{said}");
+        transfer("import --replace", file, server.address());
+        assert_eq!(run(client, "SELECT 0; HTTL h FIELDS 1 7") != "-1", keeps);
+    }
+}
+
+#[test]
+fn an_export_among_writes_and_checkpoints_is_one_instant() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(&directory.path().join("data"), &FLAGS).unwrap();
+    let (client, file) = (&mut server.client().unwrap(), &directory.path().join("dump.rdb"));
+    let write = |round: u32| (0..64).map(|key| format!(" {key} {round}")).collect::<String>();
+    let filler: String = (0..2000).map(|key| format!(" filler{key} {key:0500}")).collect();
+    run(client, &format!("MSET{filler}{}", write(0)));
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for round in (1..20_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                run(client, &format!("MSET{}; BGSAVE", write(round)));
+            }
+        });
+        transfer("export --rate 4", file, server.address());
+        is_over.store(true, Ordering::Relaxed);
+    });
+    run(client, "FLUSHALL; SAVE");
+    transfer("import", file, server.address());
+    let round = run(client, "GET 0");
+    (1..64).for_each(|key| assert_eq!(run(client, &format!("GET {key}")), round));
+    assert_eq!(run(client, "DBSIZE"), "2064");
+}

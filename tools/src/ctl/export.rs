@@ -1,0 +1,191 @@
+//! `quoring-ctl export`: one instant of a running server as an RDB file.
+//!
+//! The server sends its shards as the blocks of checkpoints. This program turns them into RDB, so
+//! the server's cores do not. The file gets its name only when it is whole and on stable storage.
+
+mod session;
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use engine::checkpoint::{Contents, values::Values};
+use engine::hash::Hasher64;
+use engine::number::parse_i64;
+use engine::rdb::Format;
+use engine::rdb::writer::{Counts, FileWriter};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::status::Server;
+use session::{Refusal, Session};
+
+/// Well below the time for which a server keeps new checkpoints away.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Each read is a slice of work, and all may fall into one turn of one core.
+const UNANSWERED_READS_MAX: usize = 2;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// The RDB file to write; an existing one is replaced at the end
+    file: PathBuf,
+    /// The oldest server that is to load it: redis-7.2 (also Valkey); redis-7.4 or valkey-9, with
+    /// the expiry times of hash fields; redis-8.6, with those and the idempotent ids of streams
+    #[arg(long, default_value = "redis-7.2", value_parser = parse_format)]
+    format: Format,
+    /// Fetch at most so many megabytes a second
+    #[arg(long, value_name = "MB")]
+    rate: Option<NonZeroU32>,
+}
+
+/// The instant that the server holds.
+struct Begun {
+    id: String,
+    at_ms: i64,
+    shard_count: usize,
+    contents: Contents,
+}
+
+/// A shard that is not fetched to its end.
+struct Fetch {
+    shard: usize,
+    read_count: u64,
+    block: Vec<u8>,
+    values: Values,
+}
+
+pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let name = options.file.display();
+    let path = options.file.canonicalize().or_else(|_| std::path::absolute(&options.file))?;
+    ensure!(!path.exists() || path.is_file(), "{name} is no regular file");
+    let folder = path.parent().unwrap_or(Path::new("/"));
+    let mut draft = tempfile::Builder::new()
+        .prefix("export-")
+        .suffix(".partial")
+        .tempfile_in(folder)
+        .with_context(|| format!("cannot write {name}"))?;
+    // Flattened, since a broken pipe to the server must not pass for one of standard output.
+    let counts = write(options, server, draft.as_file_mut())
+        .map_err(|error| anyhow!("{error:#}; {name} was not written"))?;
+    draft.persist(&path)?;
+    File::open(folder)?.sync_all()?;
+    writeln!(out, "exported {} keys to {name}", counts.written)?;
+    for (count, loss) in [
+        (counts.without_field_deadlines, "hashes lack the expiry times of their fields"),
+        (counts.without_idempotent_ids, "streams lack their idempotent ids"),
+    ] {
+        if count > 0 {
+            writeln!(out, "warning: {count} {loss}; see --format")?;
+        }
+    }
+    Ok(true)
+}
+
+fn parse_format(name: &str) -> Result<Format> {
+    Ok(match name {
+        "redis-7.2" => Format::Redis72,
+        "redis-7.4" => Format::Redis74,
+        "redis-8.6" => Format::Redis86,
+        "valkey-9" => Format::Valkey9,
+        _ => bail!("the formats are redis-7.2, redis-7.4, redis-8.6 and valkey-9"),
+    })
+}
+
+fn write(options: &Options, server: &Server, file: &mut File) -> Result<Counts> {
+    let mut session = Session::open(server)?;
+    let begun = begin(&mut session)?;
+    let key_count = begun.contents.keys.iter().sum();
+    let style = ProgressStyle::with_template("exporting {wide_bar} {pos}/{len} keys {eta}")?;
+    let bar = ProgressBar::new(key_count).with_style(style);
+    let mut writer = FileWriter::new(options.format, begun.at_ms, begun.contents.clone());
+    fetch(&mut session, &begun, options.rate, |values, block| {
+        let read = values.read(block, |head, value| writer.add(head, value));
+        read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
+        bar.set_position(writer.counts.written);
+        Ok(file.write_all(&writer.take())?)
+    })?;
+    let counts = writer.counts;
+    ensure!(counts.written + counts.expired == key_count, "the server announced other keys");
+    file.write_all(&writer.finish())?;
+    file.sync_all()?;
+    Ok(counts)
+}
+
+/// Waits until no checkpoint and no other export is under way.
+fn begin(session: &mut Session) -> Result<Begun> {
+    let mut told = String::new();
+    let words = loop {
+        session.send(&["EXPORTBEGIN"])?;
+        let error = match session.read() {
+            Ok(words) => break words,
+            Err(error) => error,
+        };
+        let refusal = error.downcast_ref::<Refusal>();
+        let Some(why) = refusal.and_then(|it| it.0.strip_prefix("TRYAGAIN ")) else {
+            return Err(error);
+        };
+        if std::mem::replace(&mut told, why.into()) != why {
+            eprintln!("waiting: {why}");
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    };
+    let [id, at_ms, shards @ ..] = &words[..] else { bail!(session::UNEXPECTED) };
+    let mut contents = Contents::default();
+    for shard in shards {
+        let keys = Contents::decode(shard)?.keys;
+        contents.keys.iter_mut().zip(keys).for_each(|(sum, more)| *sum += more);
+    }
+    let at_ms = parse_i64(at_ms).context(session::UNEXPECTED)?;
+    Ok(Begun { id: String::from_utf8(id.clone())?, at_ms, shard_count: shards.len(), contents })
+}
+
+/// Reads the shards in turn: the writes to each force out blocks, which wait in the server.
+fn fetch(
+    session: &mut Session,
+    begun: &Begun,
+    megabytes_per_second: Option<NonZeroU32>,
+    mut on_block: impl FnMut(&mut Values, &[u8]) -> Result<()>,
+) -> Result<()> {
+    let hasher = Hasher64::new([0, 1, 2, 3].map(|seed| RandomState::new().hash_one(seed)));
+    let start = |shard| {
+        let values = Values::new(hasher.clone());
+        Fetch { shard, read_count: 0, block: Vec::new(), values }
+    };
+    let mut line: VecDeque<_> = (0..begun.shard_count).map(start).collect();
+    let mut unanswered = 0;
+    loop {
+        let asked_at = Instant::now();
+        for Fetch { shard, read_count, .. } in
+            line.iter().take(UNANSWERED_READS_MAX).skip(unanswered)
+        {
+            session.send(&[
+                "EXPORTREAD",
+                &shard.to_string(),
+                &begun.id,
+                &read_count.to_string(),
+            ])?;
+            unanswered += 1;
+        }
+        let Some(mut next) = line.pop_front() else { return Ok(()) };
+        let [state, bytes] = &mut session.read()?[..] else { bail!(session::UNEXPECTED) };
+        unanswered -= 1;
+        next.read_count += 1;
+        next.block.extend_from_slice(bytes);
+        match &state[..] {
+            b"part" => {}
+            b"block" => on_block(&mut next.values, &std::mem::take(&mut next.block))?,
+            b"end" => continue,
+            _ => bail!(session::UNEXPECTED),
+        }
+        line.push_back(next);
+        if let Some(rate) = megabytes_per_second {
+            let due = Duration::from_micros(bytes.len() as u64) / rate.get();
+            std::thread::sleep(due.saturating_sub(asked_at.elapsed()));
+        }
+    }
+}

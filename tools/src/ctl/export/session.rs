@@ -1,0 +1,76 @@
+//! The connection of an export. Its replies are statuses, errors and arrays of strings.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use engine::reply::{Protocol, Reply};
+
+use crate::ctl::status::Server;
+
+pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
+
+/// A server may hold commands back while it makes room in its log.
+const ANSWER_WAIT: Duration = Duration::from_secs(120);
+const LINE_BYTES_MAX: u64 = 4096;
+
+pub struct Session(BufReader<TcpStream>);
+
+/// An error reply.
+#[derive(Debug)]
+pub struct Refusal(pub String);
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the server says: {}", self.0)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl Session {
+    pub fn open(Server { host, port, password }: &Server) -> Result<Session> {
+        let stream = TcpStream::connect((host.as_str(), *port))
+            .with_context(|| format!("cannot connect to {host}:{port}"))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(ANSWER_WAIT))?;
+        let mut session = Session(BufReader::new(stream));
+        if let Some(password) = password {
+            session.send(&["AUTH", password])?;
+            session.read_line('+')?;
+        }
+        Ok(session)
+    }
+
+    pub fn send(&mut self, words: &[&str]) -> Result<()> {
+        let mut bytes = Vec::new();
+        let mut command = Reply::new(&mut bytes, Protocol::Resp2);
+        command.array(words.len());
+        words.iter().for_each(|word| command.bulk(word.as_bytes()));
+        self.0.get_mut().write_all(&bytes).context("sending to the server")
+    }
+
+    pub fn read(&mut self) -> Result<Vec<Vec<u8>>> {
+        (0..self.read_line('*')?.parse::<u32>()?).map(|_| self.read_string()).collect()
+    }
+
+    fn read_string(&mut self) -> Result<Vec<u8>> {
+        let len = self.read_line('$')?.parse::<u32>()? as usize;
+        let mut bytes = vec![0; len + 2];
+        self.0.read_exact(&mut bytes).context("the reply broke off")?;
+        bytes.truncate(len);
+        Ok(bytes)
+    }
+
+    /// The rest of a line that begins with `kind`.
+    fn read_line(&mut self, kind: char) -> Result<String> {
+        let mut line = String::new();
+        let read = self.0.by_ref().take(LINE_BYTES_MAX).read_line(&mut line);
+        ensure!(read.context("no answer")? > 0, "the server closed the connection");
+        if let Some(text) = line.trim_end().strip_prefix('-') {
+            bail!(Refusal(text.into()));
+        }
+        Ok(line.trim_end().strip_prefix(kind).context(UNEXPECTED)?.into())
+    }
+}
