@@ -93,6 +93,8 @@ pub enum Fault {
     HandoverUndrained,
     /// A follower deletes keys whose time is over by its own clock.
     FollowerExpires,
+    /// A slice of expiry leaves no effects.
+    ExpiryUnlogged,
     /// A leader answers before a majority has what it tells.
     AnswersUncommitted,
     /// What is published is heard before what its client wrote is released.
@@ -272,7 +274,7 @@ impl Fault {
     ];
 
     /// Of nodes with replicas.
-    pub const OF_CLUSTERS: [Fault; 37] = [
+    pub const OF_CLUSTERS: [Fault; 38] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LeaseForEver,
         Fault::AnswersUncommitted,
@@ -295,6 +297,7 @@ impl Fault {
         Fault::CheckpointUnsynced,
         Fault::HandoverUndrained,
         Fault::FollowerExpires,
+        Fault::ExpiryUnlogged,
         Fault::SendsOnlyServing,
         Fault::PiecesMixed,
         Fault::FirstEntryIgnored,

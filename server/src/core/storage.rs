@@ -333,8 +333,12 @@ impl Core {
     /// The same in one shard that is here. Returns what is left of the budget.
     pub(super) fn expire_shard(&mut self, shard: u16, mut budget: usize) -> usize {
         let Some(held) = self.store.shards.get_mut(usize::from(shard)) else { return budget };
+        let forgets = is_planted(Fault::ExpiryUnlogged) && held.effects.is_empty();
         for db in 0..DATABASE_COUNT as u16 {
             budget -= held.expire_slice(db, self.context.now.unix_ms, budget).min(budget);
+        }
+        if forgets {
+            held.effects.clear();
         }
         let changed = !held.effects.is_empty();
         if changed && self.context.is_home(usize::from(shard)) {

@@ -10,7 +10,8 @@ use tests::fuzz::{Amount, FUZZERS, run};
 #[derive(Parser)]
 #[command(name = "fuzz")]
 struct Flags {
-    /// resp: what clients send; recovery: logs after crashes and damage; restore, rdb-file: RDB
+    /// resp: what clients send; recovery: logs after crashes and damage; restore, rdb-file: RDB;
+    /// streams: their commands
     fuzzer: String,
     /// How long to go on
     #[arg(long, default_value_t = 60, conflicts_with = "cases")]

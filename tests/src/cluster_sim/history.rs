@@ -77,6 +77,7 @@ enum Key {
     Ending(u64),
     Pair(u64),
     Counter(u64),
+    Tally,
     List(u64),
 }
 
@@ -268,7 +269,7 @@ impl History {
         for (key, records) in by_key {
             let verdict = match key {
                 Key::Register(_) | Key::Ending(_) | Key::Pair(_) => check_register(&records),
-                Key::Counter(_) | Key::List(_) => check_growth(&records),
+                Key::Counter(_) | Key::Tally | Key::List(_) => check_growth(&records),
             };
             verdict.map_err(|what| format!("{key:?}: {what}"))?;
         }
@@ -288,6 +289,7 @@ fn key_of(operation: &Operation) -> Option<Key> {
             Key::List(key)
         }
         Operation::SetPair { key, .. } | Operation::GetPair { key, .. } => Key::Pair(key),
+        Operation::Tally { .. } => Key::Tally,
         Operation::Wait { .. } | Operation::Transaction(_) => return None,
     })
 }

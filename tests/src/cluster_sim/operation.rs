@@ -6,6 +6,7 @@ use super::history::Seen;
 use super::transaction::Transaction;
 use crate::harness::client::encode;
 use crate::sim::client::Reply;
+use crate::sim::tally;
 
 pub const REGISTERS: u64 = 3;
 pub const COUNTERS: u64 = 2;
@@ -72,6 +73,10 @@ pub enum Operation {
     GetWhile {
         key: u64,
     },
+    /// A step of the counter that all newer types keep.
+    Tally {
+        value: u64,
+    },
     /// Several keys at once.
     Transaction(Transaction),
 }
@@ -108,6 +113,7 @@ impl Operation {
             | Operation::Increment { .. }
             | Operation::WatchIncrement { .. }
             | Operation::Push { .. }
+            | Operation::Tally { .. }
             | Operation::Tell { .. }
             | Operation::SetFor { .. }
             | Operation::SetPair { .. } => true,
@@ -145,6 +151,7 @@ impl Operation {
             Operation::Wait { nodes, timeout_ms } => format!("WAIT {nodes} {timeout_ms}"),
             Operation::SetFor { key, value, ms } => format!("SET ending{key} {value} PX {ms}"),
             Operation::GetWhile { key } => format!("GET ending{key}"),
+            Operation::Tally { value } => tally::commands(value).join(";"),
             Operation::Transaction(transaction) => transaction.words(),
         };
         let command = |words: &str| encode(&words.split(' ').collect::<Vec<_>>());
@@ -157,6 +164,7 @@ impl Operation {
             Operation::SetPair { transaction: true, .. }
             | Operation::Tell { transaction: true, .. }
             | Operation::GetPair { transaction: true, .. } => 4,
+            Operation::Tally { .. } => tally::REPLY_COUNT,
             Operation::WatchIncrement { .. } => 5,
             Operation::Transaction(transaction) => transaction.reply_count(),
             _ => 1,
@@ -214,6 +222,7 @@ impl Operation {
             (Operation::WatchIncrement { .. }, Reply::Many(parts)) if parts.len() == 1 => {
                 Ok(Seen::Length(value(before)?.unwrap_or(0) + 1))
             }
+            (Operation::Tally { .. }, _) => tally::count(reply).map(Seen::Length),
             (Operation::Count { .. }, _) => Ok(Seen::Length(value(reply)?.unwrap_or(0))),
             (Operation::Range { .. }, Reply::Many(items)) => {
                 let elements = items.iter().map(|item| value(item)?.ok_or("no element".into()));

@@ -33,6 +33,8 @@ pub struct Plan {
     pub tells: bool,
     /// Further clients cache values and subscribe to notifications.
     pub caches: bool,
+    /// Clients count in the newer types, unless older programs take part.
+    pub tallies: bool,
     /// Clients say now and then that they ask no more, and wait for their answers.
     pub ends: bool,
     /// Of a hundred operations of clients that are no readers, so many are of several keys.
@@ -78,6 +80,11 @@ impl Plan {
     /// Whether a seed has clients that end their side before they are answered: as above.
     pub fn ends_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0E2D_0F51_DE00).below(2) == 0
+    }
+
+    /// Whether a seed has the newer types: as above.
+    pub fn tallies_of(seed: u64) -> bool {
+        Rng::new(seed ^ 0x007A_111E_5000).below(2) == 0
     }
 
     /// Whether a seed's cluster has a token: as above.

@@ -31,6 +31,7 @@ planted! {
     versions_unchecked VersionsUnchecked 83
     checkpoint_unsynced CheckpointUnsynced 0
     handover_undrained HandoverUndrained 285
+    expiry_unlogged ExpiryUnlogged 0
     follower_expires FollowerExpires 0
     sends_only_serving SendsOnlyServing 22
     pieces_mixed PiecesMixed 637
@@ -81,6 +82,7 @@ pub fn plan(seed: u64) -> Plan {
         ending_keys: false,
         tells: false,
         caches: false,
+        tallies: false,
         ends: false,
         transactions_percent: 0,
         forgetful: false,
@@ -176,6 +178,8 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
             let only = Some(Trouble::PauseInTurn);
             Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..usual }
         }
+        // Only fields of hashes expire.
+        Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },
         _ => Plan { forgetful: false, ..usual },
     }
 }

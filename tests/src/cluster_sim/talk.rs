@@ -62,6 +62,11 @@ impl World {
                         Operation::GetPair { key, .. } if reader && self.plan.shards > 1 => {
                             Operation::Get { key }
                         }
+                        Operation::Increment { .. } | Operation::WatchIncrement { key: 0 }
+                            if self.plan.tallies && !self.plan.upgrades =>
+                        {
+                            Operation::Tally { value: self.last_value }
+                        }
                         operation => several.map_or(operation, Operation::Transaction),
                     }
                 }

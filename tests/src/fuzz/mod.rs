@@ -2,11 +2,12 @@
 //! on the one before, so a case's seed is all that is needed to repeat it.
 //!
 //! - [`resp`]: the parser of what clients send. [`recovery`]: the recovery of a core's log.
-//! - [`rdb`]: payloads of RESTORE, and RDB files.
+//! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 
 pub mod rdb;
 pub mod recovery;
 pub mod resp;
+pub mod streams;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -26,6 +27,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "recovery", case: recovery::case },
     Fuzzer { name: "restore", case: rdb::restore_case },
     Fuzzer { name: "rdb-file", case: rdb::file_case },
+    Fuzzer { name: "streams", case: streams::case },
 ];
 
 /// How much to run.

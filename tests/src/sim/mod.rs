@@ -11,6 +11,7 @@
 //!   [`outcome`]: what came of it. [`planted`]: rules that are switched off.
 //! - [`cache`]: a client with a cache and keyspace notifications.
 //! - [`streams`]: the workload on streams, with its rules. `trouble`: failing and full disks.
+//! - [`tally`]: one count in all newer types.
 
 pub mod accounts;
 pub mod cache;
@@ -25,6 +26,7 @@ pub mod own_keys;
 pub mod planted;
 pub mod quiet;
 pub mod streams;
+pub mod tally;
 mod trouble;
 pub mod workload;
 pub mod world;

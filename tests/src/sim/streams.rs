@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::rng::Rng;
 
 use super::client::Reply;
+use super::tally;
 use super::workload::LIFE_MS;
 
 const STREAMS: u64 = 3;
@@ -45,15 +46,18 @@ pub enum StreamOperation {
         field: u64,
     },
     Fields,
+    Tally {
+        value: u64,
+    },
 }
 
-use StreamOperation::{Acknowledge, Add, Consume, Fields, Follow, Pending, Range, SetField};
+use StreamOperation::{Acknowledge, Add, Consume, Fields, Follow, Pending, Range, SetField, Tally};
 
 impl StreamOperation {
     /// A random one; `value` is new.
     pub fn random(rng: &mut Rng, value: u64) -> StreamOperation {
         let stream = rng.below(STREAMS);
-        match rng.below(17) {
+        match rng.below(19) {
             0..5 => Add { stream, item: value },
             5 => Range { stream },
             6 | 7 => Follow { stream },
@@ -61,6 +65,7 @@ impl StreamOperation {
             11 | 12 => Acknowledge { stream, seq: rng.below(1 + value / 20) },
             13 => Pending { stream },
             14 | 15 => SetField { field: value },
+            16 | 17 => Tally { value },
             _ => Fields,
         }
     }
@@ -81,6 +86,7 @@ impl StreamOperation {
             Acknowledge { stream, seq } => format!("XACK stream:{stream} g 1-{seq}"),
             Pending { stream } => format!("XPENDING stream:{stream} g - + 100000"),
             SetField { field } => format!("HSETEX fields PX {LIFE_MS} FIELDS 1 {field} x"),
+            Tally { value } => tally::commands(value).join("\n"),
             Fields => "HKEYS fields".to_owned(),
         }
     }
@@ -103,6 +109,8 @@ struct Entry {
 pub struct Streams {
     entries: [BTreeMap<u64, Entry>; STREAMS as usize],
     fields: BTreeMap<u64, Span>,
+    /// The time at which each count was answered.
+    tallies: BTreeMap<u64, u64>,
 }
 
 impl Streams {
@@ -141,6 +149,12 @@ impl Streams {
             SetField { field } => {
                 self.fields.insert(field, span);
                 require(*reply == Reply::Integer(1), "the field is not set")
+            }
+            Tally { .. } => {
+                let count = tally::count(reply)?;
+                let is_in_order = self.tallies.range(count..).all(|(_, at_ns)| *at_ns >= span.0);
+                let is_new = self.tallies.insert(count, span.1).is_none();
+                require(is_in_order && is_new, "a step of the tally is lost")
             }
             Fields => self.on_fields(reply, span),
         }

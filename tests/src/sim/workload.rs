@@ -173,6 +173,7 @@ impl Operation {
             Operation::ReadOnly { .. } => 3,
             Operation::Watch => 2,
             Operation::Stream(StreamOperation::Consume { .. }) => 2,
+            Operation::Stream(StreamOperation::Tally { .. }) => super::tally::REPLY_COUNT,
             Operation::WatchedIncrement { .. } => 5,
             Operation::CountTokens => RINGS as usize + 2,
             _ => 1,

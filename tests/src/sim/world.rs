@@ -32,7 +32,7 @@ pub struct Plan {
     pub cut: Option<(u64, Damage)>,
     /// Rare ways in production code are taken often.
     pub buggify: bool,
-    /// Half of the operations are on streams and expiring fields.
+    /// Half of the operations are on streams, expiring fields and the tally.
     pub streams: bool,
     /// Further clients cache values and subscribe to notifications.
     pub caches: bool,
