@@ -10,6 +10,7 @@ mod estimate;
 mod sparse;
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 
 use crate::error::{CommandError, CommandResult, c_text};
 use crate::keyspace::Space;
@@ -37,6 +38,9 @@ const INVALID: CommandError =
     CommandError::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPT: CommandError = CommandError::new("INVALIDOBJ Corrupted HLL object detected");
 
+/// Counts that a core remembers by the hash of their strings.
+const RECALLED_COUNTS: usize = 256;
+
 /// All registers, a byte each.
 type Registers = [u8; REGISTER_COUNT];
 
@@ -59,7 +63,16 @@ pub fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
             let text = old.map_or_else(|| EMPTY.to_vec().into(), Cow::Borrowed);
             match raise_sparse(text, observed, sparse_bytes_max)? {
                 Cow::Borrowed(_) => false,
-                Cow::Owned(new) => store(&mut call.space, key, new).map(|()| true)?,
+                Cow::Owned(new) => {
+                    match old.and_then(|old| start_of_growth(old, &new)) {
+                        Some(at) => {
+                            call.space.check_room(key, new.len())?;
+                            call.space.patch_string(key, at, &new[at..])?;
+                        }
+                        None => store(&mut call.space, key, new)?,
+                    }
+                    true
+                }
             }
         }
     };
@@ -69,7 +82,11 @@ pub fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn pfcount(call: &mut Call<'_, '_>) -> CommandResult {
     let count = match call.args.len() {
-        2 => sketch(&mut call.space, call.args.at(1))?.map_or(Ok(0), count_of)?,
+        2 => {
+            let hasher = call.space.shards.hasher();
+            sketch(&mut call.space, call.args.at(1))?
+                .map_or(Ok(0), |text| recall_count(hasher.hash(text), text))?
+        }
         _ => {
             let mut registers = [0; REGISTER_COUNT];
             merge_keys(call, &mut registers)?;
@@ -153,6 +170,13 @@ fn sketch<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Result<Option<&'s [u8]>, 
     }
 }
 
+/// The usual change of a sparse string shifts all bytes from some place on, and leaves its header.
+fn start_of_growth(old: &[u8], new: &[u8]) -> Option<usize> {
+    let words = old.as_chunks::<8>().0.iter().zip(new.as_chunks::<8>().0);
+    (new.len() > old.len() && old[STALE_AT] & STALE != 0)
+        .then(|| 8 * words.take_while(|(old, new)| old == new).count())
+}
+
 fn store(space: &mut Space<'_>, key: &[u8], mut text: Vec<u8>) -> CommandResult {
     text[STALE_AT] |= STALE;
     space.rewrite_string(key, &text)
@@ -178,10 +202,26 @@ fn raise_sparse(
     Ok(text)
 }
 
+/// Hashing a string takes a tenth of counting it. The hash is keyed, so no client can aim at one.
+fn recall_count(hash: u64, text: &[u8]) -> Result<i64, CommandError> {
+    thread_local! {
+        static RECENT: RefCell<[Option<(u64, i64)>; RECALLED_COUNTS]> =
+            const { RefCell::new([None; RECALLED_COUNTS]) };
+    }
+    RECENT.with_borrow_mut(|recent| match &mut recent[hash as usize % RECALLED_COUNTS] {
+        Some((known, count)) if *known == hash => Ok(*count),
+        place => count_of(text).inspect(|count| *place = Some((hash, *count))),
+    })
+}
+
 fn count_of(text: &[u8]) -> Result<i64, CommandError> {
     match text[COUNT_AT..].first_chunk().map(|bytes| i64::from_le_bytes(*bytes)) {
         Some(stored @ 0..) => Ok(stored),
-        _ if text[FORM_AT] == DENSE => Ok(estimate(&Histogram::of(&registers_of(text)?))),
+        _ if text[FORM_AT] == DENSE => {
+            let mut registers = [0; REGISTER_COUNT];
+            dense::merge(text, &mut registers);
+            Ok(estimate(&Histogram::of(&registers)))
+        }
         _ => {
             let mut histogram = Histogram([0; 64]);
             sparse::visit(text, |run, rank| histogram.0[usize::from(rank)] += run.len() as u32)?;

@@ -88,7 +88,10 @@ pub fn raise(
     if growth > 0 && text.len() + growth > bytes_max {
         return Ok(false);
     }
-    text.to_mut().splice(run.at..run.end, parts);
+    match text {
+        Cow::Borrowed(old) => *text = [&old[..run.at], &parts, &old[run.end..]].concat().into(),
+        Cow::Owned(bytes) => drop(bytes.splice(run.at..run.end, parts)),
+    }
     join(text.to_mut(), cursor.at);
     Ok(true)
 }
@@ -137,7 +140,10 @@ fn encode(runs: &[(u8, usize)]) -> SmallVec<[u8; 8]> {
         match *run {
             (_, 0) => {}
             (0, len @ ..=SHORT_LEN_MAX) => bytes.push(len as u8 - 1),
-            (0, len) => bytes.extend((0x4000 | (len as u16 - 1)).to_be_bytes()),
+            (0, len) => {
+                bytes.push(0x40 | ((len - 1) >> 8) as u8);
+                bytes.push((len - 1) as u8);
+            }
             (rank, len) => bytes.push(0x80 | (rank - 1) << 2 | (len as u8 - 1)),
         }
     }

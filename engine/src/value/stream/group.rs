@@ -166,6 +166,10 @@ impl Item for Consumer {
 impl Item for Pending {
     type Key = Id;
 
+    fn rank(id: &Id) -> Id {
+        *id
+    }
+
     fn key(&self) -> &Id {
         &self.delivery.id
     }
@@ -173,6 +177,10 @@ impl Item for Pending {
 
 impl Item for Id {
     type Key = Id;
+
+    fn rank(id: &Id) -> Id {
+        *id
+    }
 
     fn key(&self) -> &Id {
         self

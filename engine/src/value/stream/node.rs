@@ -46,6 +46,10 @@ pub(super) struct Node {
 impl Item for Node {
     type Key = Id;
 
+    fn rank(id: &Id) -> Id {
+        *id
+    }
+
     fn key(&self) -> &Id {
         &self.last
     }

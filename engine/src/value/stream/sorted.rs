@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::id::Id;
 use crate::limits::STREAM_CHUNK_LEN;
 use crate::table::alloc_size;
 
@@ -13,6 +14,11 @@ pub(super) trait Item: Clone {
     type Key: Ord + ?Sized;
 
     fn key(&self) -> &Self::Key;
+
+    /// A summary of a key that never falls as keys rise. A search skips chunks by it.
+    fn rank(_: &Self::Key) -> Id {
+        Id::ZERO
+    }
 
     /// Size of the allocations that the item owns.
     fn owned_bytes(&self) -> usize {
@@ -22,10 +28,25 @@ pub(super) trait Item: Clone {
 
 #[derive(Clone)]
 pub(super) struct Sorted<T> {
-    chunks: VecDeque<Arc<VecDeque<T>>>,
+    chunks: VecDeque<Chunk<T>>,
     len: usize,
     /// Of the chunks and all that their items own.
     bytes: usize,
+}
+
+#[derive(Clone)]
+struct Chunk<T> {
+    /// The rank of the last item. To read the item itself would cost two cache misses.
+    top: Id,
+    items: Arc<VecDeque<T>>,
+}
+
+impl<T> std::ops::Deref for Chunk<T> {
+    type Target = VecDeque<T>;
+
+    fn deref(&self) -> &VecDeque<T> {
+        &self.items
+    }
 }
 
 impl<T> Default for Sorted<T> {
@@ -43,7 +64,7 @@ impl<T: Item> Sorted<T> {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.bytes + alloc_size(self.chunks.capacity() * size_of::<usize>())
+        self.bytes + alloc_size(self.chunks.capacity() * size_of::<Chunk<T>>())
     }
 
     pub fn first(&self) -> Option<&T> {
@@ -131,7 +152,10 @@ impl<T: Item> Sorted<T> {
             return None;
         }
         let is_below = |item: &T| item.key() < key;
-        let chunk = self.chunks.partition_point(|items| items.back().is_some_and(is_below));
+        let rank = T::rank(key);
+        let chunk = self.chunks.partition_point(|chunk| {
+            chunk.top < rank || chunk.top == rank && chunk.back().is_some_and(is_below)
+        });
         Some((chunk, self.chunks[chunk].partition_point(is_below)))
     }
 
@@ -161,7 +185,7 @@ impl<T: Item> Sorted<T> {
 
     fn add_chunk(&mut self, at: usize, items: VecDeque<T>) {
         self.bytes += chunk_bytes(&items);
-        self.chunks.insert(at, Arc::new(items));
+        self.chunks.insert(at, Chunk { top: top_of(&items), items: Arc::new(items) });
     }
 
     fn remove_at(&mut self, (chunk, index): Position) -> Option<T> {
@@ -187,7 +211,7 @@ impl<T: Item> Sorted<T> {
     /// Counts the growth of the chunk itself. The caller counts what the items own.
     fn change_chunk<R>(&mut self, at: usize, change: impl FnOnce(&mut VecDeque<T>) -> R) -> R {
         let owned_bytes = |items: &VecDeque<T>| items.iter().map(T::owned_bytes).sum::<usize>();
-        let chunk = &mut self.chunks[at];
+        let Chunk { top, items: chunk } = &mut self.chunks[at];
         self.bytes -= chunk_bytes(chunk);
         if Arc::strong_count(chunk) > 1 {
             // Copies of items have other capacities.
@@ -195,6 +219,7 @@ impl<T: Item> Sorted<T> {
             self.bytes += owned_bytes(Arc::make_mut(chunk));
         }
         let result = change(Arc::make_mut(chunk));
+        *top = top_of(chunk);
         self.bytes += chunk_bytes(chunk);
         result
     }
@@ -203,6 +228,10 @@ impl<T: Item> Sorted<T> {
 /// Size of the allocation behind an `Arc` of so many bytes.
 pub(super) const fn arc_bytes(bytes: usize) -> usize {
     alloc_size(2 * size_of::<usize>() + bytes)
+}
+
+fn top_of<T: Item>(items: &VecDeque<T>) -> Id {
+    items.back().map_or(Id::ZERO, |item| T::rank(item.key()))
 }
 
 fn chunk_bytes<T>(items: &VecDeque<T>) -> usize {
