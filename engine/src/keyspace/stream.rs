@@ -40,6 +40,11 @@ impl Collection for Stream {
 }
 
 impl Update<'_, Stream> {
+    /// Lets [`Stream::claimable`] find the oldest deliveries first. No data changes.
+    pub fn index_by_time(&mut self, group: &[u8]) {
+        self.value.index_by_time(group);
+    }
+
     /// Makes a change that the command has checked.
     pub fn edit(&mut self, edit: Edit<'_>) {
         assert!(self.try_edit(edit), "a command's edit fits its stream");

@@ -1,9 +1,10 @@
 //! Clients that wait for a key (BLPOP, XREAD …), first come first served. Lives in a shard.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::entry::ValueRef;
+use super::shard::Shard;
 use crate::table::alloc_size;
 use crate::value::stream::Id;
 
@@ -18,15 +19,20 @@ pub enum Awaited {
 impl Awaited {
     /// Whether the waiter's command gets a reply from what its key holds. A reader of a group gets
     /// an error once the stream or the group is gone.
-    pub fn is_served(self, reading: Option<&Reading>, value: Option<ValueRef<'_>>) -> bool {
+    pub fn is_served(
+        self,
+        reading: Option<&Reading>,
+        value: Option<ValueRef<'_>>,
+        now_ms: i64,
+    ) -> bool {
         match (reading, value) {
             (None, Some(ValueRef::List(_))) => self == Awaited::List,
             (None, Some(ValueRef::ZSet(_))) => self == Awaited::ZSet,
             (Some(Reading::After(id)), Some(ValueRef::Stream(stream))) => stream.top_id() > *id,
-            (Some(Reading::Group(name)), Some(ValueRef::Stream(stream))) => {
-                stream.group(name).is_none_or(|group| stream.top_id() > group.last_id)
+            (Some(Reading::Group(name, claim_ms)), Some(ValueRef::Stream(stream))) => {
+                stream.group(name).is_none_or(|group| stream.has_news(group, *claim_ms, now_ms))
             }
-            (Some(Reading::Group(_)), _) => true,
+            (Some(Reading::Group(..)), _) => true,
             _ => false,
         }
     }
@@ -36,8 +42,8 @@ impl Awaited {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
     After(Id),
-    /// Those that this group has not read.
-    Group(Arc<[u8]>),
+    /// Those that this group has not read, and with CLAIM those idle for so many milliseconds.
+    Group(Arc<[u8]>, Option<i64>),
 }
 
 /// A blocked client as its own core knows it.
@@ -61,6 +67,8 @@ pub struct Waiters {
     key_bytes: usize,
     /// Keys that a reader of a group waits for.
     group_key_count: usize,
+    /// Keys whose queues have had a reader with CLAIM, whom time alone may serve.
+    claimed: BTreeSet<DatabaseKey>,
 }
 
 /// A place of a `HashMap` of queues, with its control byte.
@@ -81,8 +89,11 @@ impl Waiters {
         if queue.is_empty() {
             self.key_bytes += alloc_size(key.len());
         }
-        if matches!(reading, Some(Reading::Group(_))) && !has_group_reader(queue) {
+        if matches!(reading, Some(Reading::Group(..))) && !has_group_reader(queue) {
             self.group_key_count += 1;
+        }
+        if let Some(Reading::Group(_, Some(_))) = reading {
+            self.claimed.insert((db, key.into()));
         }
         // A reader may name a key twice, with different ids.
         if reading.is_some() || queue.iter().all(|(other, _)| *other != waiter) {
@@ -98,6 +109,7 @@ impl Waiters {
             self.group_key_count -= usize::from(was_counted && !has_group_reader(queue));
             if queue.is_empty() {
                 self.queues.remove(&id);
+                self.claimed.remove(&id);
                 self.key_bytes -= alloc_size(key.len());
             }
         }
@@ -132,6 +144,10 @@ impl Waiters {
         }
     }
 
+    pub fn has_claims(&self) -> bool {
+        !self.claimed.is_empty()
+    }
+
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -147,14 +163,29 @@ impl Waiters {
         db: u16,
         key: &[u8],
         value: Option<ValueRef<'a>>,
+        now_ms: i64,
     ) -> impl Iterator<Item = Waiter> + use<'a> {
         let queue = self.queues.get(&(db, Box::from(key))).into_iter().flatten();
         queue
-            .filter(move |(waiter, reading)| waiter.awaited.is_served(reading.as_ref(), value))
+            .filter(move |(waiter, reading)| {
+                waiter.awaited.is_served(reading.as_ref(), value, now_ms)
+            })
             .map(|(waiter, _)| *waiter)
     }
 }
 
+impl Shard {
+    /// Signals the streams whose pending entries have become idle enough for a blocked reader.
+    pub fn signal_claims(&mut self, now_ms: i64) {
+        let is_due = |(db, key): &&DatabaseKey| {
+            let value = self.live_value(*db, self.database(*db).table.hash(key), key, now_ms);
+            self.waiters.served(*db, key, value, now_ms).next().is_some()
+        };
+        let due: Vec<_> = self.waiters.claimed.iter().filter(is_due).cloned().collect();
+        due.iter().for_each(|(db, key)| self.waiters.signal(*db, key));
+    }
+}
+
 fn has_group_reader(queue: &VecDeque<Queued>) -> bool {
-    queue.iter().any(|(_, reading)| matches!(reading, Some(Reading::Group(_))))
+    queue.iter().any(|(_, reading)| matches!(reading, Some(Reading::Group(..))))
 }

@@ -19,14 +19,13 @@ pub mod writer;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use build::build;
-pub use write::{Format, dump};
+pub use write::{Format, dump, dump_as};
 
 /// The checksum of payloads and files.
 pub static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 const REDIS_7_2: u16 = 11;
 const REDIS_7_4: u16 = 12;
-const REDIS_8_6: u16 = 13;
 const REDIS_8_8: u16 = 14;
 const VALKEY_9: u16 = 80;
 

@@ -110,10 +110,10 @@ fn group(
         let active_ms = if kind >= kind::STREAM_3 { time_ms(input)? } else { seen_ms };
         set_consumer(&name, seen_ms, active_ms, &claim(input, &mut unclaimed)?)
     })?;
-    // XNACK leaves entries without an owner. The consumer with the empty name takes them.
+    // XNACK leaves entries without an owner.
     let ownerless = if kind >= kind::STREAM_5 { claim(input, &mut unclaimed)? } else { Vec::new() };
     if !ownerless.is_empty() {
-        set_consumer(b"", 0, UNKNOWN, &ownerless)?;
+        visit(Item::Stream(Edit::Release { group, deliveries: Sequence::new(&ownerless) }))?;
     }
     require(unclaimed.is_empty(), PENDING)
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
 use super::packed::{fits, listpack};
 use super::stream::SHARED_FIELDS;
-use super::{REDIS_7_2, REDIS_7_4, REDIS_8_6, VALKEY_9, kind, seal};
+use super::{REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, seal};
 use crate::keyspace::ValueRef;
 use crate::number::parse_i64;
 use crate::value::LiveFields;
-use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, Word};
+use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, UNKNOWN, Word};
 
 /// The oldest server that reads the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,8 +17,8 @@ pub enum Format {
     /// Hash fields lose their deadlines.
     Redis72,
     Redis74,
-    /// The only one with idempotent ids.
-    Redis86,
+    /// The only one with idempotent ids, and with pending entries that have no owner.
+    Redis88,
     Valkey9,
 }
 
@@ -27,7 +27,7 @@ impl Format {
         match self {
             Format::Redis72 => REDIS_7_2,
             Format::Redis74 => REDIS_7_4,
-            Format::Redis86 => REDIS_8_6,
+            Format::Redis88 => REDIS_8_8,
             Format::Valkey9 => VALKEY_9,
         }
     }
@@ -35,9 +35,14 @@ impl Format {
 
 /// The payload of a value, as DUMP returns it.
 pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
-    let mut out = Output { bytes: Vec::new(), format: Format::Redis74, now_ms: 0 };
+    dump_as(Format::Redis74, value)
+}
+
+/// A payload has the version of Redis 7.2, unless its encoding is newer.
+pub fn dump_as(format: Format, value: ValueRef<'_>) -> Vec<u8> {
+    let mut out = Output { bytes: Vec::new(), format, now_ms: 0 };
     out.value(None, value);
-    let version = if out.bytes[0] == kind::HASH_DELAYS { REDIS_7_4 } else { REDIS_7_2 };
+    let version = if out.bytes[0] > kind::STREAM_3 { format.version() } else { REDIS_7_2 };
     seal(&mut out.bytes, version);
     out.bytes
 }
@@ -82,8 +87,11 @@ impl Output {
             }
             ValueRef::Stream(stream) => {
                 self.stream(stream);
-                if let (kind::STREAM_4, Some(idempotence)) = (kind, stream.idempotence()) {
-                    self.idempotence(stream, idempotence);
+                if kind == kind::STREAM_5 {
+                    self.idempotence(
+                        stream,
+                        stream.idempotence().unwrap_or(&Idempotence::default()),
+                    );
                 }
             }
         }
@@ -97,14 +105,12 @@ impl Output {
             ValueRef::ZSet(_) => kind::ZSET,
             ValueRef::ExpiringHash(hash) if hash.earliest().is_some() => match self.format {
                 Format::Redis72 => kind::HASH,
-                Format::Redis74 | Format::Redis86 => kind::HASH_DELAYS,
+                Format::Redis74 | Format::Redis88 => kind::HASH_DELAYS,
                 Format::Valkey9 => kind::HASH_DEADLINES,
             },
             ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => kind::HASH,
-            ValueRef::Stream(stream) => match (self.format, stream.idempotence()) {
-                (Format::Redis86, Some(_)) => kind::STREAM_4,
-                _ => kind::STREAM_3,
-            },
+            ValueRef::Stream(_) if self.format == Format::Redis88 => kind::STREAM_5,
+            ValueRef::Stream(_) => kind::STREAM_3,
         }
     }
 
@@ -175,14 +181,35 @@ impl Output {
             self.time(pending.delivery.at_ms);
             self.length(pending.delivery.count);
         }
-        self.count(group.consumer_count());
+        let mut released: Vec<_> = group.released_from(Id::ZERO).map(|it| it.id).collect();
+        // Older formats need an owner for each entry: the consumer with the empty name.
+        let has_list = self.format == Format::Redis88;
+        let adds_owner = !has_list && !released.is_empty() && group.consumer(b"").is_none();
+        self.count(group.consumer_count() + usize::from(adds_owner));
         for consumer in group.consumers() {
-            self.string(&consumer.name);
-            self.time(consumer.seen_ms);
-            self.time(consumer.active_ms);
-            self.count(consumer.pending_count());
-            group.pending_of(consumer, Id::ZERO).for_each(|owned| self.raw_id(owned.delivery.id));
+            let mut ids: Vec<_> =
+                group.pending_of(consumer, Id::ZERO).map(|it| it.delivery.id).collect();
+            if !has_list && consumer.name.is_empty() {
+                ids.append(&mut released);
+            }
+            self.consumer(&consumer.name, [consumer.seen_ms, consumer.active_ms], &ids);
         }
+        if adds_owner {
+            self.consumer(b"", [0, UNKNOWN], &released);
+        } else if has_list {
+            self.raw_ids(&released);
+        }
+    }
+
+    fn consumer(&mut self, name: &[u8], times_ms: [i64; 2], pending: &[Id]) {
+        self.string(name);
+        times_ms.into_iter().for_each(|at_ms| self.time(at_ms));
+        self.raw_ids(pending);
+    }
+
+    fn raw_ids(&mut self, ids: &[Id]) {
+        self.count(ids.len());
+        ids.iter().for_each(|id| self.raw_id(*id));
     }
 
     pub fn kind(&mut self, kind: u8) -> &mut Output {

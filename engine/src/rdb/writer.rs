@@ -54,7 +54,7 @@ impl FileWriter {
             ValueRef::ExpiringHash(hash) if out.format == Format::Redis72 => {
                 counts.without_field_deadlines += u64::from(hash.earliest().is_some());
             }
-            ValueRef::Stream(stream) if out.format != Format::Redis86 => {
+            ValueRef::Stream(stream) if out.format != Format::Redis88 => {
                 counts.without_idempotent_ids += u64::from(stream.idempotence().is_some());
             }
             _ => {}

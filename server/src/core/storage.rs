@@ -340,10 +340,13 @@ impl Core {
         if forgets {
             held.effects.clear();
         }
+        held.signal_claims(self.context.now.unix_ms);
         let changed = !held.effects.is_empty();
-        if changed && self.context.is_home(usize::from(shard)) {
-            self.store.touch(shard);
-            self.close_large_entries(&[shard]);
+        if self.context.is_home(usize::from(shard)) {
+            if changed {
+                self.store.touch(shard);
+                self.close_large_entries(&[shard]);
+            }
             self.waiting.wake_keys(&self.store.shards, &[shard]);
         }
         budget

@@ -270,15 +270,16 @@ impl Core {
     pub(super) fn wake_times_ns(&self) -> [Option<u64>; 8] {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();
-        let idle = store.shards.held().all(|shard| !shard.has_volatile())
-            && context.config.timeout_s == 0
-            && self.clients.migrations.socket_count() == 0
-            && !self.watches_unread()
-            && store
-                .log
-                .as_ref()
-                .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
-            && !context.draining;
+        let idle =
+            store.shards.held().all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
+                && context.config.timeout_s == 0
+                && self.clients.migrations.socket_count() == 0
+                && !self.watches_unread()
+                && store
+                    .log
+                    .as_ref()
+                    .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
+                && !context.draining;
         let housekeeping = (!idle).then_some(context.next_housekeeping_ns);
         let (pause, checkpoint) = (
             context.pause.ends_ns(),

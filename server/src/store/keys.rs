@@ -91,7 +91,9 @@ impl Store {
         woken: &HashSet<Waiter>,
     ) -> Option<Waiter> {
         let (held, value) = self.look_at(context, db, key)?;
-        held.waiters.served(db, key, value).find(|waiter| !woken.contains(waiter))
+        held.waiters
+            .served(db, key, value, context.now.unix_ms)
+            .find(|waiter| !woken.contains(waiter))
     }
 
     /// A woken reader has found nothing, so the lines of its keys go on without it.
@@ -143,7 +145,7 @@ impl Store {
         let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
         let serves = |(nth, key)| {
             self.look_at(context, connection.db, key).is_some_and(|(_, value)| {
-                blocked.awaited.is_served(blocked.readings.get(nth), value)
+                blocked.awaited.is_served(blocked.readings.get(nth), value, context.now.unix_ms)
             })
         };
         keys.enumerate()
@@ -156,7 +158,7 @@ impl Store {
     pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
         let serves = |at: &usize| {
             let (_, value) = self.look_at(context, db, blocked.command.as_args().at(*at))?;
-            Some(blocked.awaited.is_served(None, value))
+            Some(blocked.awaited.is_served(None, value, context.now.unix_ms))
         };
         let mut before_served =
             blocked.keys.iter().map(serves).take_while(|seen| *seen != Some(true));

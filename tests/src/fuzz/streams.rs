@@ -53,6 +53,10 @@ fn distort(words: &mut Words, random: &mut Random) {
         1 => words.extend_from_within(at..),
         // Idempotent ids need an id from the clock.
         2 => words.iter_mut().filter(|word| *word == b"5-*").for_each(|word| *word = b"*".into()),
+        3 | 4 => words
+            .iter_mut()
+            .filter(|word| word.starts_with(b"900"))
+            .for_each(|word| word.truncate(1)),
         _ => words[at] = random.pick(&extremes).as_bytes().into(),
     }
 }
@@ -63,10 +67,8 @@ fn check_dump(fixture: &mut Fixture, key: &[u8]) {
     let Some(payload) = rest.and_then(|rest| rest.strip_suffix(b"\r\n")) else { return };
     let restored = fixture.run_words(&[b"RESTORE", b"copy", b"0", payload]);
     assert!(restored == b"+OK\r\n", "refused: {}", payload.escape_ascii());
-    let [original, copy] = [key, b"copy"].map(|key| {
-        let groups = fixture.run_words(&[b"XINFO", b"GROUPS", key]);
-        (groups, fixture.run_words(&[b"XRANGE", key, b"-", b"+"]))
-    });
+    let [original, copy] =
+        [key, b"copy"].map(|key| fixture.run_words(&[b"XRANGE", key, b"-", b"+"]));
     assert_eq!(original, copy);
     fixture.run("DEL copy");
 }

@@ -37,13 +37,14 @@ fn all_types_go_into_a_cluster_and_come_back() {
     run(client, &format!("HSET wide f {}; SETBIT bits 9000000 1", "x".repeat(1_200_000)));
     run(client, "HEXPIRE h 9000 FIELDS 2 1 7; SELECT 5; SET t v EX 9000; PFADD p a");
     run(client, "XADD x IDMP p 1 * f v; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >");
+    run(client, "XADD y 1 f v; XGROUP CREATE y g 0; XNACK y g FATAL IDS 1 1 FORCE");
     let expected = run(client, "DEBUG DIGEST");
     let cluster = Cluster::start_steady(3).unwrap();
     let follower = cluster.addresses()[(cluster.leader().unwrap() + 1) % 3];
-    transfer("export --format redis-8.6", file, server.address());
+    transfer("export --format redis-8.8", file, server.address());
     cluster.ask("FLUSHALL").unwrap();
     transfer("import", file, follower);
-    assert!(transfer("export --format redis-8.6", file, follower).contains("exported 4009 keys"));
+    assert!(transfer("export --format redis-8.8", file, follower).contains("exported 4010 keys"));
     run(client, "FLUSHALL");
     transfer("import", file, server.address());
     let migrate = format!("MIGRATE 127.0.0.1 {} l 0 60000 REPLACE", server.address().port());

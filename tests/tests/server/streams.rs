@@ -97,3 +97,23 @@ fn streams_and_deadlines_survive_kill_in_checkpoint_and_log() {
     assert_eq!(run_all(client, once), id);
     client.await_reply("DBSIZE", "2").unwrap();
 }
+
+#[test]
+fn a_blocked_claim_wakes_at_xnack_and_by_time() {
+    with_cores(&[], |server| {
+        let client = &mut server.client().unwrap();
+        run_all(client, "XADD a 1 f v; XGROUP CREATE a g 0; XREADGROUP GROUP g c STREAMS a >");
+        let claim = |idle_ms| format!("XREADGROUP GROUP g d BLOCK 0 CLAIM {idle_ms} STREAMS a >");
+        let mut readers = blocked(server, &[&claim(9_000_000)]);
+        let info = client.run("INFO clients").unwrap().flat();
+        assert!(info.contains("total_blocking_keys:1\r\ntotal_blocking_keys_on_nokey:1\r\n"));
+        run_all(client, "XNACK a g SILENT IDS 1 1");
+        let replies = [readers[0].read(), readers[0].run(&claim(30)), client.run(&claim(30))];
+        for (count, reply) in replies.into_iter().enumerate() {
+            let reply = reply.unwrap().flat();
+            let idle_ms =
+                reply.strip_prefix("a 1-0 f v ").unwrap().strip_suffix(&format!(" {count}"));
+            assert!(idle_ms.unwrap().parse::<u64>().unwrap() >= 30, "{reply}");
+        }
+    });
+}

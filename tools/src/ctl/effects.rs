@@ -149,6 +149,10 @@ impl Words {
                     "XCLAIM {key} {group} {consumer} seen {seen_ms} active {active_ms}{pending}"
                 )
             }
+            Edit::Release { group, deliveries } => {
+                let one = |Delivery { id, count, .. }| format!("{id} RETRYCOUNT {count}");
+                format!("XNACK {key} {}{}", text(group), spaced(deliveries.iter().map(one)))
+            }
             Edit::RemoveConsumer { group, consumer } => {
                 format!("XGROUP DELCONSUMER {key} {} {}", text(group), text(consumer))
             }

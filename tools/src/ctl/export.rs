@@ -35,7 +35,7 @@ pub struct Options {
     /// The RDB file to write; an existing one is replaced at the end
     file: PathBuf,
     /// The oldest server that is to load it: redis-7.2 (also Valkey); redis-7.4 or valkey-9, with
-    /// the expiry times of hash fields; redis-8.6, with those and the idempotent ids of streams
+    /// the expiry times of hash fields; redis-8.8, with those and the idempotent ids of streams
     #[arg(long, default_value = "redis-7.2", value_parser = parse_format)]
     format: Format,
     /// Fetch at most so many megabytes a second
@@ -90,9 +90,9 @@ fn parse_format(name: &str) -> Result<Format> {
     Ok(match name {
         "redis-7.2" => Format::Redis72,
         "redis-7.4" => Format::Redis74,
-        "redis-8.6" => Format::Redis86,
+        "redis-8.8" => Format::Redis88,
         "valkey-9" => Format::Valkey9,
-        _ => bail!("the formats are redis-7.2, redis-7.4, redis-8.6 and valkey-9"),
+        _ => bail!("the formats are redis-7.2, redis-7.4, redis-8.8 and valkey-9"),
     })
 }
 

@@ -1,6 +1,7 @@
 //! XCLAIM and XAUTOCLAIM: pending entries pass to another consumer.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::args::Args;
 use crate::command::call::Call;
@@ -8,9 +9,9 @@ use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::Missing;
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::value::stream::{Delivery, Edit, Id, StreamEntry};
+use crate::value::stream::{Delivery, Edit, Id, Pending, StreamEntry};
 
-use super::consume::Batch;
+use super::consume::{Batch, next_count};
 use super::parse::{self, Options};
 use super::{error_with, no_key_or_group, update, write};
 
@@ -31,10 +32,6 @@ struct Claim {
 }
 
 impl Claim {
-    fn is_idle(&self, delivery: Delivery, now_ms: i64) -> bool {
-        self.idle_ms_min <= 0 || now_ms.saturating_sub(delivery.at_ms) >= self.idle_ms_min
-    }
-
     /// Writes an entry that was delivered `count` times before. Returns its new state.
     fn take(&self, entry: StreamEntry<'_>, count: u64, reply: &mut Reply<'_>) -> Delivery {
         if self.just_id {
@@ -42,7 +39,8 @@ impl Claim {
         } else {
             write::entry(reply, entry)
         }
-        let count = self.retry_count.unwrap_or(count.wrapping_add(u64::from(!self.just_id)));
+        let count =
+            self.retry_count.unwrap_or(if self.just_id { count } else { next_count(count) });
         Delivery { id: entry.id, at_ms: self.at_ms, count }
     }
 }
@@ -54,13 +52,15 @@ pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
         let (claim, ids) = parse_claim(args, now_ms)?;
         let mut batch = Batch::new(args.at(2), args.at(3), now_ms);
         // An id may be named twice. The second claim sees the first.
-        let mut claimed = BTreeMap::new();
+        let (mut claimed, owner) = (BTreeMap::new(), Arc::<[u8]>::from(args.at(3)));
         let (head, mut len) = (reply.array_later(), 0);
         for id in ids {
-            let before = claimed.get(&id).copied().or(group.pending(id).map(|it| it.delivery));
+            let before = claimed.get(&id).or(group.pending(id));
             let (entry, count) = match (stream.get(id), before) {
                 _ if !batch.has_room(stream, reply) => break,
-                (Some(entry), Some(it)) if claim.is_idle(it, now_ms) => (entry, it.count),
+                (Some(entry), Some(it)) if it.is_idle(claim.idle_ms_min, now_ms) => {
+                    (entry, it.delivery.count)
+                }
                 (Some(entry), None) if claim.force => (entry, 1),
                 (None, Some(_)) => {
                     batch.drop_pending(id);
@@ -69,7 +69,7 @@ pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
                 _ => continue,
             };
             let delivery = claim.take(entry, count, reply);
-            claimed.insert(id, delivery);
+            claimed.insert(id, Pending { delivery, consumer: Some(owner.clone()) });
             batch.deliver(delivery);
             len += 1;
         }
@@ -124,14 +124,15 @@ pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
         let (scanned_max, mut cursor, mut len) = (count * SCANNED_PER_COUNT, Id::ZERO, 0);
         reply.array(3);
         let head = reply.position();
-        for (scanned, before) in group.pending_from(start).map(|it| it.delivery).enumerate() {
+        for (scanned, pending) in group.pending_from(start).enumerate() {
+            let before = pending.delivery;
             if count == 0 || scanned == scanned_max || !batch.has_room(stream, reply) {
                 cursor = before.id;
                 break;
             }
             match stream.get(before.id) {
                 None => batch.drop_pending(before.id),
-                Some(_) if !claim.is_idle(before, now_ms) => continue,
+                Some(_) if !pending.is_idle(claim.idle_ms_min, now_ms) => continue,
                 Some(entry) => {
                     batch.deliver(claim.take(entry, before.count, reply));
                     len += 1;

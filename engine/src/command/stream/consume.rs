@@ -38,7 +38,11 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
     for ((key, _), start) in read.streams().zip(starts) {
         update(&mut call.space, key, Missing::Skip, |stream| {
             let mut batch = Batch::new(group, consumer, now_ms);
-            let has_news = stream.group(group).is_some_and(|it| stream.top_id() > it.last_id);
+            if read.claim_ms.is_some() {
+                stream.index_by_time(group);
+            }
+            let has_news =
+                stream.group(group).is_some_and(|it| stream.has_news(it, read.claim_ms, now_ms));
             if (has_news || start.is_some()) && batch.has_room(stream, reply) {
                 served += 1;
                 write::stream_name(reply, key);
@@ -59,7 +63,7 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
         _ if served > 0 => write::finish_streams(reply, head, served),
         None => reply.null_array(),
         Some(timeout_ms) => {
-            let readings = vec![Reading::Group(group.into()); read.keys.len()];
+            let readings = vec![Reading::Group(group.into(), read.claim_ms); read.keys.len()];
             call.block = Some(Box::new(Block::for_streams(read.keys, readings, timeout_ms)));
         }
     }
@@ -90,11 +94,25 @@ fn deliver_new(
 ) -> usize {
     let Some(group) = stream.group(batch.group) else { return 0 };
     let (mut last_id, mut entries_read, mut len) = (group.last_id, group.entries_read, 0);
-    for entry in stream.entries_after(last_id).take(read.count) {
+    let now_ms = batch.now_ms;
+    if let Some(idle_ms) = read.claim_ms {
+        for (entry, before) in stream.claimable(group, now_ms - idle_ms) {
+            len += 1;
+            write::claimed_entry(reply, entry, now_ms - before.at_ms, before.count);
+            batch.deliver(Delivery { at_ms: now_ms, count: next_count(before.count), ..before });
+            if len == read.count || !batch.has_room(stream, reply) {
+                return len;
+            }
+        }
+    }
+    for entry in stream.entries_after(last_id).take(read.count - len) {
         entries_read = stream.entries_read_at(entry.id, last_id, entries_read);
         last_id = entry.id;
         len += 1;
-        write::entry(reply, entry);
+        match read.claim_ms {
+            None => write::entry(reply, entry),
+            Some(_) => write::claimed_entry(reply, entry, 0, 0),
+        }
         if !read.no_ack {
             batch.deliver(Delivery { id: entry.id, at_ms: batch.now_ms, count: 1 });
         }
@@ -122,7 +140,7 @@ fn deliver_again(
         len += 1;
         if let Some(entry) = stream.get(id) {
             write::entry(reply, entry);
-            batch.deliver(Delivery { id, at_ms: batch.now_ms, count: count.wrapping_add(1) });
+            batch.deliver(Delivery { id, at_ms: batch.now_ms, count: next_count(count) });
         } else {
             reply.array(2);
             write::id(reply, id);
@@ -133,6 +151,11 @@ fn deliver_again(
         }
     }
     len
+}
+
+/// The count after one more delivery. The mark of XNACK FATAL stays.
+pub(super) fn next_count(count: u64) -> u64 {
+    count.saturating_add(1).min(i64::MAX as u64)
 }
 
 /// The changes of one command to the pending entries, for one consumer.

@@ -66,10 +66,13 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
 }
 
 fn write_full_group(reply: &mut Reply<'_>, stream: &Stream, group: &Group, count: usize) {
-    reply.map(7);
+    reply.map(7 + usize::from(group.released_count() > 0));
     named(reply, "name").bulk(&group.name);
     write_progress(reply, stream, group);
     named(reply, "pel-count").count(group.pending_count());
+    if group.released_count() > 0 {
+        named(reply, "nacked-count").count(group.released_count());
+    }
     named(reply, "pending").array(group.pending_count().min(count));
     for pending in group.pending_from(Id::ZERO).take(count) {
         write_pending(reply, pending, pending.delivery.at_ms);
@@ -161,10 +164,13 @@ impl<'a> PendingRange<'a> {
     fn write(&self, reply: &mut Reply<'_>, from: impl Iterator<Item = &'a Pending>, now_ms: i64) {
         let listed = from
             .take_while(|pending| pending.delivery.id <= self.end)
-            .map(|pending| (pending, idle_ms(pending.delivery.at_ms, now_ms)))
-            .filter(|(_, idle_ms)| *idle_ms >= self.idle_ms_min)
+            .filter(|pending| pending.is_idle(self.idle_ms_min, now_ms))
             .take(self.count);
-        write::array(reply, listed, |reply, (pending, ms)| write_pending(reply, pending, ms));
+        write::array(reply, listed, |reply, pending| {
+            let idle_ms =
+                pending.consumer.as_ref().map(|_| idle_ms(pending.delivery.at_ms, now_ms));
+            write_pending(reply, pending, idle_ms.unwrap_or(UNKNOWN));
+        });
     }
 }
 
@@ -189,7 +195,7 @@ fn write_summary(reply: &mut Reply<'_>, group: &Group) {
 fn write_pending(reply: &mut Reply<'_>, pending: &Pending, time_ms: i64) {
     reply.array(4);
     write::id(reply, pending.delivery.id);
-    reply.bulk(&pending.consumer);
+    reply.bulk(pending.consumer.as_deref().unwrap_or_default());
     reply.integer(time_ms);
     reply.integer(pending.delivery.count as i64);
 }

@@ -1,7 +1,7 @@
 //! Streams.
 //!
 //! - [`add`], [`trim`], [`delete`]: entries come and go. [`read`]: ranges and XREAD.
-//! - [`group`], [`consume`], [`claim`]: consumer groups. [`info`]: XINFO and XPENDING.
+//! - [`group`], [`consume`], [`claim`], [`release`]: consumer groups. [`info`]: XINFO and XPENDING.
 //! - `parse`, `write`: ids and entries in commands and replies.
 
 pub mod add;
@@ -12,6 +12,7 @@ pub mod group;
 pub mod info;
 mod parse;
 pub mod read;
+pub mod release;
 pub mod trim;
 mod write;
 

@@ -13,6 +13,9 @@ use crate::value::stream::Id;
 use super::parse::{self, Options};
 use super::{error_with, write};
 
+const IDLE_NEGATIVE: CommandError =
+    CommandError::new("ERR min-idle-time must be a positive integer");
+
 pub fn xlen(call: &mut Call<'_, '_>) -> CommandResult {
     let len = call.space.stream(call.args.at(1))?.map_or(0, Stream::len);
     call.reply.count(len);
@@ -116,6 +119,8 @@ pub(super) struct Read<'a> {
     /// A group and a consumer.
     pub reader: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
+    /// CLAIM: pending entries that are idle for so long come first.
+    pub claim_ms: Option<i64>,
 }
 
 impl<'a> Read<'a> {
@@ -128,7 +133,7 @@ impl<'a> Read<'a> {
         };
         let mut options = Options::new(args, 1);
         let (mut timeout_ms, mut timeout_at) = (None, None);
-        let (mut count, mut reader, mut no_ack) = (0, None, false);
+        let (mut count, mut reader, mut no_ack, mut claim_ms) = (0, None, false, None);
         while !options.accept("streams", 1) {
             if options.accept("group", 2) {
                 check_group(b"GROUP")?;
@@ -138,6 +143,12 @@ impl<'a> Read<'a> {
             } else if options.accept("block", 1) {
                 timeout_at = Some(options.at);
                 timeout_ms = Some(parse_timeout(&mut options, now_ms)?);
+            } else if options.accept("claim", 1) {
+                check_group(b"CLAIM")?;
+                match options.integer_or("ERR min-idle-time is not an integer or out of range")? {
+                    ..0 => return Err(IDLE_NEGATIVE),
+                    idle_ms => claim_ms = Some(idle_ms),
+                }
             } else if options.accept("noack", 0) {
                 check_group(b"NOACK")?;
                 no_ack = true;
@@ -154,7 +165,7 @@ impl<'a> Read<'a> {
         }
         let keys = options.at..options.at + options.left() / 2;
         let count = if count > 0 { count as usize } else { usize::MAX };
-        Ok(Read { args, keys, timeout_ms, timeout_at, count, reader, no_ack })
+        Ok(Read { args, keys, timeout_ms, timeout_at, count, reader, no_ack, claim_ms })
     }
 
     /// Each key with its id.

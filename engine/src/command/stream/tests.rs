@@ -112,3 +112,20 @@ fn keys_are_found_behind_a_consumer_named_streams() {
     let positions = key_positions(table::find(b"xreadgroup").unwrap(), args.as_args());
     assert_eq!(positions.unwrap()[..], [7, 8]);
 }
+
+#[test]
+fn claim_takes_the_longest_idle_entries_before_new_ones() {
+    let mut fixture = Fixture::new(1);
+    (1..=5).for_each(|id| drop(fixture.run(&format!("XADD s {id} f v"))));
+    fixture.run("XGROUP CREATE s g 0");
+    fixture.run("XREADGROUP GROUP g a COUNT 4 CLAIM 0 STREAMS s >");
+    fixture.advance_ms(10);
+    let claim = "XREADGROUP GROUP g b COUNT 2 CLAIM 10 STREAMS s >";
+    fixture.check_flat(&[
+        ("XCLAIM s g c 0 4 IDLE 50 JUSTID", "4-0"),
+        ("XDEL s 1", ":1"),
+        (claim, "s 4-0 f v :50 :1 2-0 f v :10 :1"),
+        (claim, "s 3-0 f v :10 :1 5-0 f v :0 :0"),
+    ]);
+    assert_eq!(fixture.run(claim), "*-1\r\n");
+}

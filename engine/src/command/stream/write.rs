@@ -16,6 +16,18 @@ pub fn id(reply: &mut Reply<'_>, id: Id) {
 
 pub fn entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     reply.array(2);
+    id_and_pairs(reply, entry);
+}
+
+/// An entry as XREADGROUP with CLAIM gives it: with its idle time and its earlier deliveries.
+pub fn claimed_entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>, idle_ms: i64, count: u64) {
+    reply.array(4);
+    id_and_pairs(reply, entry);
+    reply.integer(idle_ms);
+    reply.integer(count as i64);
+}
+
+fn id_and_pairs(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     id(reply, entry.id);
     reply.array(2 * entry.fields.iter().count());
     for (field, value) in entry.pairs() {

@@ -3,7 +3,7 @@
 use super::row::commands;
 use crate::command::generic;
 use crate::command::spec::{Begin, Find};
-use crate::command::stream::{add, claim, consume, delete, group, info, read, trim};
+use crate::command::stream::{add, claim, consume, delete, group, info, read, release, trim};
 
 /// The first half of the words behind STREAMS.
 const HALF: Find = Find::Range { last: -1, step: 1, limit: 2 };
@@ -96,7 +96,7 @@ commands! {
         timeout: Millis(read::timeout_position),
     }
     "xreadgroup" "GROUP (group consumer):group-block [COUNT count:int] [BLOCK milliseconds:int] \
-                  [NOACK] STREAMS (key... id...):streams" {
+                  [CLAIM min-idle-time:int] [NOACK] STREAMS (key... id...):streams" {
         summary: "Delivers new or pending entries to a consumer, and may wait for some.",
         group: "stream", since: "5.0.0", cost: "O(N), N the number of entries returned",
         arity: -7, flags: [WRITE BLOCKING], acl: [STREAM],
@@ -104,6 +104,14 @@ commands! {
         run: Engine(consume::xreadgroup), place: Primary,
         frees: Something,
         timeout: Millis(read::timeout_position),
+    }
+    "xnack" "key group (SILENT | FAIL | FATAL):mode IDS (numids:int id...):ids [RETRYCOUNT \
+             count:int] [FORCE]" {
+        summary: "Gives pending entries back to their group.",
+        group: "stream", since: "8.8.0", cost: "O(log N) for each id, N the pending entries",
+        arity: -7, flags: [WRITE FAST], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        run: Engine(release::xnack), place: Primary,
+        frees: Nothing,
     }
     "xpending" "key group [[IDLE min-idle-time:int] start end count:int [consumer]]:filters" {
         summary: "Lists or sums up the pending entries of a group.",

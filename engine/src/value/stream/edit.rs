@@ -64,6 +64,8 @@ edits! {
     12 Remember { producer: &'a [u8], name: &'a [u8], id: Id }
     /// Removes the oldest idempotent ids.
     13 Forget { count: u64 }
+    /// Makes these entries pending without an owner.
+    14 Release { group: &'a [u8], deliveries: Sequence<'a, Delivery> }
 }
 
 impl Edit<'_> {

@@ -1,6 +1,7 @@
 //! Consumer groups, their consumers and their pending entries.
 //!
-//! Invariant: an id is pending in a group exactly if it is in the list of the consumer it names.
+//! Invariant: an id is pending in a group exactly if it is in the list of the consumer it names,
+//! or names none and is in the list of released ones.
 
 use std::sync::Arc;
 
@@ -20,6 +21,9 @@ pub struct Group {
     pub entries_read: i64,
     pending: Sorted<Pending>,
     pub(super) consumers: Sorted<Consumer>,
+    released: Sorted<Id>,
+    /// The pending entries by time of delivery, once a reader has used CLAIM. It is no data.
+    by_time: Option<Box<Sorted<(i64, Id)>>>,
 }
 
 #[derive(Clone)]
@@ -35,7 +39,8 @@ pub struct Consumer {
 #[derive(Clone)]
 pub struct Pending {
     pub delivery: Delivery,
-    pub consumer: Arc<[u8]>,
+    /// `None` after XNACK.
+    pub consumer: Option<Arc<[u8]>>,
 }
 
 impl Group {
@@ -78,9 +83,36 @@ impl Group {
         consumer.pending.iter_from(&start).filter_map(|id| self.pending.get(id))
     }
 
+    pub fn released_count(&self) -> usize {
+        self.released.len()
+    }
+
+    /// The pending entries without an owner, from an id on.
+    pub fn released_from(&self, start: Id) -> impl Iterator<Item = Delivery> {
+        self.released.iter_from(&start).filter_map(|id| Some(self.pending.get(id)?.delivery))
+    }
+
+    /// The entries delivered up to a time: with the index the oldest first, without it by id.
+    pub fn delivered_until(&self, until_ms: i64) -> impl Iterator<Item = Delivery> {
+        let indexed = self.by_time.iter().flat_map(|index| index.iter());
+        let indexed = indexed.take_while(move |(at_ms, _)| *at_ms <= until_ms);
+        let scanned = self.pending.iter().take_while(|_| self.by_time.is_none());
+        let found = indexed.filter_map(|(_, id)| self.pending.get(id)).chain(scanned);
+        found.map(|pending| pending.delivery).filter(move |it| it.at_ms <= until_ms)
+    }
+
+    pub(super) fn index_by_time(&mut self) {
+        if self.by_time.is_none() {
+            let index = self.by_time.insert(Box::default());
+            for Pending { delivery, .. } in self.pending.iter() {
+                index.insert((delivery.at_ms, delivery.id));
+            }
+        }
+    }
+
     pub(super) fn new(name: &[u8], last_id: Id, entries_read: i64) -> Group {
-        let (pending, consumers) = Default::default();
-        Group { name: name.into(), last_id, entries_read, pending, consumers }
+        let (pending, consumers, released, by_time) = Default::default();
+        Group { name: name.into(), last_id, entries_read, pending, consumers, released, by_time }
     }
 
     pub(super) fn set_consumer(
@@ -97,8 +129,9 @@ impl Group {
         self.consumers.change(name, |consumer| {
             (consumer.seen_ms, consumer.active_ms) = (seen_ms, active_ms);
             for delivery in deliveries.iter() {
-                let pending = Pending { delivery, consumer: consumer.name.clone() };
+                let pending = Pending { delivery, consumer: Some(consumer.name.clone()) };
                 let before = self.pending.insert(pending);
+                reindex(&mut self.by_time, before.as_ref(), Some(delivery));
                 if consumer.pending.insert(delivery.id).is_none() {
                     claimed.extend(before);
                 }
@@ -109,7 +142,7 @@ impl Group {
 
     pub(super) fn remove_consumer(&mut self, name: &[u8]) -> Option<()> {
         for id in self.consumers.remove(name)?.pending.iter() {
-            self.pending.remove(id);
+            reindex(&mut self.by_time, self.pending.remove(id).as_ref(), None);
         }
         Some(())
     }
@@ -117,19 +150,55 @@ impl Group {
     pub(super) fn acknowledge(&mut self, ids: Sequence<'_, Id>) {
         for id in ids.iter() {
             if let Some(pending) = self.pending.remove(&id) {
+                reindex(&mut self.by_time, Some(&pending), None);
                 self.disown(&pending);
             }
         }
     }
 
+    pub(super) fn release(&mut self, deliveries: Sequence<'_, Delivery>) {
+        for delivery in deliveries.iter() {
+            let before = self.pending.insert(Pending { delivery, consumer: None });
+            reindex(&mut self.by_time, before.as_ref(), Some(delivery));
+            before.iter().for_each(|pending| self.disown(pending));
+            self.released.insert(delivery.id);
+        }
+    }
+
     fn disown(&mut self, pending: &Pending) {
         let id = pending.delivery.id;
-        self.consumers.change(&pending.consumer, |consumer| consumer.pending.remove(&id));
+        match &pending.consumer {
+            Some(name) => self.consumers.change(name, |it| it.pending.remove(&id)).flatten(),
+            None => self.released.remove(&id),
+        };
     }
 
     pub(super) fn drain_step(&mut self) -> bool {
         self.pending.drain_step(|_| false)
+            || self.released.drain_step(|_| false)
+            || self.by_time.as_mut().is_some_and(|index| index.drain_step(|_| false))
             || self.consumers.drain_step(|consumer| consumer.pending.drain_step(|_| false))
+    }
+}
+
+fn reindex(
+    by_time: &mut Option<Box<Sorted<(i64, Id)>>>,
+    old: Option<&Pending>,
+    new: Option<Delivery>,
+) {
+    let Some(index) = by_time else { return };
+    if let Some(Pending { delivery, .. }) = old {
+        index.remove(&(delivery.at_ms, delivery.id));
+    }
+    if let Some(delivery) = new {
+        index.insert((delivery.at_ms, delivery.id));
+    }
+}
+
+impl Pending {
+    /// Whether it was delivered at least so long ago. A released entry always was.
+    pub fn is_idle(&self, idle_ms_min: i64, now_ms: i64) -> bool {
+        self.consumer.is_none() || now_ms.saturating_sub(self.delivery.at_ms).max(0) >= idle_ms_min
     }
 }
 
@@ -147,7 +216,11 @@ impl Item for Group {
     }
 
     fn owned_bytes(&self) -> usize {
-        arc_bytes(self.name.len()) + self.pending.memory_bytes() + self.consumers.memory_bytes()
+        arc_bytes(self.name.len())
+            + self.pending.memory_bytes()
+            + self.consumers.memory_bytes()
+            + self.released.memory_bytes()
+            + self.by_time.as_deref().map_or(0, |it| size_of_val(it) + it.memory_bytes())
     }
 }
 
@@ -183,6 +256,14 @@ impl Item for Id {
     }
 
     fn key(&self) -> &Id {
+        self
+    }
+}
+
+impl Item for (i64, Id) {
+    type Key = Self;
+
+    fn key(&self) -> &Self {
         self
     }
 }

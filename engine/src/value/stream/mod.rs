@@ -125,6 +125,25 @@ impl Stream {
         self.groups.get(name)
     }
 
+    /// The pending entries of a group that still exist, and were delivered up to a time.
+    pub fn claimable<'a>(
+        &'a self,
+        group: &'a Group,
+        until_ms: i64,
+    ) -> impl Iterator<Item = (StreamEntry<'a>, Delivery)> {
+        group.delivered_until(until_ms).filter_map(|it| Some((self.get(it.id)?, it)))
+    }
+
+    /// Whether a reader of the group gets an entry. It may claim those idle for `claim_ms`.
+    pub fn has_news(&self, group: &Group, claim_ms: Option<i64>, now_ms: i64) -> bool {
+        self.top_id() > group.last_id
+            || claim_ms.is_some_and(|ms| self.claimable(group, now_ms - ms).next().is_some())
+    }
+
+    pub(crate) fn index_by_time(&mut self, group: &[u8]) {
+        self.groups.change(group, Group::index_by_time);
+    }
+
     /// Whether any group has the id pending.
     pub fn is_pending(&self, id: Id) -> bool {
         self.groups().any(|group| group.pending(id).is_some())
@@ -202,6 +221,9 @@ impl Stream {
             }
             Edit::Acknowledge { group, ids } => {
                 self.groups.change(group, |group| group.acknowledge(ids))?;
+            }
+            Edit::Release { group, deliveries } => {
+                self.groups.change(group, |group| group.release(deliveries))?;
             }
             Edit::AcknowledgeEverywhere { ids } => {
                 self.groups.change_each(|group| group.acknowledge(ids));

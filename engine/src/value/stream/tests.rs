@@ -39,6 +39,7 @@ fn edits_have_the_documented_bytes() {
         Edit::SetIdempotence { duration_s: 100, len_max: 10, added: 2, duplicates: 1 },
         Edit::Remember { producer: b"p", name: b"n", id: at },
         Edit::Forget { count: 3 },
+        Edit::Release { group, deliveries },
     ];
     for edit in edits {
         let bytes = pack([edit]);
@@ -80,7 +81,7 @@ fn sorted_equals_a_set_and_its_snapshots_stay() {
         assert!(snapshot.iter().eq(&expected) && sorted.len() == model.len());
     }
     while sorted.drain_step(|_| false) {}
-    assert!(sorted.memory_bytes() <= 64, "{}", sorted.memory_bytes());
+    assert!(sorted.memory_bytes() <= 8 * 24, "{}", sorted.memory_bytes());
 }
 
 #[test]

@@ -29,6 +29,7 @@ impl Walk {
 enum Cursor {
     Node(Id),
     Group(Arc<[u8]>),
+    Released(Arc<[u8]>, Id),
     Consumer { group: Arc<[u8]>, consumer: Arc<[u8]>, start: Id },
     Bounds,
     Mark(Id),
@@ -97,9 +98,21 @@ impl Stream {
                 next.unwrap_or_else(|| at_group(self.groups.first()))
             }
             Cursor::Group(name) => {
-                let group @ &Group { last_id, entries_read, .. } = self.group(&name)?;
+                let &Group { last_id, entries_read, .. } = self.group(&name)?;
                 visit(Edit::SetGroup { group: &name, last_id, entries_read });
-                self.at_consumer(name, group.consumers.first())
+                Cursor::Released(name, Id::ZERO)
+            }
+            Cursor::Released(name, start) => {
+                let group = self.group(&name)?;
+                let mut released = group.released_from(start);
+                let packed = pack(released.by_ref().take(STREAM_CHUNK_LEN + name.len()));
+                if !packed.is_empty() {
+                    visit(Edit::Release { group: &name, deliveries: Sequence::new(&packed) });
+                }
+                match released.next() {
+                    Some(next) => Cursor::Released(name, next.id),
+                    None => self.at_consumer(name, group.consumers.first()),
+                }
             }
             Cursor::Consumer { group, consumer, start } => {
                 let found = self.group(&group)?;

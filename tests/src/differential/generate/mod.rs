@@ -48,6 +48,7 @@ static FAMILIES: &[&Family] = &[
     &streams::FAMILY,
     &streams::NEWER,
     &streams::IDEMPOTENT,
+    &streams::RELEASED,
     &hash_expiry::FAMILY,
 ];
 
@@ -59,6 +60,7 @@ const SINCE: &[(&str, (u32, u32))] = &[
     ("hash-expiry", (8, 2)),
     ("streams-8.2", (8, 2)),
     ("streams-8.6", (8, 6)),
+    ("streams-8.8", (8, 8)),
 ];
 
 /// The names of the families that a version of Redis has.

@@ -88,6 +88,22 @@ pub static IDEMPOTENT: Family = Family {
     ],
 };
 
+/// The replies of CLAIM hold idle times, so here it finds nothing idle enough.
+pub static RELEASED: Family = Family {
+    name: "streams-8.8",
+    letter: 'x',
+    templates: &[
+        (8, "xadd <key> <new-id> f <member>"),
+        (2, "xgroup create <key> <group> 0 mkstream"),
+        (3, "xreadgroup group <group> <consumer> claim 9000000000000 { noack } streams <key> >"),
+        (
+            6,
+            "xnack <key> <group> ( silent | fail | fatal ) ids ( 2 | 2 | <count> ) <id> <id> \
+             { force | retrycount <count> }",
+        ),
+    ],
+};
+
 /// A value of one of the kinds that only streams have.
 pub fn value(kind: &str, random: &mut Random) -> Option<Vec<u8>> {
     const ODD_IDS: &[&str] = &[

@@ -59,12 +59,15 @@ impl Key<'_> {
     fn groups(&self) -> Result<Vec<u8>> {
         let mut stream = Box::<Stream>::default();
         self.for_items(|item| {
-            if let Item::Stream(edit @ (Edit::SetGroup { .. } | Edit::SetConsumer { .. })) = item {
+            if let Item::Stream(
+                edit @ (Edit::SetGroup { .. } | Edit::SetConsumer { .. } | Edit::Release { .. }),
+            ) = item
+            {
                 stream.apply(edit, &EncodingLimits::default()).context("the file has changed")?;
             }
             Ok(())
         })?;
-        Ok(rdb::dump(Value::Stream(stream).view()))
+        Ok(rdb::dump_as(rdb::Format::Redis88, Value::Stream(stream).view()))
     }
 
     fn for_items(&self, mut visit: impl FnMut(Item<'_>) -> Result<()>) -> Result<()> {
