@@ -48,8 +48,8 @@ planted! {
     starts_unchecked StartsUnchecked 353
     holders_assumed HoldersAssumed 0
     heard_unreleased HeardUnreleased 407
-    notified_unreleased NotifiedUnreleased 0
-    cache_outlives_leader CacheOutlivesLeader 0
+    notified_unreleased NotifiedUnreleased 5
+    cache_outlives_leader CacheOutlivesLeader 21
     witness_forgotten WitnessForgotten 922
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 17
@@ -186,6 +186,16 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
 
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
-    let caches = Fault::OF_CACHES.contains(&fault);
-    try_plan(fault, seed, Plan { caches, ..plan_to_find(fault, seed) }, run)
+    let plan = match Fault::OF_CACHES.contains(&fault) {
+        true => Plan {
+            caches: true,
+            only: Some(Trouble::Isolation),
+            nodes: 3,
+            shards: 1,
+            cores: 1,
+            ..plan(seed)
+        },
+        false => plan_to_find(fault, seed),
+    };
+    try_plan(fault, seed, plan, run)
 }

@@ -101,6 +101,7 @@ impl Cache {
 
     /// Its next commands.
     pub fn step(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
         let commands = match self.session.mode {
             None => {
                 let mode = MODES[self.rng.below(MODES.len() as u64) as usize];
@@ -116,9 +117,15 @@ impl Cache {
                 vec![(all, Expected::Audit), (exists, Expected::Marks(self.heard.len()))]
             }
             Some(_) if self.rng.below(3) == 0 => vec![self.mark(), self.mark()],
-            Some(mode) => self.read(mode),
+            Some(mode) => {
+                if self.rng.below(2) == 0 {
+                    // Without a reply, nothing but the release holds its notification back.
+                    bytes.extend(encode(&["CLIENT", "REPLY", "SKIP"]));
+                    bytes.extend(encode(&["SET", &self.next_mark(), "1"]));
+                }
+                self.read(mode)
+            }
         };
-        let mut bytes = Vec::new();
         for (command, expected) in commands {
             bytes.extend(encode(&command.split_whitespace().collect::<Vec<_>>()));
             self.session.expected.push_back(expected);
@@ -146,10 +153,14 @@ impl Cache {
         self.session.name.is_multiple_of(2)
     }
 
-    fn mark(&mut self) -> (String, Expected) {
+    fn next_mark(&mut self) -> String {
         self.last_mark += 1;
         let (name, lane) = (self.session.name, self.rng.below(3));
-        let key = format!("mark{{{name:x}-{lane}}}:{}", self.last_mark);
+        format!("mark{{{name:x}-{lane}}}:{}", self.last_mark)
+    }
+
+    fn mark(&mut self) -> (String, Expected) {
+        let key = self.next_mark();
         if self.subscribes() {
             self.session.unheard.insert(key.clone());
         }

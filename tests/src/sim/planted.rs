@@ -28,7 +28,7 @@ planted! {
     no_fallback NoFallback 3
     line_jumped LineJumped 1591
     notified_unreleased NotifiedUnreleased 0
-    untracked_silently UntrackedSilently 0
+    untracked_silently UntrackedSilently 11
     notices_left_abroad NoticesLeftAbroad 0
     home_forgets HomeForgets 0
     incarnation_kept IncarnationKept 0

@@ -40,8 +40,11 @@ impl Observed<'_> {
             main.map(|name| (class, name)),
             main.and(self.second_event(key, after.len)),
         ];
+        // Redis has another order for these.
         if adds_key {
             events[1..4].rotate_right(1);
+        } else if self.spec.name == "msetex" {
+            events.swap(3, 4);
         }
         events.into_iter().flatten().for_each(|(class, name)| emit(class, name));
     }
