@@ -111,6 +111,11 @@ impl OwnedArgs {
         self.ranges.push(ArgRange { start, len: word.len() as u32 });
     }
 
+    pub fn clear(&mut self) {
+        self.buffer.clear();
+        self.ranges.clear();
+    }
+
     pub fn as_args(&self) -> Args<'_> {
         Args { buffer: &self.buffer, ranges: &self.ranges }
     }

@@ -67,6 +67,12 @@ pub const STREAM_NODE_BYTES_MAX: usize = 64 * 1024;
 /// Keys with expiring parts that a database lists in the packed form, which each lookup scans.
 pub const TIMERS_PACKED_MAX: usize = 16;
 
+/// A value up to this size is copied before a script changes it: cheaper than to note its parts.
+pub const UNDO_WHOLE_BYTES_MAX: usize = 512;
+
+/// Steps of an undo log that are searched one by one. Most scripts change fewer keys.
+pub const UNDO_STEPS_SEARCHED_MAX: usize = 8;
+
 /// Candidates for eviction that are kept; Redis's number. A better one takes the worst one's place.
 pub const EVICTION_POOL_LEN: usize = 16;
 

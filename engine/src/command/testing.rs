@@ -96,16 +96,33 @@ impl Fixture {
     /// Runs a command, if it is one of the engine's with so many words. The error says how the
     /// law of effects is broken.
     pub fn try_words(&mut self, words: &[&[u8]]) -> Result<Option<Ran>, String> {
+        let Some(reply) = self.call(words) else { return Ok(None) };
+        Ok(Some(Ran { reply, changed: self.check_effects()? }))
+    }
+
+    /// Runs commands and undoes them. The error says what is left of them.
+    pub fn try_undone(
+        &mut self,
+        commands: &[Vec<&[u8]>],
+        whole_bytes_max: usize,
+    ) -> Result<(), String> {
+        self.shards.held_mut().for_each(|shard| shard.begin_undo_log(whole_bytes_max));
+        commands.iter().for_each(|words| drop(self.call(words)));
+        (0..self.shards.count()).for_each(|place| self.shards.undo(place, &self.settings));
+        if self.check_effects()? { Err("effects are left".into()) } else { Ok(()) }
+    }
+
+    fn call(&mut self, words: &[&[u8]]) -> Option<Vec<u8>> {
         let args = OwnedArgs::from_words(words.iter().copied());
-        let Some(mut spec) = table::find(words[0]) else { return Ok(None) };
+        let mut spec = table::find(words[0])?;
         if let Some(word) = words.get(1)
             && let Some(sub) = table::find_subcommand(spec, word)
         {
             spec = sub;
         }
-        let Run::Engine(handler) = spec.run else { return Ok(None) };
+        let Run::Engine(handler) = spec.run else { return None };
         if !spec.arity_fits(words.len()) {
-            return Ok(None);
+            return None;
         }
         let mut out = Vec::new();
         let mut call = Call {
@@ -116,8 +133,7 @@ impl Fixture {
             block: None,
         };
         call::run(handler, !spec.has(WRITE), &mut call);
-        let changed = self.check_effects()?;
-        Ok(Some(Ran { reply: out, changed }))
+        Some(out)
     }
 
     /// Runs commands one after the other and compares each reply.

@@ -41,6 +41,10 @@ impl EffectLog {
         self.bytes.clear();
     }
 
+    pub(crate) fn truncate(&mut self, len: usize) {
+        if len == 0 { self.clear() } else { self.bytes.truncate(len) }
+    }
+
     pub fn set_muted(&mut self, muted: bool) {
         self.muted = muted;
     }

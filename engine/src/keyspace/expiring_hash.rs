@@ -4,8 +4,9 @@ use crate::effect::Kind;
 use crate::error::CommandError;
 use crate::value::{ExpiringHash, Hash};
 
-use super::entry::{Value, ValueMut};
+use super::entry::{Entry, Value, ValueMut, ValueRef};
 use super::space::Space;
+use super::undo_log::Part;
 use super::update::{Collection, Missing, Update};
 
 impl Collection for ExpiringHash {
@@ -81,6 +82,9 @@ impl Space<'_> {
     fn convert_hash(&mut self, key: &[u8]) {
         let db = self.db();
         let (shard, hash) = self.shard_of(key);
+        if let Some(ValueRef::Hash(_)) = shard.table(db).get(hash, key).map(Entry::value) {
+            shard.save_whole(db, hash, key);
+        }
         shard.before_change(db, hash, key);
         let Some(entry) = shard.table(db).get_mut(hash, key) else { return };
         let before = entry.memory_bytes() as isize;
@@ -108,6 +112,7 @@ impl Update<'_, ExpiringHash> {
     }
 
     pub fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.save(|hash| Part::Field(field.into(), hash.fields().get(field).map(Box::from)));
         let created = self.value.fields_mut().set(field, value, self.limits, self.hasher);
         self.emit(Kind::HashSet, |a| a.bytes(field).bytes(value));
         created
@@ -115,6 +120,8 @@ impl Update<'_, ExpiringHash> {
 
     /// Deletes a field. Returns whether it was there.
     pub fn delete(&mut self, field: &[u8]) -> bool {
+        self.save(|hash| Part::Deadline(field.into(), hash.deadline_ms(field)));
+        self.save(|hash| Part::Field(field.into(), hash.fields().get(field).map(Box::from)));
         let deleted = self.value.delete(field);
         if deleted {
             self.emit(Kind::HashDelete, |a| a.bytes(field));
@@ -124,6 +131,7 @@ impl Update<'_, ExpiringHash> {
 
     /// Removes a field's deadline. Returns whether it had one.
     pub fn persist(&mut self, field: &[u8]) -> bool {
+        self.save(|hash| Part::Deadline(field.into(), hash.deadline_ms(field)));
         let had_one = self.value.persist(field);
         if had_one {
             self.emit(Kind::HashPersist, |a| a.bytes(field));
@@ -131,7 +139,8 @@ impl Update<'_, ExpiringHash> {
         had_one
     }
 
-    fn expire(&mut self, field: &[u8], at_ms: i64) -> bool {
+    pub(super) fn expire(&mut self, field: &[u8], at_ms: i64) -> bool {
+        self.save(|hash| Part::Deadline(field.into(), hash.deadline_ms(field)));
         let fits = self.value.set_deadline(field, at_ms, self.limits, self.hasher);
         if fits {
             self.emit(Kind::HashExpire, |a| a.i64(at_ms).bytes(field));

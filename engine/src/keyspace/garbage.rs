@@ -41,6 +41,13 @@ impl Garbage {
         }
     }
 
+    /// The same for an entry of an undo log. A stream there is a snapshot, which owns little.
+    pub(super) fn add_saved_entry(&mut self, entry: Entry) {
+        if !matches!(entry.value(), ValueRef::Stream(_)) {
+            self.add_entry(entry);
+        }
+    }
+
     /// As [`Garbage::add_entry`] for a value without a key.
     pub(super) fn add_value(&mut self, value: Value) {
         if elements(value.view()) > FREED_AT_ONCE_MAX {

@@ -4,6 +4,7 @@ use crate::effect::Kind;
 use crate::value::Hash;
 
 use super::entry::{Value, ValueMut};
+use super::undo_log::Part;
 use super::update::{Collection, Update};
 
 impl Collection for Hash {
@@ -36,6 +37,7 @@ impl Update<'_, Hash> {
 
     /// Sets a field. Returns whether it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
+        self.save(|hash| Part::Field(field.into(), hash.get(field).map(Box::from)));
         let created = self.value.set(field, value, self.limits, self.hasher);
         self.emit(Kind::HashSet, |a| a.bytes(field).bytes(value));
         created
@@ -48,6 +50,7 @@ impl Update<'_, Hash> {
 
     /// Deletes a field. Returns whether it was there.
     pub fn delete(&mut self, field: &[u8]) -> bool {
+        self.save(|hash| Part::Field(field.into(), hash.get(field).map(Box::from)));
         let deleted = self.value.delete(field);
         if deleted {
             self.emit(Kind::HashDelete, |a| a.bytes(field));

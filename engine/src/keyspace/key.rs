@@ -9,6 +9,7 @@ use super::access::AccessClock;
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::Shard;
 use super::space::Space;
+use super::undo_log::Was;
 
 impl Space<'_> {
     /// Deletes a key. Returns whether it was there.
@@ -139,7 +140,10 @@ impl Space<'_> {
         }
         let to_hash = self.shards.hash(to);
         let (shard, hash) = self.shard_of(from);
-        let Some(entry) = shard.remove_entry(db, hash, from) else { return Ok(false) };
+        let is_large = shard.must_save_part(db, hash, from);
+        let Some(entry) = shard.unsaved(|shard| shard.remove_entry(db, hash, from)) else {
+            return Ok(false);
+        };
         if let Some(old) = shard.remove_entry(db, to_hash, to) {
             shard.discard_entry(db, old);
         }
@@ -149,6 +153,9 @@ impl Space<'_> {
         shard.renamed(db, from, to);
         shard.start_timer(db, to, moved.value().part_deadline_ms());
         shard.insert_entry(db, to_hash, moved);
+        if is_large {
+            shard.undo.push(db, to_hash, to, Was::Named(from.into()));
+        }
         if !shard.effects.muted() {
             shard.effects.begin(Kind::Rename, db, from).bytes(to);
         }
@@ -220,7 +227,10 @@ pub(crate) fn flush(shard: &mut Shard, db: u16) {
     let old = shard.take_database(db);
     let hasher = old.table.hasher();
     shard.watched.changed_where(db, |key| old.table.get(hasher.hash(key), key).is_some());
-    shard.discard_database(old);
+    match shard.undo.is_on {
+        true => shard.undo.push(db, 0, b"", Was::Database(Box::new(old))),
+        false => shard.discard_database(old),
+    }
     shard.waiters.signal_database(db);
     if !shard.effects.muted() {
         shard.effects.begin(Kind::FlushDatabase, db, b"");
@@ -277,6 +287,10 @@ fn set_expiry(
     at_ms: Option<i64>,
     clock: AccessClock,
 ) -> bool {
+    if shard.must_save_part(db, hash, key) {
+        let was = shard.table(db).get(hash, key).and_then(Entry::expires_at_ms);
+        shard.undo.push(db, hash, key, Was::Expiry(was));
+    }
     shard.before_change(db, hash, key);
     let Shard { databases, dice, .. } = &mut *shard;
     let database = &mut databases[usize::from(db)];

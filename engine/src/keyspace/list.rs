@@ -5,6 +5,7 @@ use crate::value::List;
 use crate::value::list::End;
 
 use super::entry::{Value, ValueMut};
+use super::undo_log::Part;
 use super::update::{Collection, Update};
 
 impl Collection for List {
@@ -30,11 +31,13 @@ impl Collection for List {
 
 impl Update<'_, List> {
     pub fn push_front(&mut self, element: &[u8]) {
+        self.save(|_| Part::Inserted(0));
         self.value.push(End::Head, element, self.limits);
         self.emit(Kind::ListPushFront, |a| a.bytes(element));
     }
 
     pub fn push_back(&mut self, element: &[u8]) {
+        self.save(|list| Part::Inserted(list.len()));
         self.value.push(End::Tail, element, self.limits);
         self.emit(Kind::ListPushBack, |a| a.bytes(element));
     }
@@ -44,6 +47,7 @@ impl Update<'_, List> {
         if count == 0 || count > self.value.len() {
             return false;
         }
+        self.save_range(0..count);
         self.value.delete(0..count, self.limits);
         self.emit(Kind::ListPopFront, |a| a.varint(count as u64));
         true
@@ -55,6 +59,7 @@ impl Update<'_, List> {
         if count == 0 || count > len {
             return false;
         }
+        self.save_range(len - count..len);
         self.value.delete(len - count..len, self.limits);
         self.emit(Kind::ListPopBack, |a| a.varint(count as u64));
         true
@@ -64,6 +69,8 @@ impl Update<'_, List> {
     pub fn set(&mut self, index: usize, element: &[u8]) -> bool {
         let there = index < self.value.len();
         if there {
+            self.save_range(index..index + 1);
+            self.save(|_| Part::Inserted(index));
             self.value.set(index as i64, element, self.limits);
             self.emit(Kind::ListSet, |a| a.varint(index as u64).bytes(element));
         }
@@ -74,6 +81,7 @@ impl Update<'_, List> {
     pub fn insert(&mut self, index: usize, element: &[u8]) -> bool {
         let fits = index <= self.value.len();
         if fits {
+            self.save(|_| Part::Inserted(index));
             self.value.insert(index, element, self.limits);
             self.emit(Kind::ListInsert, |a| a.varint(index as u64).bytes(element));
         }
@@ -84,9 +92,14 @@ impl Update<'_, List> {
     pub fn remove_range(&mut self, index: usize, count: usize) -> bool {
         let fits = index.checked_add(count).is_some_and(|end| end <= self.value.len());
         if fits && count > 0 {
+            self.save_range(index..index + count);
             self.value.delete(index..index + count, self.limits);
             self.emit(Kind::ListRemove, |a| a.varint(index as u64).varint(count as u64));
         }
         fits
+    }
+
+    fn save_range(&mut self, range: std::ops::Range<usize>) {
+        self.save(|list| Part::Removed(range.start, list.range(range).map(Box::from).collect()));
     }
 }

@@ -7,6 +7,7 @@
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: what is freed in slices; [`eviction`]: what goes when memory runs out, by what
 //!   [`access`] has noted.
+//! - `undo_log`, `undo`: the way back from the changes of a script.
 //! - [`timers`]: expiry inside values.
 //! - [`digest`], [`rebuild`]: data compared, and made anew from images.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: who has to know of a change.
@@ -30,6 +31,8 @@ pub mod stream;
 pub mod string;
 pub mod timers;
 pub mod touched;
+mod undo;
+mod undo_log;
 pub mod update;
 mod usage;
 pub mod waiters;

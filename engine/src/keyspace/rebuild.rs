@@ -41,7 +41,7 @@ impl Shard {
             };
             fresh.set_access(entry.access());
             self.start_timer(db, key, fresh.value().part_deadline_ms());
-            self.insert_entry(db, hasher.hash(key), fresh);
+            self.unsaved(|shard| shard.insert_entry(db, hasher.hash(key), fresh));
         }
         self.discard_database(old);
         Ok(())

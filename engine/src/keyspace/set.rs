@@ -4,6 +4,7 @@ use crate::effect::Kind;
 use crate::value::Set;
 
 use super::entry::{Value, ValueMut};
+use super::undo_log::Part;
 use super::update::{Collection, Update};
 
 impl Collection for Set {
@@ -47,6 +48,7 @@ impl Update<'_, Set> {
     pub fn add(&mut self, member: &[u8]) -> bool {
         let added = self.value.add(member, self.limits, self.hasher);
         if added {
+            self.save(|_| Part::Member(member.into(), false));
             self.emit(Kind::SetAdd, |a| a.bytes(member));
         }
         added
@@ -56,6 +58,7 @@ impl Update<'_, Set> {
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let removed = self.value.remove(member);
         if removed {
+            self.save(|_| Part::Member(member.into(), true));
             self.emit(Kind::SetRemove, |a| a.bytes(member));
         }
         removed

@@ -19,6 +19,7 @@ use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
 use super::notices::{Notice, Notices};
 use super::touched::Touched;
+use super::undo_log::{UndoLog, Was};
 use super::waiters::Waiters;
 use super::watched::Watched;
 
@@ -133,7 +134,8 @@ pub struct Shard {
     data_bytes: usize,
     /// Databases that have timers.
     timed_databases: usize,
-    garbage: Garbage,
+    pub(super) garbage: Garbage,
+    pub(crate) undo: UndoLog,
 }
 
 impl Shard {
@@ -161,6 +163,7 @@ impl Shard {
             export: None,
             timed_databases: 0,
             garbage: Garbage::default(),
+            undo: UndoLog::default(),
         }
     }
 
@@ -225,6 +228,15 @@ impl Shard {
         self.effects.clear();
         self.open_index += 1;
         index
+    }
+
+    /// Takes back the effects behind this length.
+    pub(super) fn cut_effects(&mut self, len: usize) {
+        self.effects.truncate(len);
+        if len == 0 {
+            // A read would wait for an entry that never comes.
+            self.touched.limit_to(self.open_index - 1);
+        }
     }
 
     pub fn release_up_to(&mut self, index: u64) {
@@ -330,6 +342,7 @@ impl Shard {
 
     /// Puts in a key that is absent.
     pub(crate) fn insert_entry(&mut self, db: u16, hash: u64, entry: Entry) {
+        self.save_whole(db, hash, entry.key());
         self.before_change(db, hash, entry.key());
         let database = &mut self.databases[usize::from(db)];
         let (bytes, table_bytes) = (entry.memory_bytes(), database.table.memory_bytes());
@@ -359,6 +372,7 @@ impl Shard {
     }
 
     pub(crate) fn remove_entry(&mut self, db: u16, hash: u64, key: &[u8]) -> Option<Entry> {
+        self.save_whole(db, hash, key);
         self.before_change(db, hash, key);
         let database = &mut self.databases[usize::from(db)];
         let table_bytes = database.table.memory_bytes();
@@ -418,8 +432,10 @@ impl Shard {
 
     /// Deletes a key and logs it. Returns whether it was there.
     pub(crate) fn delete(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
-        let Some(entry) = self.remove_entry(db, hash, key) else { return false };
-        self.discard_entry(db, entry);
+        if !self.undo.is_on || !self.save_by_removal(db, hash, key) {
+            let Some(entry) = self.remove_entry(db, hash, key) else { return false };
+            self.discard_entry(db, entry);
+        }
         if !self.effects.muted() {
             self.effects.begin(EffectKind::Delete, db, key);
         }
@@ -428,6 +444,9 @@ impl Shard {
     }
 
     pub(crate) fn swap_databases(&mut self, a: u16, b: u16) {
+        if self.undo.is_on {
+            self.undo.push(a, 0, b"", Was::SwappedWith(b));
+        }
         self.databases.swap(usize::from(a), usize::from(b));
     }
 

@@ -49,6 +49,7 @@ impl Space<'_> {
             Expiry::At(at_ms) => Some(at_ms),
             Expiry::Clear | Expiry::Keep => None,
         };
+        shard.save_whole(db, hash, key);
         shard.before_change(db, hash, key);
         let Shard { databases, dice, .. } = shard;
         let database = &mut databases[usize::from(db)];
@@ -94,6 +95,7 @@ impl Space<'_> {
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
         let (shard, hash) = self.shard_of(key);
+        shard.save_text(db, hash, key, 0..0);
         shard.before_change(db, hash, key);
         let Shard { databases, dice, .. } = &mut *shard;
         let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
@@ -191,6 +193,7 @@ impl Space<'_> {
             shard.insert_entry(db, hash, entry);
         }
         for (offset, bytes) in parts() {
+            shard.save_text(db, hash, key, offset..offset + bytes.len());
             shard.before_patch(db, hash, key, offset..offset + bytes.len());
         }
         let Shard { databases, dice, .. } = &mut *shard;

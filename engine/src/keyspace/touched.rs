@@ -28,6 +28,11 @@ impl Touched {
         self.all = index;
     }
 
+    /// No entry behind this one has changed anything.
+    pub fn limit_to(&mut self, index: u64) {
+        self.last_index.iter_mut().chain([&mut self.all]).for_each(|last| *last = index.min(*last));
+    }
+
     /// Index of the last entry that may have changed a key of this hash.
     pub fn last(&self, hash: u64) -> u64 {
         self.last_index[hash as usize % TOUCHED_BUCKETS].max(self.all)

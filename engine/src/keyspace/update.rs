@@ -11,6 +11,7 @@ use crate::value::limits::EncodingLimits;
 use super::entry::{Entry, Value, ValueMut};
 use super::shard::Shard;
 use super::space::Space;
+use super::undo_log::Part;
 
 /// What to do where the key is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub struct Update<'a, V> {
     pub(super) limits: &'a EncodingLimits,
     pub(super) hasher: &'a Hasher64,
     effects: &'a mut EffectLog,
+    /// The parts as they were, if an undo log needs them.
+    saved: Option<&'a mut Vec<Part>>,
     entry: EntryLimits,
     db: u16,
     key: &'a [u8],
@@ -78,6 +81,18 @@ impl<V> Update<'_, V> {
     /// Whether one more effect that names so many bytes has room.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.check_room(bytes).is_ok()
+    }
+
+    /// Before a part changes.
+    #[inline]
+    pub(super) fn save(&mut self, part: impl FnOnce(&V) -> Part) {
+        #[cold]
+        fn push<V>(saved: &mut Vec<Part>, value: &V, part: impl FnOnce(&V) -> Part) {
+            saved.push(part(value));
+        }
+        if let Some(saved) = &mut self.saved {
+            push(saved, self.value, part);
+        }
     }
 
     /// Appends an effect on this key; called once for each change made.
@@ -125,7 +140,8 @@ impl Space<'_> {
             }
         }
         shard.before_change(db, hash, key);
-        let Shard { databases, effects, dice, .. } = shard;
+        let saves_parts = shard.must_save_part(db, hash, key);
+        let Shard { databases, effects, dice, undo, .. } = shard;
         let Some(found) = databases[db_index].table.get_mut(hash, key) else { return Ok(None) };
         if known && V::NOTES_ACCESS {
             found.note_use(clock, dice);
@@ -133,8 +149,9 @@ impl Space<'_> {
         let value = V::of(found.value_mut()).ok_or(WRONG_TYPE)?;
         let before = value.memory_bytes() as isize;
         let (changes, touched, hasher) = (0, false, &hasher);
+        let saved = if saves_parts { undo.begin_parts(db, key) } else { None };
         let mut update =
-            Update { value, limits, hasher, effects, entry, db, key, changes, touched };
+            Update { value, limits, hasher, effects, saved, entry, db, key, changes, touched };
         let result = change(&mut update);
         let Update { changes, touched, .. } = update;
         let (empty, after) = (update.value.is_empty(), update.value.memory_bytes() as isize);

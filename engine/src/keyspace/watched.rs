@@ -7,7 +7,18 @@ use crate::table::alloc_size;
 #[derive(Debug)]
 struct WatchedKey {
     version: u64,
+    /// Its version before the undo log under way, if `version` is from a later change.
+    earlier_version: u64,
     watchers: u32,
+}
+
+impl WatchedKey {
+    fn bump(&mut self, version: u64, undo_from: u64) {
+        if self.version <= undo_from {
+            self.earlier_version = self.version;
+        }
+        self.version = version;
+    }
 }
 
 #[derive(Debug, Default)]
@@ -17,6 +28,8 @@ pub struct Watched {
     last_version: u64,
     /// What the keys take.
     key_bytes: usize,
+    /// `last_version` when the undo log began.
+    undo_from: u64,
 }
 
 /// A place of the `HashMap`, with its control byte.
@@ -34,7 +47,7 @@ impl Watched {
     /// Begins to watch; the version is to be compared at EXEC.
     pub fn watch(&mut self, db: u16, key: &[u8]) -> u64 {
         self.last_version += 1;
-        let fresh = WatchedKey { version: self.last_version, watchers: 0 };
+        let fresh = WatchedKey { version: self.last_version, earlier_version: 0, watchers: 0 };
         let watched = self.keys.entry((db, key.into())).or_insert(fresh);
         watched.watchers += 1;
         if watched.watchers == 1 {
@@ -56,13 +69,30 @@ impl Watched {
         same
     }
 
+    /// As [`Watched::unwatch`], but the watch goes on.
+    pub fn is_unchanged(&self, db: u16, key: &[u8], version: u64) -> bool {
+        self.keys.get(&(db, Box::from(key))).is_some_and(|watched| watched.version == version)
+    }
+
+    pub(super) fn begin_undo_log(&mut self) {
+        self.undo_from = self.last_version;
+    }
+
+    /// The changes since the undo log began fail no transaction. No watch has begun meanwhile.
+    pub(super) fn undo(&mut self) {
+        if self.last_version > self.undo_from {
+            let changed = self.keys.values_mut().filter(|watched| watched.version > self.undo_from);
+            changed.for_each(|watched| watched.version = watched.earlier_version);
+        }
+    }
+
     pub fn changed(&mut self, db: u16, key: &[u8]) {
         if self.keys.is_empty() {
             return;
         }
         if let Some(watched) = self.keys.get_mut(&(db, Box::from(key))) {
             self.last_version += 1;
-            watched.version = self.last_version;
+            watched.bump(self.last_version, self.undo_from);
         }
     }
 
@@ -76,7 +106,7 @@ impl Watched {
         for ((d, key), watched) in &mut self.keys {
             if *d == db && touches(key) {
                 self.last_version += 1;
-                watched.version = self.last_version;
+                watched.bump(self.last_version, self.undo_from);
             }
         }
     }

@@ -4,6 +4,7 @@ use crate::effect::Kind;
 use crate::value::ZSet;
 
 use super::entry::{Value, ValueMut};
+use super::undo_log::Part;
 use super::update::{Collection, Update};
 
 impl Collection for ZSet {
@@ -38,6 +39,7 @@ impl Update<'_, ZSet> {
     /// Gives a member this score, adding it where absent. The score is not NaN.
     pub fn put(&mut self, member: &[u8], score: f64) {
         assert!(!score.is_nan(), "a score is never NaN");
+        self.save(|zset| Part::Score(member.into(), zset.score(member)));
         self.value.set(member, score, self.limits, self.hasher);
         // The packed form keeps no -0.
         let score = if score == 0.0 { self.value.score(member).unwrap_or(0.0) } else { score };
@@ -46,6 +48,7 @@ impl Update<'_, ZSet> {
 
     /// Removes a member. Returns whether it was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
+        self.save(|zset| Part::Score(member.into(), zset.score(member)));
         let removed = self.value.remove(member).is_some();
         if removed {
             self.emit(Kind::SortedSetRemove, |a| a.bytes(member));

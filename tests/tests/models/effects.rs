@@ -49,6 +49,31 @@ fn generated_commands_obey_the_law_of_effects() {
     assert!(never.is_empty(), "no seed has these change anything: {never:?}");
 }
 
+#[test]
+fn undone_commands_leave_nothing() {
+    for (place, family) in families().into_iter().enumerate() {
+        for seed in (0..4).map(|nth| place as u64 * 4 + nth) {
+            let steps = seed_steps(seed, COMMANDS / 2, &[family.to_owned(), "generic".to_owned()]);
+            let commands: Vec<&Words> = steps.iter().flat_map(|step| &step.commands).collect();
+            let mut fixture = Fixture::new(1 + (seed % 3) as usize);
+            // Every value is large, except with one seed in four.
+            let small = if seed % 4 == 0 { 128 } else { 0 };
+            let limits = &mut fixture.settings.encoding;
+            (limits.hash_max_listpack_entries, limits.set_max_listpack_entries) = (small, small);
+            for script in commands.chunks([20, 1, 5, 40][seed as usize % 4]) {
+                let words: Vec<Vec<&[u8]>> =
+                    script.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
+                if let Err(error) = fixture.try_undone(&words, small) {
+                    let shown: Vec<String> = script.iter().map(|words| show(words)).collect();
+                    panic!("seed {seed}, {shown:#?}: {error}");
+                }
+                script.iter().for_each(|words| _ = run(&mut fixture, words, seed));
+                fixture.advance_ms(1);
+            }
+        }
+    }
+}
+
 /// Whether the command had effects.
 fn run(fixture: &mut Fixture, words: &Words, seed: u64) -> bool {
     if name(words) == "select" {

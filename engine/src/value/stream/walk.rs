@@ -52,16 +52,20 @@ impl Stream {
         }
     }
 
-    /// Begins a walk over the stream as it is now. Every stream can be walked.
-    pub fn begin_walk(&mut self) -> bool {
-        let snapshot = Stream {
+    /// A copy that shares its chunks with this stream until one of the two changes them.
+    pub fn snapshot(&self) -> Stream {
+        Stream {
             nodes: self.nodes.clone(),
             groups: self.groups.clone(),
             idempotence: self.idempotence.clone(),
             walk: None,
             ..*self
-        };
-        let cursor = Some(Cursor::Node(Id::ZERO));
+        }
+    }
+
+    /// Begins a walk over the stream as it is now. Every stream can be walked.
+    pub fn begin_walk(&mut self) -> bool {
+        let (snapshot, cursor) = (self.snapshot(), Some(Cursor::Node(Id::ZERO)));
         self.walk = Some(Box::new(Walk { snapshot, cursor, pieces: 0, dropped_bytes: 0 }));
         true
     }

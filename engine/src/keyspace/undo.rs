@@ -1,0 +1,142 @@
+//! The begin and the two ends of a shard's undo log.
+//!
+//! Undoing passes the same places as any change, so a checkpoint under way stays right.
+
+use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
+use crate::settings::Settings;
+use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
+
+use super::entry::{Entry, ValueRef};
+use super::shard::Shard;
+use super::shards::Shards;
+use super::space::Space;
+use super::undo_log::{Part, Step, UndoLog, Was};
+use super::update::{Collection, Missing, Update};
+
+impl Shard {
+    /// From now on changes can be undone. The open entry must stay open until that is decided.
+    pub fn begin_undo_log(&mut self, whole_bytes_max: usize) {
+        let log = &mut self.undo;
+        assert!(!log.is_on && log.steps.is_empty());
+        (log.is_on, log.whole_bytes_max, log.first_valid) = (true, whole_bytes_max, 0);
+        (log.effects_len, log.stats) = (self.effects.len(), self.stats);
+        log.notices_len = self.notices.len();
+        self.watched.begin_undo_log();
+    }
+
+    /// The changes stay.
+    pub fn drop_undo_log(&mut self) {
+        self.undo.is_on = false;
+        while let Some(step) = self.undo.steps.pop() {
+            match step.was {
+                Was::Whole(Some(entry)) => self.garbage.add_saved_entry(entry),
+                Was::Database(database) => self.discard_database(*database),
+                _ => {}
+            }
+        }
+        let UndoLog { steps, keys, whole, .. } = &mut self.undo;
+        keys.clear();
+        whole.clear();
+        if keys.capacity() + steps.capacity() * size_of::<Step>() > EFFECT_BUFFER_KEPT_BYTES_MAX {
+            self.undo = UndoLog::default();
+        }
+    }
+}
+
+impl Shards {
+    /// Makes a shard in hand what it was when its undo log began.
+    pub fn undo(&mut self, place: usize, settings: &Settings) {
+        let Some(shard) = self.get_mut(place).filter(|shard| shard.undo.is_on) else { return };
+        let log = std::mem::take(&mut shard.undo);
+        shard.effects.set_muted(true);
+        for Step { db, key, was } in log.steps.into_iter().rev() {
+            restore(&mut Space::new(self, settings, db, i64::MIN), place, &log.keys[key], was);
+        }
+        let Some(shard) = self.get_mut(place) else { return };
+        shard.effects.set_muted(false);
+        shard.cut_effects(log.effects_len);
+        shard.notices.truncate(log.notices_len);
+        shard.stats = log.stats;
+        shard.watched.undo();
+    }
+}
+
+fn restore(space: &mut Space<'_>, place: usize, key: &[u8], was: Was) {
+    let (db, hash) = (space.db(), space.shards.hash(key));
+    let Some(shard) = space.shards.get_mut(place) else { return };
+    match was {
+        Was::Whole(entry) => {
+            shard.delete(db, hash, key);
+            if let Some(entry) = entry {
+                shard.start_timer(db, key, entry.value().part_deadline_ms());
+                shard.insert_entry(db, hash, entry);
+            }
+        }
+        Was::Expiry(Some(at_ms)) => assert!(space.expire(key, at_ms)),
+        Was::Expiry(None) => _ = space.persist(key),
+        Was::Text { len, offset, bytes } => {
+            let entry = shard.table(db).get_mut(hash, key);
+            let text = entry.and_then(Entry::raw_string_mut).expect("later steps are undone");
+            let before = text.memory_bytes() as isize;
+            text.truncate(len);
+            text[offset..][..bytes.len()].copy_from_slice(&bytes);
+            let grown = text.memory_bytes() as isize - before;
+            shard.entry_grew(db, grown);
+        }
+        Was::Parts(parts) => restore_parts(space, key, parts),
+        Was::Named(name) => assert!(space.rename(key, &name) == Ok(true)),
+        Was::Database(database) => {
+            let newer = shard.take_database(db);
+            shard.discard_database(newer);
+            shard.change_database(db, |empty| *empty = *database);
+        }
+        Was::SwappedWith(other) => shard.swap_databases(db, other),
+    }
+}
+
+fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
+    match space.peek(key).map(Entry::value) {
+        Some(ValueRef::Hash(_)) => each::<Hash>(space, key, parts, |hash, part| match part {
+            Part::Field(field, Some(value)) => _ = hash.set(&field, &value),
+            Part::Field(field, None) => _ = hash.delete(&field),
+            _ => unreachable!("no part of a hash"),
+        }),
+        Some(ValueRef::ExpiringHash(_)) => {
+            each::<ExpiringHash>(space, key, parts, |hash, part| match part {
+                Part::Field(field, Some(value)) => _ = hash.set_keeping_deadline(&field, &value),
+                Part::Field(field, None) => _ = hash.delete(&field),
+                Part::Deadline(field, Some(at_ms)) => _ = hash.expire(&field, at_ms),
+                Part::Deadline(field, None) => _ = hash.persist(&field),
+                _ => unreachable!("no part of a hash"),
+            })
+        }
+        Some(ValueRef::Set(_)) => each::<Set>(space, key, parts, |set, part| match part {
+            Part::Member(member, true) => _ = set.add(&member),
+            Part::Member(member, false) => _ = set.remove(&member),
+            _ => unreachable!("no part of a set"),
+        }),
+        Some(ValueRef::ZSet(_)) => each::<ZSet>(space, key, parts, |zset, part| match part {
+            Part::Score(member, Some(score)) => zset.put(&member, score),
+            Part::Score(member, None) => _ = zset.remove(&member),
+            _ => unreachable!("no part of a sorted set"),
+        }),
+        _ => each::<List>(space, key, parts, |list, part| match part {
+            Part::Inserted(at) => assert!(list.remove_range(at, 1)),
+            Part::Removed(at, elements) => {
+                assert!(elements.iter().zip(at..).all(|(element, at)| list.insert(at, element)));
+            }
+            _ => unreachable!("no part of a list"),
+        }),
+    }
+}
+
+fn each<V: Collection>(
+    space: &mut Space<'_>,
+    key: &[u8],
+    parts: Vec<Part>,
+    restore: fn(&mut Update<'_, V>, Part),
+) {
+    let all =
+        |value: &mut Update<'_, V>| parts.into_iter().rev().for_each(|part| restore(value, part));
+    assert!(space.update(key, Missing::Skip, all) == Ok(Some(())), "later steps are undone");
+}

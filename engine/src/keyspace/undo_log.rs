@@ -1,0 +1,175 @@
+//! The undo log of a shard: what a script has changed, as it was before.
+//!
+//! A small value is saved whole before its first change. Of a large one only the changed parts are
+//! saved. [`super::undo`] goes the way back.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use crate::limits::UNDO_STEPS_SEARCHED_MAX;
+
+use super::entry::{Entry, Value, ValueRef};
+use super::shard::{Database, Shard, ShardStats};
+
+#[derive(Default)]
+pub(crate) struct UndoLog {
+    pub is_on: bool,
+    /// A larger value is saved in parts.
+    pub(super) whole_bytes_max: usize,
+    pub(super) steps: Vec<Step>,
+    pub(super) keys: Vec<u8>,
+    /// Steps that restore a whole key, by its hash. The first few are searched instead.
+    pub(super) whole: HashMap<u64, usize>,
+    /// Keys have moved: an earlier step does not make a later one needless.
+    pub(super) first_valid: usize,
+    pub(super) effects_len: usize,
+    pub(super) notices_len: usize,
+    pub(super) stats: ShardStats,
+}
+
+pub(super) struct Step {
+    pub db: u16,
+    pub key: Range<usize>,
+    pub was: Was,
+}
+
+/// The state before a step.
+pub(super) enum Was {
+    Whole(Option<Entry>),
+    Expiry(Option<i64>),
+    Text { len: usize, offset: usize, bytes: Box<[u8]> },
+    Parts(Vec<Part>),
+    Named(Box<[u8]>),
+    Database(Box<Database>),
+    SwappedWith(u16),
+}
+
+/// A part of a collection before its change.
+pub(super) enum Part {
+    Field(Box<[u8]>, Option<Box<[u8]>>),
+    Deadline(Box<[u8]>, Option<i64>),
+    Member(Box<[u8]>, bool),
+    Score(Box<[u8]>, Option<f64>),
+    /// A list had no new element at this position.
+    Inserted(usize),
+    Removed(usize, Vec<Box<[u8]>>),
+}
+
+impl UndoLog {
+    pub(super) fn push(&mut self, db: u16, hash: u64, key: &[u8], was: Was) {
+        let (at, start) = (self.steps.len(), self.keys.len());
+        match was {
+            Was::Whole(_) if at >= UNDO_STEPS_SEARCHED_MAX => drop(self.whole.insert(hash, at)),
+            Was::Named(_) | Was::Database(_) | Was::SwappedWith(_) => self.first_valid = at,
+            _ => {}
+        }
+        self.keys.extend_from_slice(key);
+        self.steps.push(Step { db, key: start..self.keys.len(), was });
+    }
+
+    /// The place for the parts of one update.
+    #[cold]
+    pub(super) fn begin_parts(&mut self, db: u16, key: &[u8]) -> Option<&mut Vec<Part>> {
+        self.push(db, 0, key, Was::Parts(Vec::new()));
+        if let Was::Parts(parts) = &mut self.steps.last_mut()?.was { Some(parts) } else { None }
+    }
+
+    fn has_whole(&self, db: u16, hash: u64, key: &[u8]) -> bool {
+        let first = 0..self.steps.len().min(UNDO_STEPS_SEARCHED_MAX);
+        first.chain(self.whole.get(&hash).copied()).any(|at| {
+            let step = &self.steps[at];
+            at >= self.first_valid
+                && matches!(step.was, Was::Whole(_))
+                && step.db == db
+                && self.keys[step.key.clone()] == *key
+        })
+    }
+
+    fn is_large(&self, value: ValueRef<'_>) -> bool {
+        value.memory_bytes() > self.whole_bytes_max
+            && match value {
+                // The packed forms have an order, which their parts would not restore.
+                ValueRef::Hash(hash) => hash.encoding() == "hashtable",
+                ValueRef::ExpiringHash(hash) => hash.encoding() == "hashtable",
+                ValueRef::Set(set) => set.encoding() == "hashtable",
+                // A snapshot shares its chunks.
+                ValueRef::Stream(_) => false,
+                _ => true,
+            }
+    }
+}
+
+impl Shard {
+    /// Before a key is made, replaced or removed.
+    #[inline]
+    pub(super) fn save_whole(&mut self, db: u16, hash: u64, key: &[u8]) {
+        if self.undo.is_on {
+            self.save(db, hash, key, true);
+        }
+    }
+
+    /// Before a part of a key changes. True if the value is large: then the caller saves the part.
+    #[inline]
+    pub(super) fn must_save_part(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
+        self.undo.is_on && !self.save(db, hash, key, false)
+    }
+
+    /// Before a part of a string is overwritten, or the string grows.
+    #[inline]
+    pub(super) fn save_text(&mut self, db: u16, hash: u64, key: &[u8], part: Range<usize>) {
+        if self.must_save_part(db, hash, key)
+            && let Some(ValueRef::Raw(text)) = self.table(db).get(hash, key).map(Entry::value)
+        {
+            let (len, offset) = (text.len(), part.start.min(text.len()));
+            let bytes = text[offset..part.end.min(len)].into();
+            self.undo.push(db, hash, key, Was::Text { len, offset, bytes });
+        }
+    }
+
+    /// Moves a large value that is deleted into the log. False if it has to be copied instead,
+    /// because a checkpoint may still need it.
+    #[cold]
+    pub(super) fn save_by_removal(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
+        if self.walker.is_some() || !self.must_save_part(db, hash, key) {
+            return false;
+        }
+        let entry = self.unsaved(|shard| shard.remove_entry(db, hash, key));
+        self.undo.push(db, hash, key, Was::Whole(entry));
+        true
+    }
+
+    /// Makes a change that needs no steps.
+    pub(crate) fn unsaved<R>(&mut self, change: impl FnOnce(&mut Shard) -> R) -> R {
+        let was_on = std::mem::take(&mut self.undo.is_on);
+        let result = change(self);
+        self.undo.is_on = was_on;
+        result
+    }
+
+    /// Returns whether the log has the whole key.
+    #[inline(never)]
+    fn save(&mut self, db: u16, hash: u64, key: &[u8], even_large: bool) -> bool {
+        if self.undo.has_whole(db, hash, key) {
+            return true;
+        }
+        let entry = self.databases[usize::from(db)].table.get(hash, key);
+        if !even_large && entry.is_some_and(|entry| self.undo.is_large(entry.value())) {
+            return false;
+        }
+        self.undo.push(db, hash, key, Was::Whole(entry.map(copy_of)));
+        true
+    }
+}
+
+fn copy_of(entry: &Entry) -> Entry {
+    let (key, at_ms) = (entry.key(), entry.expires_at_ms());
+    let mut copy = match entry.value() {
+        ValueRef::Embedded(text) => Entry::text(key, text, at_ms),
+        ValueRef::Stream(stream) => {
+            Entry::new(key, Value::Stream(Box::new(stream.snapshot())), at_ms)
+        }
+        value => Entry::new(key, value.to_value(), at_ms),
+    };
+    copy.set_access(entry.access());
+    copy
+}
