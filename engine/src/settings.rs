@@ -14,6 +14,8 @@ pub struct Settings {
     pub cluster_enabled: bool,
     pub eviction: Eviction,
     pub entry: EntryLimits,
+    /// Set while a script calls commands.
+    pub is_in_script: bool,
 }
 
 /// How large a shard's entry in the log may become; see `limits.rs`. Tests lower it.
@@ -72,6 +74,7 @@ impl Default for Settings {
             cluster_enabled: false,
             eviction: Eviction::default(),
             entry: EntryLimits::default(),
+            is_in_script: false,
         }
     }
 }

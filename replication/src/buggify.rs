@@ -101,10 +101,17 @@ pub enum Point {
     TunnelFull,
     /// Little goes to the primary at once.
     TunnelSendsLittle,
+    // Of scripts.
+    /// A slice ends at its first chance.
+    ScriptSliceShort,
+    /// All cores hear at once that a script holds shards.
+    ScriptAnnouncedSoon,
+    /// The undo log saves parts of small values too.
+    UndoInParts,
 }
 
 impl Point {
-    pub const ALL: [Point; 41] = [
+    pub const ALL: [Point; 44] = [
         Point::LogWriteWaits,
         Point::LogSegmentShort,
         Point::LogBatchShort,
@@ -146,6 +153,9 @@ impl Point {
         Point::ExpiresLittle,
         Point::TunnelFull,
         Point::TunnelSendsLittle,
+        Point::ScriptSliceShort,
+        Point::ScriptAnnouncedSoon,
+        Point::UndoInParts,
     ];
 }
 

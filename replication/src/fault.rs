@@ -206,6 +206,13 @@ pub enum Fault {
     AskersUnseen,
     /// A node that stops lets keys expire, and waits until that is committed.
     ExpiresStopping,
+    // Of scripts.
+    /// A script that starts again is not undone.
+    ScriptHalfSeen,
+    /// The entries of a script are no transaction.
+    ScriptHalfLogged,
+    /// A script keeps its shards while it waits for more.
+    ScriptWaitsHolding,
 }
 
 impl Fault {
@@ -218,7 +225,7 @@ impl Fault {
     ];
 
     /// Of one node.
-    pub const ALL: [Fault; 28] = [
+    pub const ALL: [Fault; 31] = [
         Fault::ReplyBeforeSync,
         Fault::ReadUnreleased,
         Fault::DurableOutOfOrder,
@@ -247,6 +254,9 @@ impl Fault {
         Fault::DropsAtEnd,
         Fault::SegmentsUnmissed,
         Fault::LastIdUnresolved,
+        Fault::ScriptHalfSeen,
+        Fault::ScriptHalfLogged,
+        Fault::ScriptWaitsHolding,
     ];
 
     /// Of one node, where a scenario of its own has to show them: a disk must do what no seed makes

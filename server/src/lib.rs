@@ -37,6 +37,7 @@ pub mod pubsub;
 pub mod replica;
 pub mod resp;
 pub mod runtime;
+pub mod script;
 pub mod startup;
 pub mod storage;
 pub mod store;

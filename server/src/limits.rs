@@ -441,3 +441,33 @@ pub const RECEIVE_RETRY_NS_MAX: u64 = 8_000_000_000;
 /// How long nothing has to come of a checkpoint until another shard's may take its place: some
 /// times as long as it takes until a piece is sent again.
 pub const TRANSFER_YIELD_NS: u64 = 3 * TRANSFER_RETRY_NS;
+
+/// Scripts of EVAL that a core keeps, as Redis 7.4 does. Those of SCRIPT LOAD do not count.
+pub const SCRIPTS_UNPINNED_MAX: usize = 500;
+
+/// The longest slice of a script: a fifth of a long turn, and some 2,000 commands.
+pub const SCRIPT_SLICE_NS_MAX: u64 = 1_000_000;
+
+/// The shortest one: a fraction of a round trip, and several times what an empty turn costs.
+pub const SCRIPT_SLICE_NS_MIN: u64 = 10_000;
+
+/// A slice also ends by count, since a simulator's clock stands still during a turn.
+pub const SCRIPT_SLICE_QUESTIONS_MAX: u32 = 4_000;
+
+/// For so long a script gets the longest slices, and trips keep their places in line behind it.
+pub const SCRIPT_HURRIED_NS: u64 = 10_000_000;
+
+/// The head start of those who have waited for a long script, over the next one: some trips.
+pub const SCRIPT_YIELD_NS: u64 = 2_000_000;
+
+/// A younger script outlives SCRIPT KILL, and a hand-over or a stop waits for it.
+pub const SCRIPT_GRACE_NS: u64 = 50_000_000;
+
+/// The default of `script-stall-limit`: below the default election timeout.
+pub const SCRIPT_STALL_MS: u64 = 200;
+
+/// Messages that one script may publish. All of them wait for its end.
+pub const SCRIPT_PUBLISHED_BYTES_MAX: usize = 256 << 20;
+
+/// Lines of `redis.log` a second on each core.
+pub const SCRIPT_LOG_LINES_PER_S_MAX: u32 = 1_000;

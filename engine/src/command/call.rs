@@ -34,6 +34,8 @@ pub enum ServerCommand {
     Debug,
     Discard,
     Echo,
+    /// EVAL, EVALSHA and their read-only forms.
+    Eval,
     Exec,
     Failover,
     Hello,
@@ -60,6 +62,7 @@ pub enum ServerCommand {
     Reset,
     Role,
     Save,
+    Script,
     Select,
     Shutdown,
     Slowlog,

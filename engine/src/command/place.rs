@@ -66,7 +66,7 @@ impl CommandSpec {
     pub fn needs_primary(&self) -> bool {
         match self.placement {
             Placement::Primary | Placement::PrimaryOutsideMulti => !self.waits_for_nodes(),
-            Placement::Read => matches!(self.run, Run::Engine(_)),
+            Placement::Read => matches!(self.run, Run::Engine(_)) || self.is_script(),
             Placement::Node
             | Placement::Session
             | Placement::SessionChange

@@ -150,6 +150,7 @@ fn load(
     call: &mut Call<'_, '_>,
     options: &mut Options<'_>,
 ) -> Result<(Vec<Element>, Range<usize>), CommandError> {
+    let needs_order = options.store.is_some() || call.space.settings.is_in_script;
     let Some(entry) = call.space.read(call.args.at(1)) else { return Ok((Vec::new(), 0..0)) };
     let elements: Vec<Element> = match entry.value() {
         ValueRef::List(list) => {
@@ -161,8 +162,8 @@ fn load(
             in_direction(options, zset.range(ranks).map(|(member, _)| Box::from(member)))
         }
         ValueRef::Set(set) => {
-            if options.unsorted && options.store.is_some() {
-                // What is stored must not depend on the order of a table.
+            if options.unsorted && needs_order {
+                // What is stored, or given to a script, must not depend on the order of a table.
                 (options.unsorted, options.alpha, options.by) = (false, true, None);
             }
             let members: Vec<Element> = set.iter().map(|member| Box::from(&*member)).collect();

@@ -283,6 +283,10 @@ impl CommandSpec {
         matches!(self.run, Run::Engine(_)) && self.has(flag::READONLY) && !self.has(flag::WRITE)
     }
 
+    pub fn is_script(&self) -> bool {
+        matches!(self.run, Run::Server(ServerCommand::Eval))
+    }
+
     pub fn runs_inside_multi(&self) -> bool {
         self.has(flag::UNQUEUED)
     }

@@ -3,6 +3,7 @@
 use engine::args::Args;
 use engine::command::glob;
 use engine::command::keys::key_positions;
+use engine::command::spec::flag::NO_MANDATORY_KEYS;
 use engine::command::spec::flag::{
     self, ADMIN, BLOCKING, FAST, PROTECTED, PUBSUB, READONLY, WRITE,
 };
@@ -272,6 +273,9 @@ fn write_keys(reply: &mut Reply<'_>, args: Args<'_>, with_flags: bool) {
         return reply.error("ERR Invalid number of arguments specified for command");
     }
     let Some(positions) = key_positions(spec, args).filter(|p| !p.is_empty()) else {
+        if spec.has(NO_MANDATORY_KEYS) {
+            return reply.array(0);
+        }
         return reply.error("ERR Invalid arguments specified for command");
     };
     reply.array(positions.len());

@@ -54,6 +54,12 @@ pub(crate) fn debug_command(
             let question = Question::Debug(DebugSetting::ActiveExpire(on));
             inquiries.ask(question, Purpose::Ok);
         }
+        "set-disable-deny-scripts" => {
+            inquiries.ask(
+                Question::Debug(DebugSetting::ScriptsMayDebug(args.at(2) != b"0")),
+                Purpose::Ok,
+            );
+        }
         "quicklist-packed-threshold" => {
             let text = String::from_utf8_lossy(args.at(2));
             let bytes = parse_memory(&text).filter(|bytes| *bytes <= u64::from(u32::MAX));
@@ -101,6 +107,7 @@ fn debug_sleep(context: &Context, connection: &mut Connection, seconds: &[u8]) {
 
 pub(crate) fn apply_debug_setting(context: &mut Context, setting: DebugSetting) {
     match setting {
+        DebugSetting::ScriptsMayDebug(may) => context.config.scripts_may_debug = may,
         DebugSetting::ActiveExpire(on) => context.config.active_expire = on,
         DebugSetting::ListPackedThreshold(bytes) => {
             context.config.encoding.list_packed_threshold_bytes = bytes;

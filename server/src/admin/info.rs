@@ -86,10 +86,13 @@ pub(crate) fn info_text(
         .map(|section| match section.as_str() {
             "server" => info_server(context, store, replication),
             "clients" => info_clients(context, sum) + &pubsub.info_clients(),
-            "memory" => Figures::of(sum, &context.config).info(),
+            "memory" => Figures::of(sum, &context.config).info() + &sum.scripts.info_memory(),
             "persistence" => info_persistence(context, store, sum),
             "stats" => {
-                info_stats(sum, &pubsub.directory) + &pubsub.info_stats(sum.tracked) + OF_NOTHING
+                info_stats(sum, &pubsub.directory)
+                    + &pubsub.info_stats(sum.tracked)
+                    + &sum.scripts.info_stats()
+                    + OF_NOTHING
             }
             "turns" => sum.turns.info(),
             "replication" => info_replication(context, replication, &sum.groups),

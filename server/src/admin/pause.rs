@@ -12,6 +12,7 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
+use crate::script::Scripts;
 
 pub(crate) fn client_pause(
     context: &Context,
@@ -52,13 +53,23 @@ pub(crate) fn client_pause(
 
 /// Whether a command has to wait until the pause is over.
 #[cold]
-pub(crate) fn is_paused(context: &Context, connection: &Connection, spec: &CommandSpec) -> bool {
+pub(crate) fn is_paused(
+    context: &Context,
+    scripts: &Scripts,
+    connection: &Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> bool {
     if context.pause.all {
         return true;
     }
-    let writes = |spec: &CommandSpec| spec.has(WRITE | MAY_REPLICATE);
+    let writes = |spec: &CommandSpec, args| {
+        spec.has(WRITE | MAY_REPLICATE) && !scripts.only_reads(spec, args)
+    };
     let queued = connection.transaction.iter().flat_map(|t| t.commands());
-    writes(spec)
+    writes(spec, args)
         || matches!(spec.run, Run::Server(ServerCommand::Exec))
-            && queued.into_iter().any(|c| find_command(c.as_args()).is_ok_and(writes))
+            && queued
+                .into_iter()
+                .any(|c| find_command(c.as_args()).is_ok_and(|spec| writes(spec, c.as_args())))
 }

@@ -6,6 +6,7 @@
 
 pub mod ahead;
 pub mod blocking;
+pub mod forwards;
 pub mod migrations;
 pub mod table;
 pub mod unread;

@@ -10,6 +10,7 @@ use engine::args::{Args, OwnedArgs};
 use engine::keyspace::Shards;
 use engine::keyspace::waiters::Waiter;
 
+use super::forwards::Forwards;
 use super::table::Connections;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
@@ -66,6 +67,9 @@ pub struct WaitingRoom {
     polled: Vec<ConnId>,
     /// Clients that wait for the next trip, with the shards that they need.
     pub for_trip: VecDeque<(ConnId, ShardSet)>,
+    /// Those of them that need a shard of a long script.
+    pub for_script: Vec<(ConnId, ShardSet)>,
+    pub forwards: Forwards,
     by_shard: Vec<VecDeque<Parked>>,
     /// Shards with keys whose next client cannot be served until the running trip is over.
     deferred_keys: ShardSet,
@@ -95,6 +99,8 @@ impl WaitingRoom {
             Waiting::Release { .. }
             | Waiting::Publishing(_)
             | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
+            // Its job names the client.
+            Waiting::Script => {}
             // The answers that it waits for name the client.
             Waiting::Tunnel { .. } | Waiting::Answer | Waiting::Nothing => {}
         }
@@ -138,10 +144,24 @@ impl WaitingRoom {
         !self.by_shard[usize::from(shard)].is_empty()
     }
 
+    pub fn has_gathering(&self, shard: u16) -> bool {
+        self.by_shard[usize::from(shard)].iter().any(|parked| matches!(parked, Parked::Gather(_)))
+    }
+
+    /// Keeps the clients out of trips that would wait for a long script, and lets the others in.
+    pub fn set_aside(&mut self, is_occupied: impl Fn(&[u16]) -> bool) {
+        self.for_trip.extend(self.for_script.extract_if(.., |(_, needed)| !is_occupied(needed)));
+        self.for_trip.retain(|client| {
+            self.for_script.extend(is_occupied(&client.1).then(|| client.clone()));
+            !is_occupied(&client.1)
+        });
+    }
+
     /// Whether anything waits for a shard, or is about to go on.
     pub fn awaits_shards(&self) -> bool {
         self.has_woken()
             || !self.for_trip.is_empty()
+            || !self.for_script.is_empty()
             || self.by_shard.iter().any(|line| !line.is_empty())
     }
 

@@ -179,6 +179,10 @@ pub struct Config {
     pub enable_debug: DebugAccess,
     /// DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: bool,
+    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
+    pub scripts_may_debug: bool,
+    pub busy_reply_threshold_ms: u64,
+    pub script_stall_limit_ms: u64,
     /// 40 digits that no two starts share.
     pub run_id: String,
     /// Keys that the start has recovered.
@@ -243,6 +247,9 @@ impl Default for Config {
             latency_percentiles: vec![50.0, 99.0, 99.9],
             enable_debug: DebugAccess::No,
             active_expire: true,
+            scripts_may_debug: false,
+            busy_reply_threshold_ms: 5000,
+            script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
             run_id: "0".repeat(40),
             keys_loaded: 0,
             started_unix_s: 0,
@@ -315,6 +322,7 @@ impl Config {
             string_bytes_max: self.proto_max_bulk_len,
             active_expire: self.active_expire,
             cluster_enabled: self.discovery.cluster_enabled,
+            is_in_script: false,
             eviction: self.eviction,
             entry: self.entry,
         }

@@ -55,6 +55,7 @@ pub struct Transaction {
     pub failed: bool,
     /// One of them asks which nodes have what was written before.
     pub waits: bool,
+    pub has_script: bool,
 }
 
 impl Transaction {

@@ -391,6 +391,12 @@ impl Replies {
         self.last_buffer().split_off(start)
     }
 
+    /// The same, to the end of a buffer.
+    pub fn move_from(&mut self, start: usize, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.last_buffer()[start..]);
+        self.discard_from(start);
+    }
+
     /// Takes back the reply that `begin` started: CLIENT REPLY OFF and SKIP.
     pub fn discard_from(&mut self, start: usize) {
         self.last_buffer().truncate(start);

@@ -46,6 +46,13 @@ impl Watched {
         self.bytes
     }
 
+    /// Each key with its database and version.
+    pub fn iter(&self) -> impl Iterator<Item = (u16, &[u8], u64)> {
+        self.by_db
+            .iter()
+            .flat_map(|(db, keys)| keys.iter().map(|(key, version)| (*db, &**key, *version)))
+    }
+
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.by_db.values().flat_map(BTreeMap::keys).map(|key| &**key)
     }

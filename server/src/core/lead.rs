@@ -223,7 +223,7 @@ impl Core {
 
     /// Everything that was executed here is committed, and its replies are out.
     fn is_drained(&self) -> bool {
-        let Core { store, replication, clients, waiting, gatherings, forwards, .. } = self;
+        let Core { store, replication, clients, waiting, gatherings, scripts, .. } = self;
         // What is with the kernel is out, be it read or not.
         let waits = |replies: &crate::connection::replies::Replies| {
             replies.awaits_answer_soon() || replies.has_ready() && !replies.is_sending()
@@ -234,7 +234,8 @@ impl Core {
             && store.touched.is_empty()
             && store.gate.is_idle()
             && gatherings.is_idle()
-            && forwards.has_run_all()
+            && scripts.long.is_idle()
+            && waiting.forwards.has_run_all()
             && !waiting.awaits_shards()
             && !clients.connections.iter().any(|connection| waits(&connection.replies))
     }
@@ -294,12 +295,14 @@ impl Core {
 
     /// Something is under way that clients are to hear of.
     fn has_answers(&self) -> bool {
-        let Core { context, store, clients, waiting, gatherings, forwards, .. } = self;
+        let Core { context, store, clients, waiting, gatherings, scripts, .. } = self;
         !store.gate.is_idle()
             || !gatherings.is_idle()
+            || !scripts.long.is_idle()
+            || !waiting.for_script.is_empty()
             || !waiting.for_trip.is_empty()
             || waiting.has_woken()
-            || !forwards.has_run_all()
+            || !waiting.forwards.has_run_all()
             || !context.budget.parked_left.is_empty()
             || clients.connections.iter().any(|connection| {
                 let replies = &connection.replies;

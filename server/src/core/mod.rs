@@ -27,7 +27,6 @@ use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::config::Config;
 use crate::context::Context;
-use crate::crossing::forwards::Forwards;
 use crate::crossing::gatherings::Gatherings;
 use crate::crossing::inquiries::Inquiries;
 use crate::eviction::Memory;
@@ -40,6 +39,7 @@ use crate::mesh::members::MembersOrder;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
+use crate::script::Scripts;
 use crate::storage::catalogue::Files;
 use crate::store::Store;
 use crate::store::transaction::Transactions;
@@ -58,7 +58,7 @@ pub struct Core {
     pub(crate) pubsub: Pubsub,
     pub(crate) tunnels: Tunnels,
     pub(crate) gatherings: Gatherings,
-    pub(crate) forwards: Forwards,
+    pub(crate) scripts: Scripts,
     pub(crate) inquiries: Inquiries,
 }
 
@@ -111,7 +111,7 @@ impl Core {
             pubsub: Pubsub::new(cores),
             tunnels: Tunnels::default(),
             gatherings: Gatherings::default(),
-            forwards: Forwards::default(),
+            scripts: Scripts::default(),
             inquiries: Inquiries::default(),
         }
         .begun()

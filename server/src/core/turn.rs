@@ -107,6 +107,9 @@ impl Core {
         self.resume_pressed();
         self.run_ready();
         self.run_runnable();
+        if self.scripts.is_active {
+            self.drive_scripts();
+        }
         self.do_housekeeping();
     }
 
@@ -153,8 +156,8 @@ impl Core {
 
     /// A message of another core. Those that want something of shards do not overtake commands.
     pub(crate) fn on_message(&mut self, message: Message) {
-        if !self.forwards.has_run_all() && message.stays_behind_commands() {
-            return self.forwards.behind.push_back(message);
+        if !self.waiting.forwards.has_run_all() && message.stays_behind_commands() {
+            return self.waiting.forwards.behind.push_back(message);
         }
         self.act_on(message);
         self.run_ready();
@@ -201,6 +204,7 @@ impl Core {
             Message::News { from, news } => {
                 pubsub.on_news(context, &mut store.shards, clients, (from, *news))
             }
+            Message::Scripts(news) => self.scripts.on_news(context, *news),
             Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
     }
@@ -246,7 +250,6 @@ impl Core {
             pubsub,
             tunnels,
             gatherings,
-            forwards,
             ..
         } = self;
         Some(match () {
@@ -254,7 +257,7 @@ impl Core {
             () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
             () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
             () if !store.touched.is_empty() => "changes",
-            () if !forwards.has_run_all() => "commands of other cores",
+            () if !waiting.forwards.has_run_all() => "commands of other cores",
             () if pubsub.has_rest() => "messages",
             () if tunnels.has_rest() => "tunnels",
             () if !waiting.for_trip.is_empty() && gatherings.can_start(context.now.mono_ns) => {
@@ -267,7 +270,7 @@ impl Core {
         })
     }
 
-    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 8] {
+    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 9] {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();
         let idle =
@@ -293,7 +296,8 @@ impl Core {
             (replication.links.next_wake_ns(), replication.replicas.next_wake_ns());
         let (tunnels, catch_up) =
             (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
-        [next_deadline, housekeeping, pause, checkpoint, links, groups, tunnels, catch_up]
+        let scripts = self.scripts.next_wake_ns(context);
+        [next_deadline, scripts, housekeeping, pause, checkpoint, links, groups, tunnels, catch_up]
     }
 }
 

@@ -28,6 +28,7 @@ pub enum Purpose {
     CountUpTo(u64),
     /// CLIENT KILL addr:port: OK if one was killed.
     KillOne,
+    KillScripts,
     /// CLIENT TRACKING ON, until the client with this id is found.
     Redirect {
         tracking: Tracking,

@@ -1,5 +1,4 @@
 //! The state of work under way between cores: [`forwards`], [`gatherings`], [`inquiries`].
 
-pub mod forwards;
 pub mod gatherings;
 pub mod inquiries;

@@ -93,7 +93,9 @@ impl Core {
             }
         };
         connection.last_command = Some(spec);
-        if self.context.pause.is_on() && is_paused(&self.context, connection, spec) {
+        if self.context.pause.is_on()
+            && is_paused(&self.context, &self.scripts, connection, spec, args)
+        {
             return self.postpone(connection, args);
         }
         if let Serving::AsReplica(_) = self.replication.replicas.serving {
@@ -165,12 +167,15 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let exec = matches!(spec.run, Run::Server(ServerCommand::Exec | ServerCommand::Watch));
+        let exec = matches!(
+            spec.run,
+            Run::Server(ServerCommand::Eval | ServerCommand::Exec | ServerCommand::Watch)
+        );
         if self.store.shards.count() == 1 && self.store.shards.holds(0) {
             return self.run_here(connection, spec, args, &[0]);
         }
         let needed = match exec {
-            true => self.store.shards_of_session_command(connection, spec, args),
+            true => self.shards_of_job(connection, spec, args),
             false => self.store.shards_needed(spec, args),
         };
         match self.route(&needed) {
@@ -294,6 +299,7 @@ impl Core {
         let command = OwnedArgs::copy_of(args);
         if let Some(transaction) = &mut connection.transaction {
             transaction.waits |= spec.waits_for_nodes();
+            transaction.has_script |= spec.is_script();
             transaction.add(command);
         }
         connection.reply(|reply| reply.simple("QUEUED"));

@@ -420,7 +420,12 @@ impl Core {
         }
     }
 
-    pub(crate) fn exec(&mut self, connection: &mut Connection, spec: &CommandSpec, args: Args<'_>) {
+    pub(crate) fn exec(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
         let needed = self.store.shards_of_session_command(connection, spec, args);
         let Some(transaction) = connection.transaction.take() else {
             return connection.reply(|reply| reply.error("ERR EXEC without MULTI"));
@@ -435,6 +440,10 @@ impl Core {
             self.unwatch_all(connection);
             let before = DISCARDED_BECAUSE.as_bytes();
             return connection.reply(|reply| reply.error([before, &*why].concat()));
+        }
+        if transaction.has_script {
+            connection.transaction = Some(transaction);
+            return self.run_job(connection, spec, args);
         }
         self.begin_operation(&needed);
         let part = connection.replies.begin_part();
@@ -451,7 +460,7 @@ impl Core {
         self.pubsub.publish_behind(&mut self.context, &self.store, &mut self.waiting, connection);
     }
 
-    fn exec_one(&mut self, connection: &mut Connection, command: &OwnedArgs) {
+    pub(super) fn exec_one(&mut self, connection: &mut Connection, command: &OwnedArgs) {
         let args = command.as_args();
         let Ok(spec) = find_command(args) else { return };
         self.pubsub.show_command(&self.context, connection, spec, args);
@@ -462,11 +471,22 @@ impl Core {
             self.context.count_refused(spec, &why);
             return connection.reply(|reply| reply.error(why));
         }
+        self.execute_queued(connection, spec, args, false);
+    }
+
+    /// Runs a command of a transaction or a script, where nothing waits.
+    pub(super) fn execute_queued(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        lacks_memory: bool,
+    ) {
         if let Run::Server(command) = spec.run {
             return self.execute_on_server(connection, command, spec, args, true);
         }
         if let (_, Some(block)) =
-            self.execute(&mut Recipient::Client(connection), spec, args, false)
+            self.execute(&mut Recipient::Client(connection), spec, args, lacks_memory)
         {
             let (out, _) = connection.replies.begin();
             block.in_transaction.write(&mut Reply::new(out, connection.protocol));
@@ -494,13 +514,13 @@ impl Core {
             [] => self.store.shards_in_hand(head.spec, args),
             _ => ShardSet::from_slice(&[head.shard]),
         };
-        let mut reply = std::mem::take(&mut self.forwards.reply);
+        let mut reply = std::mem::take(&mut self.waiting.forwards.reply);
         let to = Recipient::Remote { core: from, head, buffer: &mut reply };
         let block = self.run_operation(to, head.spec, args, &needed);
         debug_assert!(block.is_none(), "a command that may block runs at its client's core");
         if reply.capacity() <= FORWARDED_BYTES_MAX {
             reply.clear();
-            self.forwards.reply = reply;
+            self.waiting.forwards.reply = reply;
         }
     }
 }

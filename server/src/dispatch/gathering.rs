@@ -118,6 +118,9 @@ impl Core {
     /// came after the trip had set out runs only if nothing that its client sent before is under
     /// way: that may wait for the very shards that are here.
     pub(super) fn run_gathered(&mut self, gather: Gather) {
+        if self.scripts.long.has_trip(gather.id) {
+            return self.on_script_trip(gather);
+        }
         if let Some((conn, needed)) = self.gatherings.errands.remove(&gather.id) {
             return self.end_errand(conn, needed, gather);
         }
@@ -167,8 +170,13 @@ impl Core {
 
     /// A trip came to nothing: nothing was done with what it has.
     fn give_back(&mut self, gather: Gather) {
-        self.gatherings.not_before_ns =
-            self.context.now.mono_ns + self.context.config.group_tick_ns();
+        // If a script was in the way, the next trip leaves without those who need its shards.
+        let delay_ns = if self.scripts.long.has_occupations() {
+            0
+        } else {
+            self.context.config.group_tick_ns()
+        };
+        self.gatherings.not_before_ns = self.context.now.mono_ns + delay_ns;
         gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
     }
 
@@ -202,6 +210,7 @@ impl Core {
     /// itself, and is given back.
     pub(crate) fn forget_gatherings(&mut self) {
         self.waiting.for_trip.clear();
+        self.waiting.for_script.clear();
         let own = &mut self.gatherings;
         own.foreign.clear();
         own.replies.clear();
@@ -395,11 +404,11 @@ impl Core {
             self.waiting.wake_line(shard);
         }
         self.run_ready();
-        if let Some((forwarded, first)) = self.forwards.rest.take() {
+        if let Some((forwarded, first)) = self.waiting.forwards.rest.take() {
             self.on_run(forwarded, first);
         }
-        while self.forwards.has_run_all()
-            && let Some(message) = self.forwards.behind.pop_front()
+        while self.waiting.forwards.has_run_all()
+            && let Some(message) = self.waiting.forwards.behind.pop_front()
         {
             self.on_message(message);
         }
@@ -411,7 +420,7 @@ impl Core {
         let mut at = first;
         while at < forwarded.heads.len() {
             if !self.context.budget.has_room_for_others() {
-                self.forwards.rest = Some((forwarded, at));
+                self.waiting.forwards.rest = Some((forwarded, at));
                 return;
             }
             let end = forwarded.heads.len().min(at + COMMANDS_AHEAD_MAX);

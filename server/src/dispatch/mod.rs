@@ -6,12 +6,15 @@
 //! - [`execution`]: it runs. [`server_commands`]: those that the server runs itself.
 //! - [`gathering`]: its shards are at other cores. [`waiting`]: it has waited, and goes on.
 //! - `migration`: MIGRATE, which waits for another server.
+//! - `scripts`, `slice`: jobs with a script, and one slice of such a job.
 
 pub mod admission;
 pub mod clients;
 pub mod execution;
 pub mod gathering;
 mod migration;
+mod scripts;
 pub mod server_commands;
+mod slice;
 pub mod tunnels;
 pub mod waiting;

@@ -10,6 +10,7 @@ use engine::limits::{DATABASE_COUNT, REPLY_BYTES_MAX};
 use engine::reply::Protocol;
 use replication::log::LogWriter;
 
+use super::slice::NOT_IN_SCRIPTS;
 use crate::admin::answers::{client_lines, refusal_of, sum_of};
 use crate::admin::client::{client_command, client_line};
 use crate::admin::cluster::cluster_command;
@@ -72,6 +73,8 @@ impl Core {
                 self.exec(connection, spec, args);
                 self.pubsub.show_command(&self.context, connection, spec, args);
             }
+            Command::Eval => self.run_job(connection, spec, args),
+            Command::Script => self.scripts.script_command(inquiries, connection, name, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, args),
             Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
@@ -176,6 +179,9 @@ impl Core {
         question: Question,
         purpose: Purpose,
     ) {
+        if self.context.settings.is_in_script {
+            return self.answer_alone(connection, &purpose);
+        }
         let ticket = self.context.next_ticket();
         let asker = Asker { core: self.context.id, ticket };
         let own = self.answer_question(&question, asker, Some(connection));
@@ -203,6 +209,20 @@ impl Core {
         self.context.ask_others(ticket, &question);
         connection.expect_answer(ticket, false);
         self.waiting.enter(connection, Waiting::Answer);
+    }
+
+    /// A script cannot wait for other cores. Its own writes are on no disk yet.
+    fn answer_alone(&mut self, connection: &mut Connection, purpose: &Purpose) {
+        let bytes = match purpose {
+            Purpose::Wait { aof: false } => b":0\r\n".to_vec(),
+            Purpose::Wait { aof: true } => b"*2\r\n:0\r\n:0\r\n".to_vec(),
+            Purpose::Info { .. } | Purpose::LastSave => {
+                let own = [Answer::Snapshot(Box::new(self.snapshot()))];
+                self.answers_reply(connection.protocol, purpose, &own)
+            }
+            _ => return connection.reply(|reply| reply.error(NOT_IN_SCRIPTS)),
+        };
+        connection.reply(|reply| reply.raw(&bytes));
     }
 
     pub(crate) fn on_ask(&mut self, from: u16, ticket: u64, question: Question) {
@@ -283,6 +303,7 @@ impl Core {
                 Answer::Count(u64::from(unblocked))
             }
             Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
+            Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
@@ -331,6 +352,7 @@ impl Core {
             Question::ResetSlowlog => context.measures.slowlog.reset(),
             Question::Debug(setting) => apply_debug_setting(context, *setting),
             Question::Subscriptions(change) => pubsub.note_subscriptions(change),
+            Question::Scripts(news) => self.scripts.on_news(context, news.clone()),
             Question::GiveMemoryBack => crate::process::give_back(),
             question => unreachable!("{question:?} is not an order"),
         }
@@ -391,11 +413,13 @@ impl Core {
             calls: context.measures.calls.all(),
             histograms: context.measures.histograms.all().into_iter().collect(),
             unfreed,
+            scripts: self.scripts.figures(),
             groups: see_groups(context, replication),
         }
     }
 
     fn reset_stats(&mut self) {
+        self.scripts.reset_figures();
         self.context.stats = Default::default();
         self.context.measures.histograms.reset();
         self.context.measures.calls = Default::default();
@@ -415,7 +439,8 @@ impl Core {
             Purpose::Said(bytes) => reply.raw(bytes),
             Purpose::Count => reply.integer(count as i64),
             Purpose::CountUpTo(most) => reply.integer(count.min(*most) as i64),
-            Purpose::KillOne if count > 0 => reply.ok(),
+            Purpose::KillOne | Purpose::KillScripts if count > 0 => reply.ok(),
+            Purpose::KillScripts => reply.error("NOTBUSY No scripts in execution right now."),
             Purpose::KillOne => reply.error("ERR No such client"),
             Purpose::Redirect { .. } => reply.error(NO_TARGET),
             Purpose::ClientList => reply.verbatim(&client_lines(answers)),

@@ -53,6 +53,12 @@ impl Core {
                 false => self.queue_command(connection, spec, args),
             });
         }
+        if matches!(spec.run, Run::Server(ServerCommand::Script))
+            && let Ok(Some(news)) = self.scripts.change_of(spec.name, args)
+        {
+            // EVALSHA_RO may run on this node.
+            self.scripts.tell(&mut self.context, news);
+        }
         let place = match place_of(connection, spec) {
             // Who is there is asked above all where nobody leads.
             Place::Primary if self.is_about_missing_nodes(spec, args) => Place::Node,

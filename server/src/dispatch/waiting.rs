@@ -138,6 +138,7 @@ impl Core {
             | Waiting::Trip { .. }
             | Waiting::Key(_)
             | Waiting::Nodes(_)
+            | Waiting::Script
             | Waiting::Answer
             | Waiting::Nothing => return None,
         })

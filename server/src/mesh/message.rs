@@ -15,6 +15,7 @@ use super::lead::{Drained, Period, Stand, Word};
 use super::members::{Followed, GroupsHave};
 use super::news::News;
 use super::question::{Answer, Asker, Question};
+use super::scripts::ScriptNews;
 use crate::connection::publication::Publication;
 use crate::machine::io::ConnId;
 use crate::metrics::slowlog::SlowCommand;
@@ -114,6 +115,7 @@ pub enum Message {
     },
     /// Who asked which nodes have something waits for no more of them.
     WaitEnded(Asker),
+    Scripts(Box<ScriptNews>),
 }
 
 impl Message {

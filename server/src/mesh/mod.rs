@@ -11,3 +11,4 @@ pub mod message;
 pub mod news;
 pub mod outbox;
 pub mod question;
+pub mod scripts;

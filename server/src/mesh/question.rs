@@ -7,6 +7,7 @@ use replication::group::NodeId;
 
 use super::lead::FailoverOrder;
 use super::members::MembersOrder;
+use super::scripts::ScriptNews;
 use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::metrics::events::Event;
@@ -52,6 +53,8 @@ pub enum Question {
     Histograms,
     Debug(DebugSetting),
     GiveMemoryBack,
+    Scripts(ScriptNews),
+    KillScripts,
     /// What another core's clients listen to has changed.
     Subscriptions(Change),
     /// Which nodes have on stable storage what is released here now.
@@ -105,6 +108,7 @@ pub enum Watching {
 #[derive(Clone, Copy, Debug)]
 pub enum DebugSetting {
     ActiveExpire(bool),
+    ScriptsMayDebug(bool),
     ListPackedThreshold(usize),
 }
 

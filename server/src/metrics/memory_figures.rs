@@ -113,7 +113,7 @@ pub fn ratio(a: u64, b: u64) -> f64 {
 }
 
 /// A size as INFO's `_human` fields have it.
-fn human(bytes: u64) -> String {
+pub(super) fn human(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["K", "M", "G", "T"];
     if bytes < 1024 {
         return format!("{bytes}B");

@@ -14,6 +14,7 @@ pub mod measure;
 pub mod memory_figures;
 pub mod rates;
 pub mod redact;
+pub mod scripts;
 pub mod slowlog;
 pub mod snapshot;
 pub mod stats;

@@ -9,6 +9,7 @@ use super::calls::CallCounts;
 use super::groups::GroupsSeen;
 use super::histogram::Histogram;
 use super::rates::PerSecond;
+use super::scripts::ScriptFigures;
 use super::stats::{CheckpointStats, CoreStats};
 use super::turns::TurnTimes;
 
@@ -51,6 +52,7 @@ pub struct Snapshot {
     /// Values and databases deleted and not yet freed.
     pub unfreed: usize,
     pub groups: GroupsSeen,
+    pub scripts: ScriptFigures,
 }
 
 impl Snapshot {
@@ -109,6 +111,7 @@ impl Snapshot {
         self.log_bytes += other.log_bytes;
         self.unfreed += other.unfreed;
         self.groups.add(&other.groups);
+        self.scripts.add(&other.scripts);
         for (sum, more) in self.table_bytes.iter_mut().zip(&other.table_bytes) {
             *sum += more;
         }

@@ -60,7 +60,7 @@ pub struct Pubsub {
     /// This turn has made room for publishers that wait; they go on in the next.
     has_room_again: bool,
     /// What the transaction that runs has published so far.
-    in_transaction: Vec<Publication>,
+    pub(crate) in_transaction: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.
     delivered_bytes: Vec<usize>,
     /// Push messages of the subscription at hand, as each protocol has them; kept for their room.

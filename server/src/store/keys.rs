@@ -43,6 +43,10 @@ impl Store {
         needed
     }
 
+    pub(crate) fn all_shards(&self) -> ShardSet {
+        (0..self.shards.count() as u16).collect()
+    }
+
     #[inline]
     pub(crate) fn holds_all(&self, needed: &[u16]) -> bool {
         needed.iter().all(|shard| self.shards.holds(usize::from(*shard)))

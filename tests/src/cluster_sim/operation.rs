@@ -287,8 +287,16 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     {
         return Err(format!("a transaction ran without its redirected commands: {parts:?}"));
     }
-    let known = ["READONLY ", "MISCONF ", "EXECABORT ", "CLUSTERDOWN ", "UNBLOCKED ", "MOVED "]
-        .iter()
-        .any(|word| first.starts_with(word));
+    let known = [
+        "READONLY ",
+        "MISCONF ",
+        "EXECABORT ",
+        "CLUSTERDOWN ",
+        "UNBLOCKED ",
+        "MOVED ",
+        "TRYAGAIN ",
+    ]
+    .iter()
+    .any(|word| first.starts_with(word));
     if known { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
 }

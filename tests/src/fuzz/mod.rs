@@ -3,10 +3,12 @@
 //!
 //! - [`resp`]: the parser of what clients send. [`recovery`]: the recovery of a core's log.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
+//! - [`script`]: sources of scripts, and input of their codecs.
 
 pub mod rdb;
 pub mod recovery;
 pub mod resp;
+pub mod script;
 pub mod streams;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,6 +27,8 @@ pub struct Fuzzer {
 pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "resp", case: resp::case },
     Fuzzer { name: "recovery", case: recovery::case },
+    Fuzzer { name: "script", case: script::source_case },
+    Fuzzer { name: "script-codecs", case: script::codec_case },
     Fuzzer { name: "restore", case: rdb::restore_case },
     Fuzzer { name: "rdb-file", case: rdb::file_case },
     Fuzzer { name: "streams", case: streams::case },

@@ -25,6 +25,7 @@ pub mod outcome;
 pub mod own_keys;
 pub mod planted;
 pub mod quiet;
+pub mod scripts;
 pub mod streams;
 pub mod tally;
 mod trouble;

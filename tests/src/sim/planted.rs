@@ -36,6 +36,9 @@ planted! {
     drops_at_end DropsAtEnd 5
     segments_unmissed SegmentsUnmissed 1
     last_id_unresolved LastIdUnresolved 0
+    script_half_seen ScriptHalfSeen 1
+    script_half_logged ScriptHalfLogged 1
+    script_waits_holding ScriptWaitsHolding 1
 }
 
 /// Some breakages need several crashes, some a log that grows long before one.

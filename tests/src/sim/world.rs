@@ -93,7 +93,7 @@ struct World {
     stopping: bool,
     /// Clients say no more, or are gone, while what they asked is under way.
     leaving: bool,
-    streams: bool,
+    plan: Plan,
 }
 
 /// Runs one seed. An error says what was violated.
@@ -186,7 +186,7 @@ impl World {
             failed: false,
             stopping: false,
             leaving: plan.seed % 6 == 5,
-            streams: plan.streams,
+            plan,
             trouble,
             rng,
             config,
@@ -407,7 +407,7 @@ impl World {
         for _ in operations.len()..count {
             self.last_value += 1;
             let may_evict = self.checker.may_evict;
-            let operation = match self.streams && self.rng.below(2) == 0 {
+            let operation = match self.plan.streams && self.rng.below(2) == 0 {
                 true => Operation::Stream(StreamOperation::random(&mut self.rng, self.last_value)),
                 false => Operation::random(&mut self.rng, self.last_value, may_evict),
             };
@@ -433,6 +433,7 @@ impl World {
             let asked = Asked { operation, started_ns: self.now_ns, replies: Vec::new() };
             self.clients[client].asked.push_back(asked);
         }
+        bytes = super::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes);
         while !bytes.is_empty() {
             let len = match self.rng.below(3) {
                 0 => 1 + self.rng.below(bytes.len() as u64) as usize,

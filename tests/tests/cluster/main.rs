@@ -10,6 +10,7 @@ mod handover;
 mod members;
 mod moves;
 mod network;
+mod scripts;
 mod streams;
 mod timeouts;
 mod tokens;

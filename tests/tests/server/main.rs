@@ -20,6 +20,7 @@ mod protocol;
 mod pubsub;
 mod reads;
 mod removed;
+mod scripts;
 mod sessions;
 mod starts;
 mod strangers;

@@ -38,21 +38,22 @@ const ARROWS: &[(&str, &str)] = &[
     ("clients", "config connection context mesh metrics resp storage::orders store"),
     ("crossing", "clients connection context mesh"),
     ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
+    ("script", "connection context crossing mesh metrics resp"),
     ("tunnel", "clients connection context replica"),
     (
         "admin",
         "checkpoint clients config connection context crossing mesh metrics process pubsub \
-         replica store",
+         replica script store",
     ),
     (
         "core",
         "admin checkpoint clients config connection context crossing eviction links mesh pubsub \
-         replica storage::catalogue storage::orders store tunnel",
+         replica script storage::catalogue storage::orders store tunnel",
     ),
     (
         "dispatch",
         "admin clients config connection context core crossing eviction mesh metrics process \
-         pubsub replica resp store tunnel",
+         pubsub replica resp script store tunnel",
     ),
     ("glue", "core runtime storage"),
     ("startup", "admin checkpoint config core links process resp runtime storage"),

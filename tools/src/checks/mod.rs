@@ -18,6 +18,8 @@ const OVER_LENGTH: &[(&str, &str, usize)] = &[("server/src/runtime/threads.rs", 
 
 /// Files that may use `unsafe`; each says why.
 const UNSAFE_FILES: &[&str] = &[
+    "server/lua/src/stack.rs",
+    "server/lua/src/state.rs",
     "engine/src/command/vector.rs",
     "engine/src/keyspace/entry.rs",
     "engine/src/table/prefetch.rs",

@@ -124,6 +124,13 @@ commands! {
                     "    Whether keys whose time is over are deleted without being asked for.",
                 ],
             }
+            "set-disable-deny-scripts" "" {
+                summary: "Lets scripts call DEBUG, or not.",
+                group: "server", since: "7.0.0", cost: "",
+                arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
+                run: Server(Debug), place: Node,
+                help: ["SET-DISABLE-DENY-SCRIPTS (0|1)", "    Whether scripts may call DEBUG."],
+            }
             "sleep" "" {
                 summary: "Lets this core do nothing.",
                 group: "server", since: "1.0.0", cost: "",

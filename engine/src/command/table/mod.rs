@@ -18,6 +18,7 @@ mod page;
 mod pubsub;
 mod redis;
 mod row;
+mod script;
 mod server;
 mod set;
 mod stream;
@@ -56,6 +57,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     transfer::COMMANDS,
     server::COMMANDS,
     transaction::COMMANDS,
+    script::COMMANDS,
     pubsub::COMMANDS,
     admin::COMMANDS,
     debug::COMMANDS,

@@ -326,6 +326,16 @@ static TIMES: &[Setting] = &[
         Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
     )
     .changes(Always),
+    busy_threshold("busy-reply-threshold"),
+    busy_threshold("lua-time-limit").second_name_of("busy-reply-threshold"),
+    Setting::new(
+        "script-stall-limit",
+        "MILLISECONDS",
+        "A script that cannot pause for so long is undone",
+        |c| c.script_stall_limit_ms.to_string(),
+        Text(|c, v| put(&mut c.script_stall_limit_ms, number(v, 1, i64::MAX))),
+    )
+    .changes(Always),
     Setting::new(
         "slowlog-max-len",
         "COUNT",
@@ -448,4 +458,15 @@ fn check_log_goes_on(config: &Config, durability: Durability) -> Result<(), SetE
         }
         false => Ok(()),
     }
+}
+
+const fn busy_threshold(name: &'static str) -> Setting {
+    Setting::new(
+        name,
+        "MILLISECONDS",
+        "Once a script has held shards for so long, commands on them get BUSY; 0: never",
+        |c| c.busy_reply_threshold_ms.to_string(),
+        Text(|c, v| put(&mut c.busy_reply_threshold_ms, number(v, 0, i64::MAX))),
+    )
+    .changes(Always)
 }

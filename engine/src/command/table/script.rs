@@ -1,0 +1,95 @@
+//! Rows of the command table: scripts.
+
+use super::row::commands;
+use crate::command::call::ServerCommand::{Eval, Help, Script};
+
+commands! {
+    "eval" "script numkeys:int [key...] [arg...]" {
+        summary: "Runs a Lua script.",
+        group: "scripting", since: "2.6.0", cost: "The sum of what the script does",
+        arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE],
+        acl: [SCRIPTING], keys: [counted(2, 1) [RW ACCESS UPDATE]],
+        run: Server(Eval), place: Primary,
+    }
+    "eval_ro" "script numkeys:int [key...] [arg...]" {
+        summary: "Runs a Lua script that only reads.",
+        group: "scripting", since: "7.0.0", cost: "The sum of what the script does",
+        arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS READONLY],
+        acl: [SCRIPTING], keys: [counted(2, 1) [RO ACCESS]],
+        run: Server(Eval), place: Read,
+    }
+    "evalsha" "sha1 numkeys:int [key...] [arg...]" {
+        summary: "Runs a cached script.",
+        group: "scripting", since: "2.6.0", cost: "The sum of what the script does",
+        arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE],
+        acl: [SCRIPTING], keys: [counted(2, 1) [RW ACCESS UPDATE]],
+        run: Server(Eval), place: Primary,
+    }
+    "evalsha_ro" "sha1 numkeys:int [key...] [arg...]" {
+        summary: "Runs a cached script that only reads.",
+        group: "scripting", since: "7.0.0", cost: "The sum of what the script does",
+        arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS READONLY],
+        acl: [SCRIPTING], keys: [counted(2, 1) [RO ACCESS]],
+        run: Server(Eval), place: Read,
+    }
+    "script" "" {
+        summary: "Manages the cache of scripts, and scripts that run.",
+        group: "scripting", since: "2.6.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Primary,
+        subcommands: {
+            "debug" "YES|SYNC|NO" {
+                summary: "Says that there is no debugger.",
+                group: "scripting", since: "3.2.0", cost: "O(1)",
+                arity: 3, flags: [NOSCRIPT], acl: [SCRIPTING], keys: [],
+                run: Server(Script), place: Session,
+                help: ["DEBUG NO", "    Does nothing: there is no debugger."],
+            }
+            "exists" "sha1..." {
+                summary: "Tells which scripts are cached.",
+                group: "scripting", since: "2.6.0", cost: "O(N), N the number of names",
+                arity: -3, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],
+                run: Server(Script), place: Primary,
+                tips: ["request_policy:all_shards", "response_policy:agg_logical_and"],
+                help: ["EXISTS <sha1> [<sha1> ...]", "    1 for each script in the cache, else 0."],
+            }
+            "flush" "[ASYNC|SYNC]" {
+                summary: "Empties the cache of scripts.",
+                group: "scripting", since: "2.6.0", cost: "O(N), N the number of scripts",
+                arity: -2, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],
+                run: Server(Script), place: Primary,
+                tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
+                help: ["FLUSH [ASYNC|SYNC]", "    Empties the cache."],
+            }
+            "help" "" {
+                summary: "Shows the forms of SCRIPT.",
+                group: "scripting", since: "5.0.0", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [SCRIPTING], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "kill" "" {
+                summary: "Ends and undoes long scripts.",
+                group: "scripting", since: "2.6.0", cost: "O(N), N the changes of the scripts",
+                arity: 2, flags: [NOSCRIPT ALLOW_BUSY], acl: [SCRIPTING], keys: [],
+                run: Server(Script), place: Read,
+                tips: ["request_policy:all_shards", "response_policy:one_succeeded"],
+                help: ["KILL", "    Ends the scripts that have run for long, and undoes them."],
+            }
+            "load" "script" {
+                summary: "Puts a script into the cache.",
+                group: "scripting", since: "2.6.0", cost: "O(N), N the length of the script",
+                arity: 3, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],
+                run: Server(Script), place: Primary,
+                tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
+                help: ["LOAD <script>", "    Caches a script and returns its SHA-1."],
+            }
+            "show" "sha1" {
+                summary: "Returns a cached script.",
+                group: "scripting", since: "8.0.0", cost: "O(1)",
+                arity: 3, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],
+                run: Server(Script), place: Primary,
+                help: ["SHOW <sha1>", "    The source of a cached script."],
+            }
+        },
+    }
+}

@@ -1,0 +1,81 @@
+//! The server, as a running script sees it.
+
+use engine::args::{Args, OwnedArgs};
+use engine::reply::Protocol;
+
+/// The host's verdict on a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    Go,
+    /// Until it is resumed.
+    Pause,
+    /// For good: no `pcall` catches it.
+    Stop,
+}
+
+pub trait Host {
+    /// Runs a command and writes its reply. It answers with a pause only if the script can pause.
+    /// The same command comes again then.
+    fn call(
+        &mut self,
+        args: Args<'_>,
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+        can_pause: bool,
+    ) -> Pace;
+
+    /// Asked every few microseconds. A script that cannot pause now does so as soon as it can.
+    fn pace(&mut self, can_pause: bool) -> Pace;
+
+    /// For `os.clock`.
+    fn clock_s(&mut self) -> f64;
+
+    /// For `math.random`.
+    fn seed(&mut self) -> u32;
+
+    /// `redis.log`: from 0 (debug) to 3 (warning).
+    fn log(&mut self, level: u8, text: &[u8]);
+}
+
+/// The state that the libraries keep during one run.
+#[derive(Default)]
+pub(crate) struct Session {
+    /// `redis.setresp`.
+    pub protocol: Protocol,
+    pub random: Option<u64>,
+    pub json: JsonSettings,
+    pub words: OwnedArgs,
+    pub reply: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct JsonSettings {
+    pub encode_depth_max: usize,
+    pub decode_depth_max: usize,
+    pub precision: usize,
+    /// These five are 0 for off and 1 for on. With 2, invalid numbers are encoded as `null`.
+    pub encodes_invalid: usize,
+    pub decodes_invalid: usize,
+    pub keeps_buffer: usize,
+    pub marks_arrays: usize,
+    pub converts_sparse: usize,
+    pub sparse_ratio: usize,
+    pub sparse_safe: usize,
+}
+
+impl Default for JsonSettings {
+    fn default() -> JsonSettings {
+        JsonSettings {
+            encode_depth_max: crate::limits::DEPTH_MAX,
+            decode_depth_max: crate::limits::DEPTH_MAX,
+            precision: 14,
+            encodes_invalid: 0,
+            decodes_invalid: 1,
+            keeps_buffer: 1,
+            marks_arrays: 0,
+            converts_sparse: 0,
+            sparse_ratio: 2,
+            sparse_safe: 10,
+        }
+    }
+}

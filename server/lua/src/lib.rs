@@ -1,0 +1,28 @@
+//! The sandbox for scripts: Luau, made to look like the Lua 5.1 of Redis.
+//!
+//! It knows no keys, clock or chance. A [`Host`] runs its commands and says when it pauses.
+//!
+//! # Layout
+//! - `host`: the questions of a script to the server.
+//! - `sandbox`: scripts are compiled, started and resumed.
+//! - `library`: `redis`, `cjson`, `cmsgpack`, `struct`, `bit`, and what Luau lacks of Lua 5.1.
+//! - `replies`: RESP to values and back. `wording`: errors and numbers as Lua 5.1 prints them.
+//! - `state`, `stack`: the safe side of Luau's C interface.
+//! - [`limits`]: the bounds.
+
+mod host;
+mod library;
+pub mod limits;
+mod replies;
+mod sandbox;
+mod stack;
+mod state;
+#[cfg(test)]
+mod tests;
+mod wording;
+
+pub use host::{Host, Pace};
+pub use library::redis::{Sha, sha_of};
+pub use sandbox::{Run, Sandbox};
+pub use stack::Bytecode;
+pub use state::Function;

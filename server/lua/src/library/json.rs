@@ -1,0 +1,179 @@
+//! `cjson`: its settings and its encoder. Source: the manual of Lua CJSON 2.1.
+//!
+//! Strings are bytes and the errors are cjson's, so no general JSON library fits.
+
+use std::ops::RangeInclusive;
+
+use super::arguments::{Functions, Results};
+use super::json_reader::{ARRAY_MARK, decode};
+use crate::host::JsonSettings;
+use crate::limits::DEPTH_MAX;
+use crate::replies::shape_of;
+use crate::stack::{At, Value};
+use crate::state::{Exit, Frame};
+use crate::wording::with_number;
+
+const INT_MAX: i64 = i32::MAX as i64;
+
+pub static FUNCTIONS: Functions = &[
+    (c"encode", encode),
+    (c"decode", decode),
+    (c"encode_max_depth", |frame| count(frame, 1, 1..=INT_MAX, |json| &mut json.encode_depth_max)),
+    (c"decode_max_depth", |frame| count(frame, 1, 1..=INT_MAX, |json| &mut json.decode_depth_max)),
+    (c"encode_number_precision", |frame| count(frame, 1, 1..=14, |json| &mut json.precision)),
+    (c"encode_keep_buffer", |frame| switch(frame, |json| &mut json.keeps_buffer)),
+    (c"encode_invalid_numbers", |frame| switch(frame, |json| &mut json.encodes_invalid)),
+    (c"decode_invalid_numbers", |frame| switch(frame, |json| &mut json.decodes_invalid)),
+    (c"decode_array_with_array_mt", |frame| switch(frame, |json| &mut json.marks_arrays)),
+    (c"encode_sparse_array", |frame| {
+        switch(frame, |json| &mut json.converts_sparse)?;
+        count(frame, 2, 0..=INT_MAX, |json| &mut json.sparse_ratio)?;
+        count(frame, 3, 0..=INT_MAX, |json| &mut json.sparse_safe)?;
+        Ok(3)
+    }),
+];
+
+type Setting = fn(&mut JsonSettings) -> &mut usize;
+
+fn count(frame: &mut Frame<'_>, at: At, range: RangeInclusive<i64>, setting: Setting) -> Results {
+    let current = *setting(&mut frame.session.json);
+    let wanted = frame.integer_or(at, current as i64)?;
+    if !range.contains(&wanted) {
+        let why = format!("expected integer between {} and {}", range.start(), range.end());
+        return Err(frame.bad_argument(1, &why));
+    }
+    *setting(&mut frame.session.json) = wanted as usize;
+    frame.give(Value::Number(wanted as f64))
+}
+
+fn switch(frame: &mut Frame<'_>, setting: Setting) -> Results {
+    let wanted = match frame.stack.argument(1) {
+        Value::Nil => *setting(&mut frame.session.json),
+        Value::Boolean(false) | Value::Bytes(b"off") => 0,
+        Value::Boolean(true) | Value::Bytes(b"on") => 1,
+        Value::Bytes(b"null") => 2,
+        _ => return Err(frame.bad_argument(1, "invalid option")),
+    };
+    *setting(&mut frame.session.json) = wanted;
+    frame.give(if wanted == 2 { Value::Bytes(b"null") } else { Value::Boolean(wanted == 1) })
+}
+
+fn encode(frame: &mut Frame<'_>) -> Results {
+    if frame.stack.arguments() != 1 {
+        return Err(frame.bad_argument(1, "expected 1 argument"));
+    }
+    let mut out = Vec::with_capacity(128);
+    write(frame, 1, 1, &mut out)?;
+    frame.give(Value::Bytes(&out))
+}
+
+fn refusal(frame: &Frame<'_>, at: At, why: &str) -> Exit {
+    format!("Cannot serialise {}: {why}", frame.stack.type_name(at)).into()
+}
+
+fn write(frame: &mut Frame<'_>, at: At, depth: usize, out: &mut Vec<u8>) -> Result<(), Exit> {
+    frame.tick()?;
+    let JsonSettings { encodes_invalid, precision, encode_depth_max, .. } = frame.session.json;
+    match frame.stack.get(at) {
+        Value::Nil | Value::Null => frame.append(out, b"null"),
+        Value::Boolean(flag) => frame.append(out, if flag { b"true" } else { b"false" }),
+        Value::Number(number) => match encodes_invalid {
+            0 if !number.is_finite() => Err(refusal(frame, at, "must not be NaN or Inf")),
+            1 if number.is_nan() => frame.append(out, b"nan"),
+            2 if !number.is_finite() => frame.append(out, b"null"),
+            _ => with_number(number, precision, |text| frame.append(out, text.as_bytes())),
+        },
+        Value::Bytes(bytes) => write_string(frame, bytes, out),
+        Value::Table if depth > encode_depth_max.min(DEPTH_MAX) => {
+            Err(format!("Cannot serialise, excessive nesting ({depth})").into())
+        }
+        Value::Table => match array_len(frame, at)? {
+            Some(len) => write_array(frame, at, len, depth + 1, out),
+            None => write_object(frame, at, depth + 1, out),
+        },
+        Value::Other => Err(refusal(frame, at, "type not supported")),
+    }
+}
+
+fn write_string(frame: &Frame<'_>, mut rest: &[u8], out: &mut Vec<u8>) -> Result<(), Exit> {
+    out.push(b'"');
+    while let Some(at) =
+        rest.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'\\' | b'/' | 0x7f))
+    {
+        frame.append(out, &rest[..at])?;
+        frame.spend(1);
+        let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+        match b"\"\\/\x08\x0c\n\r\t".iter().position(|byte| *byte == rest[at]) {
+            Some(nth) => out.extend([b'\\', b"\"\\/bfnrt"[nth]]),
+            None => {
+                out.extend([b'\\', b'u', b'0', b'0', digit(rest[at] >> 4), digit(rest[at] & 15)])
+            }
+        }
+        rest = &rest[at + 1..];
+    }
+    frame.append(out, rest)?;
+    frame.append(out, b"\"")
+}
+
+/// `None` for a table that becomes an object.
+fn array_len(frame: &mut Frame<'_>, table: At) -> Result<Option<usize>, Exit> {
+    let shape = shape_of(frame, table);
+    let JsonSettings { sparse_ratio, sparse_safe, converts_sparse, .. } = frame.session.json;
+    match shape.last_index {
+        Some(0) => Ok(frame.stack.push_metatable(table).and_then(|metatable| {
+            let mark = frame.stack.push_field(metatable, ARRAY_MARK);
+            let is_marked = frame.stack.get(mark) == Value::Boolean(true);
+            frame.stack.drop_from(metatable);
+            is_marked.then_some(0)
+        })),
+        Some(last) if sparse_ratio > 0 && last > sparse_safe.max(shape.count * sparse_ratio) => {
+            match converts_sparse {
+                0 => Err(refusal(frame, table, "excessively sparse array")),
+                _ => Ok(None),
+            }
+        }
+        last => Ok(last),
+    }
+}
+
+fn write_array(
+    frame: &mut Frame<'_>,
+    table: At,
+    len: usize,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), Exit> {
+    out.push(b'[');
+    for nth in 1..=len {
+        out.extend((nth > 1).then_some(b','));
+        let element = frame.stack.push_element(table, nth);
+        write(frame, element, depth, out)?;
+        frame.stack.drop_from(element);
+    }
+    frame.append(out, b"]")
+}
+
+fn write_object(
+    frame: &mut Frame<'_>,
+    table: At,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), Exit> {
+    out.push(b'{');
+    let (mut cursor, start) = (0, out.len());
+    while let Some(key) = frame.stack.push_next(table, &mut cursor) {
+        out.extend((out.len() > start).then_some(b','));
+        let quote = match frame.stack.get(key) {
+            Value::Bytes(_) => None,
+            Value::Number(_) => Some(b'"'),
+            _ => return Err(refusal(frame, key, "table key must be a number or string")),
+        };
+        out.extend(quote);
+        write(frame, key, depth, out)?;
+        out.extend(quote);
+        out.push(b':');
+        write(frame, key + 1, depth, out)?;
+        frame.stack.drop_from(key);
+    }
+    frame.append(out, b"}")
+}

@@ -1,0 +1,23 @@
+//! The functions that scripts find. `prelude.lua` puts them in place and locks everything.
+
+mod arguments;
+mod base;
+mod bit;
+mod json;
+mod json_reader;
+mod msgpack;
+pub mod redis;
+mod structs;
+
+use std::ffi::CStr;
+
+pub const PRELUDE: &str = include_str!("prelude.lua");
+
+pub static LIBRARIES: &[(&CStr, arguments::Functions)] = &[
+    (c"base", base::FUNCTIONS),
+    (c"bit", bit::FUNCTIONS),
+    (c"cjson", json::FUNCTIONS),
+    (c"cmsgpack", msgpack::FUNCTIONS),
+    (c"redis", redis::FUNCTIONS),
+    (c"struct", structs::FUNCTIONS),
+];

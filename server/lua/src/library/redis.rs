@@ -1,0 +1,183 @@
+//! `redis`, also called `server`. Source: redis.io, "Redis Lua API reference".
+
+use engine::command::table::find_command;
+use engine::number::format_double;
+use engine::reply::Protocol;
+use sha1::{Digest, Sha1};
+
+use super::arguments::{Functions, Results};
+use crate::host::Pace;
+use crate::limits::{BYTES_PER_TICK, MEMORY_BYTES_MAX, TICKS_PER_COMMAND};
+use crate::replies::{push_reply, push_wrapped, trim_line_ends};
+use crate::stack::Value;
+use crate::state::{Exit, Frame};
+
+pub static FUNCTIONS: Functions = &[
+    (c"call", call),
+    (c"pcall", pcall),
+    (c"error_reply", error_reply),
+    (c"status_reply", status_reply),
+    (c"log", log),
+    (c"setresp", setresp),
+    (c"sha1hex", sha1hex),
+    (c"set_repl", set_repl),
+    (c"acl_check_cmd", acl_check_cmd),
+    // Effects are always what is replicated.
+    (c"replicate_commands", |frame| frame.give(Value::Boolean(true))),
+    // As in Redis outside its debugger.
+    (c"breakpoint", |frame| frame.give(Value::Boolean(false))),
+    (c"debug", |_| Ok(0)),
+];
+
+/// A SHA-1 digest in lower-case hexadecimal digits.
+pub type Sha = [u8; 40];
+
+pub fn sha_of(bytes: &[u8]) -> Sha {
+    let digest = Sha1::digest(bytes);
+    std::array::from_fn(|at| {
+        b"0123456789abcdef"[usize::from(digest[at / 2] >> (4 - at % 2 * 4) & 15)]
+    })
+}
+
+/// An error in the form that the errors of commands have.
+fn raise(frame: &mut Frame<'_>, text: &str) -> Exit {
+    push_wrapped(&mut frame.stack, c"err", Value::Bytes(format!("ERR {text}").as_bytes()));
+    Exit::Raise
+}
+
+fn call(frame: &mut Frame<'_>) -> Results {
+    collect_words(frame)?;
+    let mut reply = std::mem::take(&mut frame.session.reply);
+    reply.clear();
+    let (words, protocol) = (frame.session.words.as_args(), frame.session.protocol);
+    let pace = frame.host.call(words, protocol, &mut reply, frame.can_pause);
+    frame.spend(TICKS_PER_COMMAND + ((words.span_bytes() + reply.len()) / BYTES_PER_TICK) as i32);
+    match pace {
+        Pace::Go => push_reply(frame, &mut &reply[..])?,
+        Pace::Pause => return Err(Exit::Pause),
+        Pace::Stop => return Err(Exit::Stop),
+    };
+    frame.session.reply = reply;
+    if frame.session.reply[0] == b'-' { Err(Exit::Raise) } else { Ok(1) }
+}
+
+fn pcall(frame: &mut Frame<'_>) -> Results {
+    match call(frame) {
+        Err(Exit::Raise) => Ok(1),
+        other => other,
+    }
+}
+
+fn collect_words(frame: &mut Frame<'_>) -> Result<(), Exit> {
+    if frame.stack.arguments() == 0 {
+        return Err(raise(frame, "Please specify at least one argument for this redis lib call"));
+    }
+    frame.session.words.clear();
+    for at in 1..=frame.stack.arguments() {
+        let words = &mut frame.session.words;
+        match frame.stack.argument(at) {
+            Value::Bytes(word) if words.bytes() + word.len() > MEMORY_BYTES_MAX => {
+                return Err("not enough memory".into());
+            }
+            Value::Bytes(word) => words.push(word),
+            Value::Number(number)
+                if number.abs() <= (1u64 << 62) as f64 && number as i64 as f64 == number =>
+            {
+                words.push(itoa::Buffer::new().format(number as i64).as_bytes());
+            }
+            Value::Number(number) => words.push(format_double(number).as_bytes()),
+            _ => {
+                return Err(raise(
+                    frame,
+                    "Lua redis lib command arguments must be strings or integers",
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The one argument of a function that makes a reply. Without it, the reply is an error.
+fn reply_text<'a>(frame: &mut Frame<'a>) -> Option<&'a [u8]> {
+    if let (1, Value::Bytes(text)) = (frame.stack.arguments(), frame.stack.argument(1)) {
+        return Some(text);
+    }
+    raise(frame, "wrong number or type of arguments");
+    None
+}
+
+fn error_reply(frame: &mut Frame<'_>) -> Results {
+    let Some(text) = reply_text(frame) else { return Ok(1) };
+    frame.check_room(text.len())?;
+    let text = trim_line_ends(text.strip_prefix(b"-").unwrap_or(text));
+    let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
+    push_wrapped(&mut frame.stack, c"err", Value::Bytes(&[code, text].concat()));
+    Ok(1)
+}
+
+fn status_reply(frame: &mut Frame<'_>) -> Results {
+    let Some(text) = reply_text(frame) else { return Ok(1) };
+    frame.check_room(0)?;
+    push_wrapped(&mut frame.stack, c"ok", Value::Bytes(text));
+    Ok(1)
+}
+
+fn log(frame: &mut Frame<'_>) -> Results {
+    const LINE_BYTES_MAX: usize = 1024;
+    if frame.stack.arguments() < 2 {
+        return Err(raise(frame, "redis.log() requires two arguments or more."));
+    }
+    let level = match frame.stack.to_number(1).map(|level| level as i64) {
+        Some(level @ 0..=3) => level as u8,
+        Some(_) => return Err(raise(frame, "Invalid log level.")),
+        None => return Err(raise(frame, "First argument must be a number (log level).")),
+    };
+    let words = (2..=frame.stack.arguments()).filter_map(|at| frame.stack.coerce_to_bytes(at));
+    let line: Vec<u8> = words
+        .flat_map(|word| b" ".iter().chain(word))
+        .skip(1)
+        .take(LINE_BYTES_MAX)
+        .copied()
+        .collect();
+    frame.host.log(level, &line);
+    Ok(0)
+}
+
+fn setresp(frame: &mut Frame<'_>) -> Results {
+    frame.session.protocol = match (frame.stack.arguments(), frame.stack.to_number(1)) {
+        (1, Some(2.0)) => Protocol::Resp2,
+        (1, Some(3.0)) => Protocol::Resp3,
+        (1, _) => return Err(raise(frame, "RESP version must be 2 or 3.")),
+        _ => return Err(raise(frame, "redis.setresp() requires one argument.")),
+    };
+    Ok(0)
+}
+
+fn sha1hex(frame: &mut Frame<'_>) -> Results {
+    if frame.stack.arguments() != 1 {
+        return Err(raise(frame, "wrong number of arguments"));
+    }
+    let sha = sha_of(frame.bytes(1).unwrap_or_default());
+    frame.give(Value::Bytes(&sha))
+}
+
+/// Checked as in Redis. Every write is logged and replicated whatever it says.
+fn set_repl(frame: &mut Frame<'_>) -> Results {
+    match (frame.stack.arguments(), frame.stack.to_number(1).unwrap_or(0.0) as i64) {
+        (1, 0..=3) => Ok(0),
+        (1, _) => Err(raise(
+            frame,
+            "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+        )),
+        _ => Err(raise(frame, "redis.set_repl() requires one argument.")),
+    }
+}
+
+/// The one user may run every command.
+fn acl_check_cmd(frame: &mut Frame<'_>) -> Results {
+    collect_words(frame)?;
+    match find_command(frame.session.words.as_args()) {
+        Ok(_) => frame.give(Value::Boolean(true)),
+        Err(_) => Err(raise(frame, "Invalid command passed to redis.acl_check_cmd()")),
+    }
+}

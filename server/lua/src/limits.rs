@@ -1,0 +1,29 @@
+//! The sandbox's bounds, each with its reason.
+
+/// Memory of all scripts of a core: room for the largest default string (512 MiB). Luau's own
+/// bounds for a string and for an array lie at this size too.
+pub const MEMORY_BYTES_MAX: usize = 1 << 30;
+
+/// The compiler cannot pause, and takes some 50 ms for a source of this size.
+pub const SOURCE_BYTES_MAX: usize = 1 << 20;
+
+/// Tables within tables, in replies, JSON and MessagePack: the default of cjson.
+pub const DEPTH_MAX: usize = 1000;
+
+/// Values that a function of the libraries returns, as in Redis.
+pub const RESULTS_MAX: usize = 8000;
+
+/// Calls and loop rounds between two questions to the host: about a microsecond of plain Lua.
+pub const TICKS_PER_QUESTION: i32 = 128;
+
+/// A command counts as so many ticks.
+pub const TICKS_PER_COMMAND: i32 = 8;
+
+/// So many bytes that are copied or allocated at once count as a tick.
+pub const BYTES_PER_TICK: usize = 32 << 10;
+
+/// Garbage that may stay until further scripts make the collector work.
+pub const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
+
+/// Capacity that the buffers for commands and replies keep between scripts.
+pub const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;

@@ -1,0 +1,226 @@
+//! Replies as Lua values, and Lua values as replies.
+//! Source: redis.io, "Redis Lua API reference", data type conversion.
+
+use std::ffi::CStr;
+
+use engine::limits::REPLY_BYTES_MAX;
+use engine::number::{parse_f64, parse_i64};
+use engine::reply::{Protocol, Reply};
+
+use crate::limits::{BYTES_PER_TICK, DEPTH_MAX};
+use crate::stack::{At, Stack, Value};
+use crate::state::{Exit, Frame};
+
+/// Pushes the reply at the start of `rest`, which the server has written.
+pub fn push_reply(frame: &mut Frame<'_>, rest: &mut &[u8]) -> Result<At, Exit> {
+    let end = memchr::memchr(b'\r', rest).ok_or("the command has no reply")?;
+    let (kind, line) = (rest[0], &rest[1..end]);
+    *rest = &rest[end + 2..];
+    let count = || parse_i64(line).unwrap_or(0);
+    let stack = &mut frame.stack;
+    Ok(match kind {
+        b':' => stack.push(Value::Number(count() as f64)),
+        b'+' => push_wrapped(stack, c"ok", Value::Bytes(line)),
+        b'-' => push_wrapped(stack, c"err", Value::Bytes(line)),
+        b'$' | b'*' if line == b"-1" => stack.push(Value::Boolean(false)),
+        b'$' | b'=' => {
+            let (bytes, behind) = rest.split_at(count() as usize);
+            *rest = &behind[2..];
+            frame.check_room(bytes.len())?;
+            match kind {
+                b'$' => frame.stack.push(Value::Bytes(bytes)),
+                _ => push_verbatim(&mut frame.stack, bytes),
+            }
+        }
+        b'*' | b'>' => {
+            let table = stack.push_table(count() as usize, 0);
+            for nth in 1..=count() as usize {
+                frame.check_room(0)?;
+                push_reply(frame, rest)?;
+                frame.stack.set_element(table, nth);
+            }
+            table
+        }
+        b'%' | b'~' | b'|' => {
+            let (outer, inner) = (stack.push_table(0, 1), stack.push(Value::Table));
+            for _ in 0..count() {
+                push_reply(frame, rest)?;
+                match kind {
+                    b'~' => frame.stack.push(Value::Boolean(true)),
+                    _ => push_reply(frame, rest)?,
+                };
+                frame.stack.set_pair(inner)?;
+            }
+            if kind == b'|' {
+                frame.stack.drop_from(outer);
+                return push_reply(frame, rest);
+            }
+            frame.stack.set_field(outer, if kind == b'%' { c"map" } else { c"set" });
+            outer
+        }
+        b'#' => stack.push(Value::Boolean(line == b"t")),
+        b',' => push_wrapped(stack, c"double", Value::Number(parse_f64(line).unwrap_or(f64::NAN))),
+        b'(' => push_wrapped(stack, c"big_number", Value::Bytes(line)),
+        _ => stack.push(Value::Nil),
+    })
+}
+
+/// Pushes a table of one field.
+pub fn push_wrapped(stack: &mut Stack<'_>, name: &CStr, value: Value<'_>) -> At {
+    let table = stack.push_table(0, 1);
+    stack.push(value);
+    stack.set_field(table, name);
+    table
+}
+
+fn push_verbatim(stack: &mut Stack<'_>, bytes: &[u8]) -> At {
+    let outer = stack.push_table(0, 1);
+    let inner = push_wrapped(stack, c"format", Value::Bytes(&bytes[..3]));
+    stack.push(Value::Bytes(&bytes[4..]));
+    stack.set_field(inner, c"string");
+    stack.set_field(outer, c"verbatim_string");
+    outer
+}
+
+/// Writes a script's result. No metamethod is called.
+pub fn write_value(
+    frame: &mut Frame<'_>,
+    at: At,
+    depth: usize,
+    reply: &mut Reply<'_>,
+) -> Result<(), Exit> {
+    match frame.stack.get(at) {
+        Value::Bytes(bytes) => {
+            frame.spend((bytes.len() / BYTES_PER_TICK) as i32);
+            reply.bulk(bytes);
+        }
+        // Out of range, Redis gives what the processor does.
+        Value::Number(number) if number < i64::MAX as f64 => reply.integer(number as i64),
+        Value::Number(_) => reply.integer(i64::MIN),
+        Value::Boolean(flag) if frame.session.protocol == Protocol::Resp3 => reply.boolean(flag),
+        Value::Boolean(true) => reply.integer(1),
+        Value::Table if depth >= DEPTH_MAX => reply.error("ERR reached lua stack limit"),
+        Value::Table => {
+            frame.tick()?;
+            let free = frame.stack.top() + 1;
+            if !write_scalar(&mut frame.stack, at, reply) {
+                write_aggregate(frame, at, depth + 1, reply)?;
+            }
+            frame.stack.drop_from(free);
+        }
+        _ => reply.null(),
+    }
+    match reply.position() <= REPLY_BYTES_MAX {
+        true => Ok(()),
+        false => Err(format!("a reply has {REPLY_BYTES_MAX} bytes at most").into()),
+    }
+}
+
+/// Writes a table that stands for an error, a status or a single value of RESP3.
+fn write_scalar(stack: &mut Stack<'_>, table: At, reply: &mut Reply<'_>) -> bool {
+    for (name, kind) in [(c"err", b'-'), (c"ok", b'+'), (c"double", b','), (c"big_number", b'(')] {
+        let field = stack.push_field(table, name);
+        match (kind, stack.get(field)) {
+            (b',', Value::Number(number)) => reply.double(number),
+            (b'-', Value::Bytes(text)) => reply.error(trim_line_ends(text)),
+            (b'(', Value::Bytes(text)) if !reply.is_resp3() => reply.bulk(&one_line(text)),
+            (b'+', Value::Bytes(b"OK")) => reply.ok(),
+            (b'+' | b'(', Value::Bytes(text)) => {
+                reply.raw(&[&[kind][..], &one_line(text), b"\r\n"].concat())
+            }
+            _ => continue,
+        }
+        return true;
+    }
+    let inner = stack.push_field(table, c"verbatim_string");
+    if stack.get(inner) != Value::Table {
+        return false;
+    }
+    let (format, text) = (stack.push_field(inner, c"format"), stack.push_field(inner, c"string"));
+    let (Value::Bytes(format), Value::Bytes(text)) = (stack.get(format), stack.get(text)) else {
+        return false;
+    };
+    if reply.is_resp3() {
+        let format: Vec<u8> = format.iter().chain(b"   ").take(3).copied().collect();
+        let head = format!("={}\r\n", text.len() + 4);
+        [head.as_bytes(), &format, b":", text, b"\r\n"].iter().for_each(|part| reply.raw(part));
+    } else {
+        reply.bulk(text);
+    }
+    true
+}
+
+fn write_aggregate(
+    frame: &mut Frame<'_>,
+    table: At,
+    depth: usize,
+    reply: &mut Reply<'_>,
+) -> Result<(), Exit> {
+    for (name, has_values) in [(c"map", true), (c"set", false)] {
+        let inner = frame.stack.push_field(table, name);
+        if frame.stack.get(inner) != Value::Table {
+            continue;
+        }
+        match (has_values, shape_of(frame, inner).count) {
+            (true, count) => reply.map(count),
+            (false, count) => reply.set(count),
+        }
+        let mut cursor = 0;
+        while let Some(key) = frame.stack.push_next(inner, &mut cursor) {
+            for at in key..=key + At::from(has_values) {
+                write_value(frame, at, depth, reply)?;
+            }
+            frame.stack.drop_from(key);
+        }
+        return Ok(());
+    }
+    let is_there = |nth: &usize| {
+        let element = frame.stack.push_element(table, *nth);
+        let is_there = frame.stack.get(element) != Value::Nil;
+        frame.stack.drop_from(element);
+        is_there
+    };
+    let len = (1..).take_while(is_there).count();
+    frame.spend(len as i32);
+    reply.array(len);
+    for nth in 1..=len {
+        let element = frame.stack.push_element(table, nth);
+        write_value(frame, element, depth, reply)?;
+        frame.stack.drop_from(element);
+    }
+    Ok(())
+}
+
+/// The keys of a table.
+pub struct Shape {
+    pub count: usize,
+    /// The highest one, if all are whole numbers from 1.
+    pub last_index: Option<usize>,
+}
+
+pub fn shape_of(frame: &mut Frame<'_>, table: At) -> Shape {
+    let (mut shape, mut cursor) = (Shape { count: 0, last_index: Some(0) }, 0);
+    while let Some(key) = frame.stack.push_next(table, &mut cursor) {
+        shape.count += 1;
+        shape.last_index = match frame.stack.get(key) {
+            Value::Number(index) if index >= 1.0 && index.fract() == 0.0 => {
+                shape.last_index.map(|last| last.max(index as usize))
+            }
+            _ => None,
+        };
+        frame.stack.drop_from(key);
+    }
+    frame.spend(shape.count as i32);
+    shape
+}
+
+pub fn trim_line_ends(mut text: &[u8]) -> &[u8] {
+    while let [rest @ .., b'\r' | b'\n'] = text {
+        text = rest;
+    }
+    text
+}
+
+fn one_line(text: &[u8]) -> Vec<u8> {
+    text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
+}

@@ -1,0 +1,195 @@
+//! The scripts of one core: loaded, started, resumed, abandoned.
+
+use std::sync::LazyLock;
+
+use engine::args::Args;
+use engine::reply::Reply;
+
+use crate::host::{Host, Pace, Session};
+use crate::library::redis::Sha;
+use crate::library::{LIBRARIES, PRELUDE};
+use crate::limits::{BUFFER_KEPT_BYTES_MAX, IDLE_GARBAGE_BYTES_MAX, MEMORY_BYTES_MAX};
+use crate::replies::write_value;
+use crate::stack::{Bytecode, Value};
+use crate::state::{Ending, Exit, Frame, Function, Resumed, State, Thread};
+use crate::wording::{reword, with_number};
+
+pub struct Sandbox {
+    state: State,
+    /// The last run that has ended, kept for the next one.
+    spare: Option<Box<Run>>,
+    /// Memory after the last collection that [`Sandbox::collect_slice`] made.
+    collected_bytes: usize,
+    cycles_left: u8,
+}
+
+/// A script under way.
+pub struct Run {
+    thread: Thread,
+    session: Session,
+    sha: Sha,
+}
+
+impl Default for Sandbox {
+    fn default() -> Sandbox {
+        static CODE: LazyLock<Bytecode> =
+            LazyLock::new(|| Bytecode::compile(PRELUDE.as_bytes()).expect("the prelude compiles"));
+        Sandbox {
+            state: State::new(LIBRARIES, &CODE),
+            spare: None,
+            collected_bytes: 0,
+            cycles_left: 0,
+        }
+    }
+}
+
+impl Sandbox {
+    pub fn load(&mut self, code: &Bytecode) -> Function {
+        self.state.load(code)
+    }
+
+    pub fn unload(&mut self, function: Function) {
+        self.state.unload(function);
+    }
+
+    /// Makes a run, which must be resumed before any other. Its first `key_count` words are KEYS.
+    /// `None` if the words do not fit the memory of scripts.
+    pub fn start(
+        &mut self,
+        function: &Function,
+        sha: &Sha,
+        words: Args<'_>,
+        key_count: usize,
+    ) -> Option<Box<Run>> {
+        const SLOT_BYTES: usize = 64;
+        if self.used_bytes() + words.span_bytes() + words.len() * SLOT_BYTES > MEMORY_BYTES_MAX {
+            return None;
+        }
+        let mut run = self.spare.take().unwrap_or_else(|| {
+            Box::new(Run {
+                thread: self.state.new_thread(),
+                session: Session::default(),
+                sha: *sha,
+            })
+        });
+        run.sha = *sha;
+        self.state.prepare(&run.thread, function, |stack| {
+            for range in [0..key_count, key_count..words.len()] {
+                let table = stack.push_table(range.len(), 0);
+                for (nth, at) in range.enumerate() {
+                    stack.push(Value::Bytes(words.at(at)));
+                    stack.set_element(table, nth + 1);
+                }
+            }
+        });
+        Some(run)
+    }
+
+    /// Goes on with a run. With [`Pace::Go`] it has ended and written its reply. Only with
+    /// [`Pace::Pause`] is it left in its place.
+    pub fn resume(
+        &mut self,
+        place: &mut Option<Box<Run>>,
+        host: &mut dyn Host,
+        reply: &mut Reply<'_>,
+    ) -> Pace {
+        let Some(mut run) = place.take() else { return Pace::Stop };
+        let Run { thread, session, sha } = &mut *run;
+        match self
+            .state
+            .resume(thread, session, host, |frame, ending| write_ending(frame, ending, sha, reply))
+        {
+            Resumed::Ended(pace) => {
+                self.keep(run);
+                pace
+            }
+            Resumed::Paused => {
+                *place = Some(run);
+                Pace::Pause
+            }
+            Resumed::Stopped => {
+                self.abandon(*run);
+                Pace::Stop
+            }
+        }
+    }
+
+    pub fn abandon(&mut self, run: Run) {
+        self.state.drop_thread(run.thread);
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.state.used_bytes()
+    }
+
+    /// Whether scripts may have left much garbage. Luau collects only while they allocate.
+    pub fn has_garbage(&self) -> bool {
+        self.cycles_left > 0
+            || self.used_bytes() > 2 * self.collected_bytes + IDLE_GARBAGE_BYTES_MAX
+    }
+
+    pub fn collect_slice(&mut self) {
+        if self.cycles_left == 0 {
+            // The cycle under way may have marked what is garbage by now.
+            self.cycles_left = 2;
+        }
+        self.cycles_left -= u8::from(self.state.collect_step());
+        self.collected_bytes = self.used_bytes();
+    }
+
+    fn keep(&mut self, mut run: Box<Run>) {
+        let Session { protocol, random, json, words, reply } = &mut run.session;
+        (*protocol, *random, *json) = Default::default();
+        if words.memory_bytes() + reply.capacity() > BUFFER_KEPT_BYTES_MAX {
+            (*words, *reply) = Default::default();
+        }
+        if let Some(other) = self.spare.replace(run) {
+            self.abandon(*other);
+        }
+    }
+}
+
+fn write_ending(frame: &mut Frame<'_>, ending: Ending, sha: &Sha, reply: &mut Reply<'_>) -> Pace {
+    let start = reply.position();
+    match ending {
+        Ending::Returned if frame.stack.arguments() == 0 => reply.null(),
+        Ending::Returned => match write_value(frame, 1, 0, reply) {
+            Ok(()) => {}
+            Err(Exit::Error(text)) => {
+                reply.truncate(start);
+                reply.error(format!("ERR {text}"));
+            }
+            Err(_) => return Pace::Stop,
+        },
+        Ending::Failed { line } => {
+            let mut text = error_text(frame);
+            if let Some(line) = line {
+                text.extend(
+                    format!(" script: {}, on @user_script:{line}.", sha.escape_ascii()).bytes(),
+                );
+            }
+            reply.error(text);
+        }
+    }
+    Pace::Go
+}
+
+fn error_text(Frame { stack, .. }: &mut Frame<'_>) -> Vec<u8> {
+    let top = stack.top();
+    let plain = |text: &str| format!("ERR {text}").into_bytes();
+    match stack.get(top) {
+        Value::Table => {
+            let field = stack.push_field(top, c"err");
+            match stack.get(field) {
+                Value::Bytes(text) => text.to_vec(),
+                _ => plain("unknown error"),
+            }
+        }
+        Value::Bytes(text) => {
+            reword(text).map_or_else(|| [b"ERR ", text].concat(), |text| plain(&text))
+        }
+        Value::Number(number) => with_number(number, 14, plain),
+        Value::Boolean(flag) => plain(&flag.to_string()),
+        _ => plain(stack.type_name(top)),
+    }
+}

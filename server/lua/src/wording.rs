@@ -1,0 +1,75 @@
+//! Numbers and errors as Lua 5.1 prints them.
+
+/// Gives `take` a number as C's `%.{digits}g` prints it. `digits` is from 1 to 14.
+pub fn with_number<R>(number: f64, digits: usize, take: impl FnOnce(&str) -> R) -> R {
+    let whole = number as i64;
+    if (whole as f64).to_bits() == number.to_bits()
+        && whole.unsigned_abs() < 10u64.pow(digits as u32)
+    {
+        return take(itoa::Buffer::new().format(whole));
+    }
+    if !number.is_finite() {
+        let text = if number.is_nan() { "-nan" } else { "-inf" };
+        return take(&text[usize::from(number.is_sign_positive())..]);
+    }
+    let scientific = format!("{number:.*e}", digits - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    if (-4..digits as i32).contains(&exponent) {
+        let decimals = (digits as i32 - 1 - exponent) as usize;
+        return take(without_zeros(&format!("{number:.decimals$}")));
+    }
+    take(&format!("{}e{exponent:+03}", without_zeros(mantissa)))
+}
+
+fn without_zeros(text: &str) -> &str {
+    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
+}
+
+/// No error of Luau's own is longer.
+const ERROR_BYTES_MAX: usize = 1024;
+
+/// Lua 5.1's text for an error of Luau, where they differ. Luau does not name variables.
+pub fn reword(error: &[u8]) -> Option<String> {
+    let error =
+        std::str::from_utf8(Some(error).filter(|error| error.len() < ERROR_BYTES_MAX)?).ok()?;
+    let (position, text) = match error.split_once(": ") {
+        Some((position, text)) if position.starts_with("user_script:") => {
+            (&error[..position.len() + 2], text)
+        }
+        _ => ("", error),
+    };
+    Some(format!("{position}{}", reword_text(text)?))
+}
+
+fn reword_text(text: &str) -> Option<String> {
+    if let Some(rest) = text.strip_prefix("invalid argument #") {
+        return Some(format!("bad argument #{rest}"));
+    }
+    if let Some(rest) = text.strip_prefix("missing argument #") {
+        return Some(match rest.strip_suffix(')') {
+            Some(open) => format!("bad argument #{open}, got no value)"),
+            None => format!("bad argument #{rest} (value expected)"),
+        });
+    }
+    let words: Vec<&str> = text.strip_prefix("attempt to ")?.split(' ').collect();
+    let on_value = |act: &str, kind: &str| format!("attempt to {act} a {kind} value");
+    Some(match words[..] {
+        ["modify", "a", "readonly", "table"] => "Attempt to modify a readonly table".into(),
+        ["index", kind, "with", ..] => on_value("index", kind),
+        ["compare", left, "<" | "<=", right] if left == right => {
+            format!("attempt to compare two {left} values")
+        }
+        ["compare", left, "<" | "<=", right] => format!("attempt to compare {left} with {right}"),
+        ["concatenate", "string" | "number", "with", kind] | ["concatenate", kind, "with", _] => {
+            on_value("concatenate", kind)
+        }
+        ["perform", "arithmetic", _, "on", kind, "and", "number"]
+        | ["perform", "arithmetic", _, "on", "number" | "string", "and", kind]
+        | ["perform", "arithmetic", _, "on", kind, ..] => on_value("perform arithmetic on", kind),
+        ["call", "missing", "method", name, ..] => {
+            format!("attempt to call method {name} (a nil value)")
+        }
+        _ => return None,
+    })
+}

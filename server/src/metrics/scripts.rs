@@ -1,0 +1,44 @@
+//! The figures of scripts in INFO.
+
+use super::memory_figures::human;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScriptFigures {
+    pub cached: usize,
+    pub cached_bytes: usize,
+    pub evicted: u64,
+    pub sandbox_bytes: usize,
+    pub long: usize,
+    pub undone: u64,
+}
+
+impl ScriptFigures {
+    /// All cores cache the same scripts.
+    pub fn add(&mut self, other: &ScriptFigures) {
+        self.cached = self.cached.max(other.cached);
+        self.cached_bytes = self.cached_bytes.max(other.cached_bytes);
+        self.evicted = self.evicted.max(other.evicted);
+        self.sandbox_bytes += other.sandbox_bytes;
+        self.long += other.long;
+        self.undone += other.undone;
+    }
+
+    pub fn info_memory(&self) -> String {
+        let ScriptFigures { cached, cached_bytes, sandbox_bytes, .. } = *self;
+        let (cache, sandbox) = (human(cached_bytes as u64), human(sandbox_bytes as u64));
+        format!(
+            "used_memory_lua:{sandbox_bytes}\r\nused_memory_vm_eval:{sandbox_bytes}\r\n\
+             used_memory_lua_human:{sandbox}\r\nused_memory_scripts_eval:{cached_bytes}\r\n\
+             number_of_cached_scripts:{cached}\r\nnumber_of_functions:0\r\n\
+             number_of_libraries:0\r\nused_memory_vm_functions:0\r\n\
+             used_memory_vm_total:{sandbox_bytes}\r\nused_memory_vm_total_human:{sandbox}\r\n\
+             used_memory_functions:0\r\nused_memory_scripts:{cached_bytes}\r\n\
+             used_memory_scripts_human:{cache}\r\n"
+        )
+    }
+
+    pub fn info_stats(&self) -> String {
+        let ScriptFigures { evicted, long, undone, .. } = self;
+        format!("evicted_scripts:{evicted}\r\nlong_scripts:{long}\r\nundone_scripts:{undone}\r\n")
+    }
+}

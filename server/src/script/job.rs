@@ -1,0 +1,87 @@
+//! A job: one EVAL, or one EXEC with a script among its commands. Until its end it can be undone.
+
+use engine::args::OwnedArgs;
+use engine::command::spec::CommandSpec;
+use engine::keyspace::Shard;
+use lua::{Run, Sha};
+
+use crate::connection::publication::Publication;
+use crate::machine::io::ConnId;
+use crate::mesh::lead::Period;
+use crate::mesh::scripts::Flags;
+use crate::placement::ShardSet;
+
+/// One attempt at a job.
+#[derive(Default)]
+pub struct Job {
+    /// The shards that it has read or changed. Each has an undo log.
+    pub touched: ShardSet,
+    /// The time of all its commands: that of the first.
+    pub unix_ms: i64,
+    pub lacks_memory: bool,
+    pub has_written: bool,
+    pub publications: Vec<Publication>,
+    pub published_bytes: usize,
+
+    /// The replies so far, and for EXEC the end of each. A command without one runs at the end.
+    pub replies: Vec<u8>,
+    pub ends: Vec<usize>,
+    pub watches: Watches,
+    /// The client's database after the commands so far.
+    pub db: u16,
+
+    /// The script that runs, or ran last.
+    pub script: Option<Running>,
+    pub run: Option<Box<Run>>,
+    /// The last error of a command, which is not counted again if the script ends with it.
+    pub last_error: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Watches {
+    #[default]
+    Unchecked,
+    Hold,
+    Changed,
+}
+
+#[derive(Clone, Copy)]
+pub struct Running {
+    pub sha: Sha,
+    pub flags: Flags,
+    pub db: u16,
+}
+
+/// A job that goes on over several turns.
+pub struct LongJob {
+    pub conn: ConnId,
+    pub spec: &'static CommandSpec,
+    pub command: OwnedArgs,
+    pub job: Box<Job>,
+    pub hand: Hand,
+    /// The shards of its hand. No other command finds them between its slices.
+    pub shards: Vec<Box<Shard>>,
+    pub period: Period,
+    pub was_leader: bool,
+    pub began_ns: u64,
+    pub ran_ns: u64,
+    pub is_killed: bool,
+}
+
+/// A long job gets all its shards at once, so it never waits with one in hand.
+pub enum Hand {
+    Empty,
+    Wants(ShardSet),
+    Fetches { trip: u64, wanted: ShardSet },
+    Holds { trip: u64, held: ShardSet, since_ns: u64, is_announced: bool },
+}
+
+impl LongJob {
+    pub fn can_run(&self) -> bool {
+        matches!(self.hand, Hand::Empty | Hand::Holds { .. })
+    }
+
+    pub fn held(&self) -> ShardSet {
+        if let Hand::Holds { held, .. } = &self.hand { held.clone() } else { ShardSet::new() }
+    }
+}

@@ -1,0 +1,221 @@
+//! The scripts of a core: their cache, their sandbox, and those that take several turns.
+//!
+//! Invariant: nobody sees or logs half of a job. A job that cannot end is undone (ADR 37).
+//!
+//! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
+//! - [`job`]: the state of one job. [`timer`]: its slices. [`long_jobs`]: jobs between slices.
+//!
+//! The flows are in `dispatch/scripts.rs` and `dispatch/slice.rs`.
+
+pub mod cache;
+pub mod command;
+pub mod job;
+pub mod long_jobs;
+pub mod source;
+pub mod timer;
+
+use std::sync::Arc;
+
+use engine::args::Args;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::READONLY;
+use engine::error::{CommandError, CommandResult};
+use lua::{Sandbox, Sha, sha_of};
+
+use crate::context::Context;
+use crate::limits::{IDLE_BUFFER_BYTES_MAX, SCRIPT_LOG_LINES_PER_S_MAX};
+use crate::mesh::message::Message;
+use crate::mesh::scripts::{Flags, Script, ScriptNews};
+use crate::metrics::scripts::ScriptFigures;
+use cache::{Cache, Cached};
+use job::{Job, Running};
+use long_jobs::LongJobs;
+use source::{key_count, parse_sha, split_shebang};
+
+const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
+
+#[derive(Default)]
+pub struct Scripts {
+    pub cache: Cache,
+    pub long: LongJobs,
+    /// Made for the first script. A slice takes it out.
+    pub sandbox: Option<Box<Sandbox>>,
+    /// A turn has something to do here.
+    pub is_active: bool,
+    spare: Option<Box<Job>>,
+    undone: u64,
+    /// The second of the last line of `redis.log`, and the lines in it.
+    logged: (u64, u32),
+}
+
+impl Scripts {
+    /// The cached script of an EVAL or its kin.
+    pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<&Cached> {
+        self.cache.get(&name_of(spec, args)?)
+    }
+
+    /// Whether a command is a script that has promised not to write.
+    pub fn only_reads(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        spec.is_script()
+            && match self.find(spec, args) {
+                Some(cached) => cached.script.flags.no_writes,
+                None => split_shebang(args.at(1)).is_ok_and(|(flags, _)| flags.no_writes),
+            }
+    }
+
+    pub fn new_job(&mut self, db: u16, lacks_memory: bool) -> Box<Job> {
+        let mut job = self.spare.take().unwrap_or_default();
+        (job.db, job.lacks_memory) = (db, lacks_memory);
+        job
+    }
+
+    /// Gives a job the run of a command's script, if `admit` takes its flags. Returns whether the
+    /// script was long the last time.
+    pub fn start(
+        &mut self,
+        context: &mut Context,
+        job: &mut Job,
+        (spec, args): (&CommandSpec, Args<'_>),
+        admit: impl FnOnce(&Context, Flags) -> CommandResult,
+    ) -> Result<bool, CommandError> {
+        let (sha, key_count) = (name_of(spec, args).ok_or(NO_SCRIPT)?, key_count(args)?);
+        if has_source(spec) && self.cache.get(&sha).is_none() {
+            let script = Arc::new(source::compile(sha, args.at(1))?);
+            self.tell(context, ScriptNews::Cached { script, is_pinned: false });
+        }
+        let cached = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
+        let mut flags = cached.script.flags;
+        if spec.has(READONLY) && flags.has_shebang && !flags.no_writes {
+            return Err(CommandError::new(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        flags.no_writes |= spec.has(READONLY);
+        admit(context, flags)?;
+        let sandbox = self.sandbox.get_or_insert_default();
+        cached.was_used = cached.function.is_some();
+        let function = cached.function.get_or_insert_with(|| sandbox.load(&cached.script.code));
+        let run = sandbox.start(function, &sha, args.tail(3), key_count);
+        job.run = Some(run.ok_or(CommandError::new("ERR not enough memory"))?);
+        job.script = Some(Running { sha, flags, db: job.db });
+        Ok(cached.is_long)
+    }
+
+    /// Notes something about the script that a job ran last.
+    pub fn learn(&mut self, job: &Job, note: impl FnOnce(&mut Cached)) {
+        if let Some(cached) = job.script.and_then(|script| self.cache.get_mut(&script.sha)) {
+            note(cached);
+        }
+    }
+
+    /// An attempt was undone: the job is as new.
+    pub fn reset(&mut self, job: &mut Job, db: u16) {
+        self.undone += u64::from(!job.touched.is_empty());
+        if let (Some(sandbox), Some(run)) = (&mut self.sandbox, job.run.take()) {
+            sandbox.abandon(*run);
+        }
+        *job = Job { db, lacks_memory: job.lacks_memory, ..Job::default() };
+        self.is_active = true;
+    }
+
+    /// Keeps a job that has ended for the next one.
+    pub fn keep(&mut self, mut job: Box<Job>) {
+        let mut replies = std::mem::take(&mut job.replies);
+        replies.clear();
+        if replies.capacity() <= IDLE_BUFFER_BYTES_MAX {
+            *job = Job { replies, ..Job::default() };
+            self.spare = Some(job);
+        }
+        self.is_active |= self.has_garbage();
+    }
+
+    /// News for this core and all others.
+    pub fn tell(&mut self, context: &mut Context, news: ScriptNews) {
+        for core in context.other_cores() {
+            context.outbox.send(core, Message::Scripts(Box::new(news.clone())));
+        }
+        self.on_news(context, news);
+    }
+
+    pub fn on_news(&mut self, context: &Context, news: ScriptNews) {
+        self.is_active = true;
+        match news {
+            ScriptNews::Cached { script, is_pinned } => self.cache.insert(script, is_pinned),
+            ScriptNews::Flushed => self.cache.clear(),
+            ScriptNews::Occupied(occupation) => self.long.on_occupied(occupation),
+            ScriptNews::Vacated { core, trip } => self.long.on_vacated(context, core, trip),
+        }
+    }
+
+    /// Frees a slice of what scripts have left.
+    pub fn end_turn(&mut self) {
+        let collects = self.long.is_idle() && self.has_garbage();
+        if let Some(sandbox) = &mut self.sandbox {
+            self.cache.retired.drain(..).for_each(|function| sandbox.unload(function));
+            if collects {
+                sandbox.collect_slice();
+            }
+        }
+        self.is_active = self.has_garbage() || !self.long.is_idle() || self.long.has_occupations();
+    }
+
+    #[inline]
+    pub fn next_wake_ns(&self, context: &Context) -> Option<u64> {
+        match self.is_active {
+            false => None,
+            true if self.long.is_idle() && self.has_garbage() => Some(context.now.mono_ns),
+            true => self.long.next_wake_ns(context),
+        }
+    }
+
+    pub fn log(&mut self, context: &Context, level: u8, text: &[u8]) {
+        let second = context.now.mono_ns / 1_000_000_000;
+        let lines = if self.logged.0 == second { self.logged.1 } else { 0 };
+        self.logged = (second, lines.saturating_add(u32::from(level >= 2)));
+        let text = String::from_utf8_lossy(text);
+        match level {
+            0 | 1 => tracing::debug!("script: {text:?}"),
+            _ if lines > SCRIPT_LOG_LINES_PER_S_MAX => {}
+            _ if lines == SCRIPT_LOG_LINES_PER_S_MAX => {
+                tracing::warn!("further lines of scripts are left out in this second")
+            }
+            2 => tracing::info!("script: {text:?}"),
+            _ => tracing::warn!("script: {text:?}"),
+        }
+    }
+
+    pub fn figures(&self) -> ScriptFigures {
+        ScriptFigures {
+            cached: self.cache.count(),
+            cached_bytes: self.cache.bytes,
+            evicted: self.cache.evicted,
+            sandbox_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.used_bytes()),
+            long: self.long.jobs.len(),
+            undone: self.undone,
+        }
+    }
+
+    pub fn reset_figures(&mut self) {
+        (self.cache.evicted, self.undone) = (0, 0);
+    }
+
+    fn has_garbage(&self) -> bool {
+        self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_garbage())
+    }
+
+    fn compile(&self, source: &[u8]) -> Result<Arc<Script>, CommandError> {
+        let sha = sha_of(source);
+        match self.cache.get(&sha) {
+            Some(cached) => Ok(Arc::clone(&cached.script)),
+            None => source::compile(sha, source).map(Arc::new),
+        }
+    }
+}
+
+fn has_source(spec: &CommandSpec) -> bool {
+    !spec.name.starts_with("evalsha")
+}
+
+fn name_of(spec: &CommandSpec, args: Args<'_>) -> Option<Sha> {
+    if has_source(spec) { Some(sha_of(args.at(1))) } else { parse_sha(args.at(1)) }
+}

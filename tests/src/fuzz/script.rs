@@ -1,0 +1,176 @@
+//! Scripts: damaged sources with random arguments, and damaged input for the codecs.
+//!
+//! Nothing may crash, and a script ends when it is told to. Its reply is one whole reply. What the
+//! codecs decode comes back from their own encoding.
+
+use std::sync::LazyLock;
+
+use engine::args::{Args, OwnedArgs};
+use engine::reply::{Protocol, Reply};
+use lua::limits::MEMORY_BYTES_MAX;
+use lua::{Bytecode, Host, Pace, Sandbox, sha_of};
+
+use crate::differential::random::Random;
+use crate::sim::client::parse;
+use crate::transcript::words;
+
+/// Scripts of one case. They share a sandbox, as those of a core do.
+const SCRIPTS: usize = 40;
+
+const TOKENS: &str = "nil {} -1 0/0 2^31 -2^31 2^53 1e308 ARGV[1] ARGV _G ... pcall error cjson.null '' \
+                      redis.call coroutine.yield coroutine.wrap setmetatable unpack string.rep ('x'):rep(1e5)";
+
+const REPLIES: &[&str] = &[
+    "+OK\r\n",
+    "-ERR no\r\n",
+    ":7\r\n",
+    "$-1\r\n",
+    "*2\r\n$1\r\na\r\n*0\r\n",
+    "%1\r\n,1.5\r\n_\r\n",
+];
+
+const ROUND_TRIP: &str = "
+    local function same(a, b, depth)
+      if depth == 16 then return true end
+      if type(a) == 'number' then return a ~= a or a == b or tostring(a) == tostring(b) end
+      if type(a) ~= 'table' then return a == b end
+      for k, v in pairs(a) do
+        if type(k) ~= 'table' and not same(v, b[k], depth + 1) then return false end
+      end
+      return true
+    end
+    cjson.encode_invalid_numbers(true)
+    local codecs = {[cjson.decode] = cjson.encode, [cmsgpack.unpack] = cmsgpack.pack}
+    for decode, encode in pairs(codecs) do
+      local ok, value = pcall(decode, ARGV[1])
+      assert(not ok or same(value, decode(encode(value)), 0))
+    end
+    pcall(cmsgpack.unpack_limit, ARGV[1], #ARGV[2] % 3, #ARGV[2])
+    pcall(struct.size, ARGV[2])
+    pcall(struct.pack, ARGV[2], select(2, pcall(struct.unpack, ARGV[2], ARGV[1])))
+    return 1";
+
+const ENCODED: &[&[u8]] = &[
+    br#"{"a":[1,-2.5e3,true,null,{"b":"\u00e9\ud83d\ude00\n"}],"c":{},"d":[[],0x1f,inf]}"#,
+    br#"[0,"x",1e-7]"#,
+    b"\x83\xa1a\x94\x01\xd0\x80\xc3\xc0\xa1b\xcb?\xb9\x99\x99\x99\x99\x99\x9a\x02\xdc\0\x01\xd9\x01x",
+    b"\xde\0\x01\xca?\xc0\0\0\xdd\0\0\0\x02\xcf\0\0\0\x01\0\0\0\0\xdb\0\0\0\x02ab",
+];
+
+static SOURCES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
+    let lines = include_str!("../../transcripts/scripts.txt").lines();
+    lines.filter_map(|line| Some(words(line.strip_prefix("> EVAL ")?).ok()?.remove(0))).collect()
+});
+
+pub fn source_case(seed: u64) {
+    let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
+    for _ in 0..SCRIPTS {
+        let mut source = random.pick(&SOURCES).clone();
+        (0..random.between(1, 3)).for_each(|_| replace_token(&mut source, &mut random));
+        if random.percent(20) {
+            source = damaged(&source, &mut random);
+        }
+        if let Ok(code) = Bytecode::compile(&source)
+            && let Some(reply) = run(&mut sandbox, &code, &mut random)
+        {
+            assert_eq!(parse(&reply).map(|whole| Some(whole?.1)), Ok(Some(reply.len())));
+        }
+    }
+}
+
+pub fn codec_case(seed: u64) {
+    let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
+    let code = Bytecode::compile(ROUND_TRIP.as_bytes()).expect("it compiles");
+    for _ in 0..10 * SCRIPTS {
+        if let Some(reply) = run(&mut sandbox, &code, &mut random) {
+            assert_eq!(String::from_utf8_lossy(&reply), ":1\r\n");
+        }
+    }
+}
+
+fn replace_token(source: &mut Vec<u8>, random: &mut Random) {
+    let is_gap = |byte: &u8| b" ,(){}".contains(byte);
+    let at = random.below(source.len() + 1);
+    let start = source[..at].iter().rposition(is_gap).map_or(0, |gap| gap + 1);
+    let end = source[at..].iter().position(is_gap).map_or(source.len(), |gap| at + gap);
+    let tokens: Vec<&[u8]> = match random.percent(50) {
+        true => TOKENS.split(' ').map(str::as_bytes).collect(),
+        false => random.pick(&SOURCES).split(is_gap).collect(),
+    };
+    source.splice(start..end, random.pick(&tokens).iter().copied());
+}
+
+fn damaged(bytes: &[u8], random: &mut Random) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    for _ in 0..random.below(3) {
+        let start = random.below(bytes.len() + 1);
+        let part = start..bytes.len().min(start + random.below(5));
+        let new = match random.below(8) {
+            0 => bytes[part.clone()].repeat(random.below(3000)),
+            1 | 2 => bytes.iter().skip(random.below(start + 1)).take(3).copied().collect(),
+            3 => Vec::new(),
+            _ => part.clone().map(|_| random.next_u64() as u8).collect(),
+        };
+        bytes.splice(part, new);
+    }
+    bytes
+}
+
+/// The reply, unless the script had to be stopped.
+fn run(sandbox: &mut Sandbox, code: &Bytecode, random: &mut Random) -> Option<Vec<u8>> {
+    let words = [
+        b"key".to_vec(),
+        damaged(ENCODED[random.below(ENCODED.len())], random),
+        damaged(b">!4bi3Hc2<dBc0xs", random),
+    ];
+    let (words, function) =
+        (OwnedArgs::from_words(words.iter().map(Vec::as_slice)), sandbox.load(code));
+    let (mut place, mut out) =
+        (sandbox.start(&function, &sha_of(b""), words.as_args(), 1), Vec::new());
+    sandbox.unload(function);
+    let mut host = Whimsical { random, questions_left: 200 };
+    loop {
+        let pace =
+            sandbox.resume(&mut place, &mut host, &mut Reply::new(&mut out, Protocol::Resp2));
+        assert!(sandbox.used_bytes() <= 2 * MEMORY_BYTES_MAX);
+        if pace != Pace::Pause {
+            return (pace == Pace::Go).then_some(out);
+        }
+    }
+}
+
+struct Whimsical<'a> {
+    random: &'a mut Random,
+    questions_left: usize,
+}
+
+impl Host for Whimsical<'_> {
+    fn call(&mut self, _: Args<'_>, _: Protocol, reply: &mut Vec<u8>, can_pause: bool) -> Pace {
+        reply.extend(self.random.pick(REPLIES).bytes());
+        *self.random.weighted(&[
+            (10, Pace::Go),
+            (5 * u32::from(can_pause), Pace::Pause),
+            (1, Pace::Stop),
+        ])
+    }
+
+    fn pace(&mut self, _: bool) -> Pace {
+        self.questions_left =
+            self.questions_left.checked_sub(1).expect("a stopped script asks no more");
+        if self.questions_left == 0 {
+            Pace::Stop
+        } else {
+            *self.random.pick(&[Pace::Go, Pace::Pause])
+        }
+    }
+
+    fn clock_s(&mut self) -> f64 {
+        0.0
+    }
+
+    fn seed(&mut self) -> u32 {
+        self.random.next_u64() as u32
+    }
+
+    fn log(&mut self, _: u8, _: &[u8]) {}
+}

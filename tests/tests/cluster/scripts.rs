@@ -1,0 +1,108 @@
+//! Scripts in a cluster: through followers, at followers, and while the lead changes.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use tests::harness::{Client, Cluster, Value};
+
+/// The accounts `k` and `x` are on different cores. Each names the other, and counts its transfers.
+const TRANSFER: &str = "local left = redis.call('HINCRBY', KEYS[1], 'balance', -ARGV[1])
+    redis.call('HINCRBY', KEYS[1], 'transfers', 1)
+    local began = os.clock() while ARGV[1] % 16 == 0 and os.clock() < began + 0.003 do end
+    return left + redis.call('HINCRBY', redis.call('HGET', KEYS[1], 'partner'), 'balance', ARGV[1])";
+
+#[derive(Default)]
+struct Tally {
+    is_over: AtomicBool,
+    acknowledged: AtomicU64,
+    in_doubt: AtomicU64,
+    longest_ms: AtomicU64,
+}
+
+fn transfer(address: SocketAddr, account: &str, tally: &Tally) {
+    let Ok(mut client) = Client::connect(address) else { return };
+    for amount in (1..1_000_000).take_while(|_| !tally.is_over.load(Relaxed)) {
+        // Each new text is a script of which the cores know nothing yet.
+        let (source, began) = (format!("{TRANSFER} --{}", amount / 3), Instant::now());
+        let sent = client.send(&["EVAL", &source, "1", account, &amount.to_string()]);
+        let reply = sent.and_then(|()| client.read());
+        tally.longest_ms.fetch_max(began.elapsed().as_millis() as u64, Relaxed);
+        if let Ok(Value::Integer(sum)) = reply {
+            assert_eq!(sum, 0);
+            tally.acknowledged.fetch_add(1, Relaxed);
+            continue;
+        }
+        tally.in_doubt.fetch_add(1, Relaxed);
+        if reply.is_err() {
+            return;
+        }
+    }
+}
+
+/// `QUORING_CLUSTER_ROUNDS` asks for more kills, and bounds each wait: that needs a quiet machine.
+#[test]
+fn transfers_keep_their_sum_through_kills_of_leaders() {
+    let rounds = std::env::var("QUORING_CLUSTER_ROUNDS").ok().map(|text| text.parse().unwrap());
+    let (mut cluster, tally) =
+        (Cluster::start_with(3, &["--cores", "2", "--shards", "2"]).unwrap(), &Tally::default());
+    cluster.ask("HSET k partner x transfers 0").unwrap();
+    cluster.ask("HSET x partner k transfers 0").unwrap();
+    let await_transfers = || {
+        let (goal, began) = (tally.acknowledged.load(Relaxed) + 150, Instant::now());
+        while tally.acknowledged.load(Relaxed) < goal && began.elapsed() < Duration::from_secs(20) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    };
+    for _ in 0..rounds.unwrap_or(2) {
+        let leader = cluster.leader().unwrap();
+        tally.is_over.store(false, Relaxed);
+        std::thread::scope(|scope| {
+            for address in cluster.addresses() {
+                ["k", "x"].into_iter().for_each(|account| {
+                    drop(scope.spawn(move || transfer(address, account, tally)))
+                });
+            }
+            await_transfers();
+            cluster.kill(leader).unwrap();
+            await_transfers();
+            tally.is_over.store(true, Relaxed);
+        });
+        cluster.start_node(leader).unwrap();
+        cluster.await_equal().unwrap();
+    }
+    let read = |key, field| {
+        cluster.ask(&format!("HGET {key} {field}")).unwrap().flat().parse::<i64>().unwrap()
+    };
+    let [acknowledged, in_doubt, longest_ms] =
+        [&tally.acknowledged, &tally.in_doubt, &tally.longest_ms]
+            .map(|count| count.load(Relaxed) as i64);
+    println!("{acknowledged} transfers, {in_doubt} in doubt, longest wait {longest_ms} ms");
+    assert_eq!(read("k", "balance") + read("x", "balance"), 0);
+    assert!(
+        (acknowledged.max(1)..=acknowledged + in_doubt)
+            .contains(&(read("k", "transfers") + read("x", "transfers")))
+    );
+    assert!(rounds.is_none() || longest_ms <= 1000);
+}
+
+#[test]
+fn handover_undoes_an_endless_script_and_followers_run_reading_ones() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    cluster.ask("SET k 1").unwrap();
+    cluster.await_equal().unwrap();
+    let connect = |place: usize| cluster.servers[place % 3].as_ref().unwrap().client().unwrap();
+    let mut looping = connect(leader + 1);
+    looping.send(&["EVAL", "redis.call('INCR', 'k') while true do end", "0"]).unwrap();
+    connect(leader).await_reply("INFO stats", "long_scripts:1").unwrap();
+
+    let mut reader = cluster.reader((leader + 2) % 3).unwrap();
+    let sha = reader.run("SCRIPT LOAD return(redis.call('GET','k'))").unwrap().flat();
+    assert_eq!(reader.run(&format!("EVALSHA_RO {sha} 0")).unwrap().flat(), "1");
+
+    cluster.hand_over(leader, "FAILOVER").unwrap();
+    assert!(looping.read().unwrap().flat().starts_with("TRYAGAIN"));
+    assert_eq!(cluster.ask("GET k").unwrap().flat(), "1");
+    cluster.await_equal().unwrap();
+}

@@ -1,0 +1,162 @@
+//! Scripts over cores, long scripts, and the sandbox. The keys `k` and `x` are in different shards.
+
+use tests::harness::cases::with_cores;
+use tests::harness::{Client, Server};
+
+use crate::blocking::{blocked, run_all};
+
+/// Outlasts a slice on any machine.
+const SLOW: &str = "local began = os.clock() while os.clock() < began + 0.005 do end";
+const ENDLESS: &str =
+    "redis.call('INCR', 'k') redis.call('PUBLISH', 'news', 'half') while true do end";
+
+fn eval(client: &mut Client, source: &str, rest: &str) -> String {
+    client.send(&[&["EVAL", source], &rest.split(' ').collect::<Vec<_>>()[..]].concat()).unwrap();
+    client.read().unwrap().flat()
+}
+
+fn start_endless(server: &Server, other: &mut Client) -> Client {
+    run_all(other, "SET k 1; CONFIG SET busy-reply-threshold 20");
+    let mut looping = server.client().unwrap();
+    looping.send(&["EVAL", ENDLESS, "1", "k"]).unwrap();
+    other.await_reply("GET k", "BUSY").unwrap();
+    looping
+}
+
+#[test]
+fn script_that_starts_again_takes_effect_once() {
+    with_cores(&["--shards", "2"], |server| {
+        let mut count = 0;
+        for (before, between) in [("", ""), (SLOW, ""), ("", SLOW), (SLOW, SLOW)] {
+            for (keys, nth) in
+                ["0", "1 k", "1 x", "2 k x"].into_iter().flat_map(|keys| [(keys, 0), (keys, 1)])
+            {
+                let client = &mut server.client().unwrap();
+                let source = format!(
+                    "{before} redis.call('INCR', 'k') {between} return redis.call('RPUSH', 'x', '{keys}{nth}')"
+                );
+                assert_eq!(eval(client, &source, keys), (count + 1).to_string());
+                count += 2;
+                run_all(client, "SCRIPT FLUSH; WATCH k; MULTI; ECHO a; GET k");
+                eval(client, &source, keys);
+                assert_eq!(
+                    run_all(client, "GET k; EXEC"),
+                    format!("a {} {count} {count}", count - 1)
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn endless_script_blocks_only_its_shard_and_is_undone() {
+    with_cores(&["--shards", "2"], |server| {
+        let [mut other, mut third, mut subscriber] = [(); 3].map(|()| server.client().unwrap());
+        run_all(&mut subscriber, "SUBSCRIBE news");
+        let mut looping = start_endless(server, &mut other);
+        for client in [&mut other, &mut third] {
+            for command in
+                ["SET k 5", "MGET x k", "DBSIZE", "MULTI; GET k; EXEC", "EVAL return 1 k"]
+            {
+                assert!(run_all(client, command).contains("BUSY"), "{command}");
+            }
+            assert_eq!(run_all(client, "MULTI; SET x 1; EXEC"), "OK");
+            assert_eq!(eval(client, &format!("{SLOW} return redis.call('GET', 'x')"), "1 x"), "1");
+        }
+        assert_eq!(run_all(&mut other, "SCRIPT KILL"), "OK");
+        assert!(looping.read().unwrap().flat().contains("killed by user"));
+        assert_eq!(run_all(&mut other, "PUBLISH news next; MGET k x"), "1 1");
+        assert_eq!(subscriber.read().unwrap().flat(), "message news next");
+        assert!(run_all(&mut other, "SCRIPT KILL").starts_with("NOTBUSY"));
+    });
+}
+
+#[test]
+fn stop_and_kill_9_leave_nothing_of_a_running_script() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Server::start(directory.path(), &["--cores", "2"]).unwrap();
+    let mut server = start();
+    for is_killed in [true, false] {
+        let mut looping = start_endless(&server, &mut server.client().unwrap());
+        if is_killed {
+            server.kill().unwrap();
+        } else {
+            server.stop().unwrap();
+            assert!(looping.read().unwrap().flat().starts_with("TRYAGAIN"));
+        }
+        server = start();
+        assert_eq!(run_all(&mut server.client().unwrap(), "GET k"), "1");
+    }
+}
+
+#[test]
+fn blocked_clients_are_served_at_the_end_of_a_script() {
+    with_cores(&[], |server| {
+        for pause in ["", SLOW] {
+            let waiting = blocked(server, &["BLPOP k 0", "BLPOP x 0"]);
+            let source = format!(
+                "for _, key in ipairs(ARGV) do redis.call('RPUSH', key, 1, 2) {pause} redis.call('LPOP', key) end"
+            );
+            eval(&mut server.client().unwrap(), &source, "0 k x");
+            let served: Vec<_> =
+                waiting.into_iter().map(|mut client| client.read().unwrap().flat()).collect();
+            assert_eq!(served, ["k 2", "x 2"]);
+        }
+    });
+}
+
+#[test]
+fn cache_keeps_loaded_and_used_scripts_on_all_cores() {
+    with_cores(&[], |server| {
+        let [mut one, mut other] = [(); 2].map(|()| server.client().unwrap());
+        let loaded = run_all(&mut one, "SCRIPT LOAD return'loaded'");
+        let used = eval(&mut one, "return redis.sha1hex(ARGV[1])", "0 return'used'");
+        eval(&mut one, "return'used'", "0");
+        for count in 0..600 {
+            eval(&mut one, &format!("return {count}"), "0");
+            assert_eq!(run_all(&mut other, &format!("EVALSHA {used} 0")), "used");
+        }
+        assert_eq!(run_all(&mut other, &format!("EVALSHA {loaded} 0")), "loaded");
+        assert!(run_all(&mut one, "INFO memory").contains("number_of_cached_scripts:501\r"));
+    });
+}
+
+#[test]
+fn sandbox_holds_against_the_known_faults_of_lua() {
+    with_cores(&[], |server| {
+        let client = &mut server.client().unwrap();
+        for (source, said) in [
+            // CVE-2025-49844: a collection while a chunk is read.
+            (
+                "local n = 0 return load(function() n = n + 1 collectgarbage() return ({'return ', '7'})[n] end, ('n'):rep(99))()",
+                "7",
+            ),
+            // CVE-2025-46817: the bounds of unpack overflow.
+            ("return {unpack({1}, 0, 2147483647)}", "too many results"),
+            ("return {unpack({1}, -2147483648, 2147483647)}", "too many results"),
+            // CVE-2025-46818: a script changes what other scripts run.
+            ("getmetatable('').__index = {}", "readonly table"),
+            ("rawset(string, 'len', error)", "readonly table"),
+            ("setfenv(0, {})", "nonexistent global variable 'setfenv'"),
+            ("newproxy(true)", "nonexistent global variable 'newproxy'"),
+            // CVE-2025-46819: a very long bracket.
+            (
+                "local s = ('='):rep(2^16) return loadstring('return [' .. s .. '[ok]' .. s .. ']')()",
+                "ok",
+            ),
+            ("return select(2, loadstring('return [' .. ('='):rep(2^21)))", "at most"),
+            ("return select(2, loadstring('return ' .. ('({'):rep(5000)))", "recursion"),
+            ("local function f() return 1 + f() end f()", "stack overflow"),
+            ("local function f() ('x'):gsub('.', f) end f()", "stack overflow"),
+            ("return cmsgpack.unpack(('\\145'):rep(1e5))", "stack overflow"),
+            (
+                "redis.call('SET', 'k', 1) string.find(('a'):rep(99), ('a*'):rep(99) .. 'b')",
+                "script-stall-limit",
+            ),
+        ] {
+            let reply = eval(client, source, "0");
+            assert!(reply.contains(said), "{source}: {reply}");
+        }
+        assert_eq!(run_all(client, "DBSIZE"), "0");
+    });
+}
