@@ -203,6 +203,11 @@ fn check_streams(fixture: &mut Fixture) {
         fixture.line(&format!("XADD small:{} IDMP {} {number} * f v", number % 50, number % 7));
     }
     fixture.check("pending entries and idempotent ids");
+    fixture.line("XREADGROUP GROUP group 0 COUNT 9 CLAIM 0 STREAMS large >");
+    for number in 1..=5_000 {
+        fixture.line(&format!("XNACK large group FAIL IDS 1 {number}"));
+    }
+    fixture.check("released entries and the index by time");
     for number in (1..=30_000).filter(|number| number % 9 != 0) {
         fixture.line(&format!("XACKDEL large group IDS 1 {number}"));
     }

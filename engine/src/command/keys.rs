@@ -7,7 +7,7 @@ use crate::args::Args;
 use crate::number::parse_i64;
 
 use super::geo::search::target_position;
-use super::migrate::Migrate;
+use super::migrate::{Migrate, SINGLE_KEY};
 use super::sort;
 use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS, PUBSUB};
 use super::spec::{Begin, CommandSpec, Find, KeySpec};
@@ -43,9 +43,11 @@ fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -
         Begin::Index(index) => index,
         Begin::Keyword("STREAMS", _) => streams_position(args)? + 1,
         Begin::Keyword("KEYS", _) => {
-            // They stand instead of MIGRATE's single key.
-            positions.clear();
-            positions.extend(Migrate::parse_options(args).ok()?.keys.map(|at| at as u32));
+            let keys = Migrate::parse_options(args).ok()?.keys;
+            if keys != SINGLE_KEY {
+                // They stand instead of MIGRATE's single key.
+                *positions = keys.map(|at| at as u32).collect();
+            }
             return Some(());
         }
         Begin::Keyword(word, from) if spec.is_geo_target => {

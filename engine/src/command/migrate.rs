@@ -8,6 +8,9 @@ use crate::error::{CommandError, SYNTAX};
 
 const TIMEOUT_MS_DEFAULT: u64 = 1000;
 
+/// The position of the key without the option KEYS.
+pub(super) const SINGLE_KEY: Range<usize> = 3..4;
+
 #[derive(Default)]
 pub struct Migrate {
     pub copy: bool,
@@ -31,7 +34,7 @@ impl Migrate {
 
     /// The words behind the timeout.
     pub(super) fn parse_options(args: Args<'_>) -> Result<Migrate, CommandError> {
-        let (mut migrate, mut at) = (Migrate { keys: 3..4, ..Migrate::default() }, 6);
+        let (mut migrate, mut at) = (Migrate { keys: SINGLE_KEY, ..Migrate::default() }, 6);
         while let Some(word) = args.get(at) {
             at += 1;
             match (&word.to_ascii_lowercase()[..], args.len() - at) {

@@ -284,7 +284,10 @@ fn write_keys(reply: &mut Reply<'_>, args: Args<'_>, with_flags: bool) {
     }
     for key_spec in spec.keys {
         let one = CommandSpec { keys: std::slice::from_ref(key_spec), ..*spec };
-        for at in key_positions(&one, args).unwrap_or_default() {
+        // A later specification may overrule this one, as KEYS of MIGRATE does.
+        let own = key_positions(&one, args)
+            .filter(|own| own.first().is_some_and(|at| positions.contains(at)));
+        for at in own.unwrap_or_default() {
             reply.array(2);
             reply.bulk(args.at(at as usize));
             let flags = key_spec.flags_for(args);

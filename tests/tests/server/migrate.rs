@@ -104,3 +104,19 @@ fn more_migrations_than_sockets_wait_in_line() {
         assert!(clients[0].run("INFO keyspace").unwrap().flat().contains("db1:keys=24,"));
     });
 }
+
+#[test]
+fn getkeysandflags_names_each_key_of_migrate_once() {
+    with_cores(&[], |server| {
+        let client = &mut server.client().unwrap();
+        for (rest, expected) in [
+            ("k 0 0 AUTH keys", "k RW access delete"),
+            (" 0 0 KEYS a", "a RW access delete incomplete"),
+        ] {
+            let line = format!("COMMAND GETKEYSANDFLAGS MIGRATE host 1 {rest}");
+            client.send(&line.split(' ').collect::<Vec<_>>()).unwrap();
+            assert_eq!(client.read().unwrap().flat(), expected);
+            assert_eq!(client.run("PING").unwrap().flat(), "PONG");
+        }
+    });
+}
