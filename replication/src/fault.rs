@@ -117,6 +117,8 @@ pub enum Fault {
     ReachForgotten,
     /// Names of nodes that are missed are not looked up again.
     NamesForgotten,
+    /// Gossip has only the addresses of the roster.
+    MovesUntold,
     /// EXEC runs the rest of a transaction of which a command was answered MOVED.
     MovedUnnoted,
     /// A write in doubt is answered as if it had not run, so its client repeats it.
@@ -284,7 +286,7 @@ impl Fault {
     ];
 
     /// Of nodes with replicas.
-    pub const OF_CLUSTERS: [Fault; 38] = [
+    pub const OF_CLUSTERS: [Fault; 39] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LeaseForEver,
         Fault::AnswersUncommitted,
@@ -323,6 +325,7 @@ impl Fault {
         Fault::DoubtDenied,
         Fault::AsideUnchecked,
         Fault::NamesForgotten,
+        Fault::MovesUntold,
     ];
 }
 

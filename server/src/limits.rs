@@ -466,7 +466,7 @@ pub const SCRIPT_GRACE_NS: u64 = 50_000_000;
 /// The default of `script-stall-limit`: below the default election timeout.
 pub const SCRIPT_STALL_MS: u64 = 200;
 
-/// Messages that one script may publish. All of them wait for its end.
+/// Messages that one script may publish, and its notices in one shard. All wait for its end.
 pub const SCRIPT_PUBLISHED_BYTES_MAX: usize = 256 << 20;
 
 /// Lines of `redis.log` a second on each core.

@@ -54,6 +54,10 @@ impl Notices {
         self.items.len()
     }
 
+    pub fn bytes(&self) -> usize {
+        self.keys.len() + self.items.len() * size_of::<Item>()
+    }
+
     /// Takes back what was noted since it had this length.
     pub fn truncate(&mut self, len: usize) {
         if let Some(first) = self.items.get(len) {

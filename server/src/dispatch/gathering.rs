@@ -91,8 +91,10 @@ impl Core {
                 || !self.waiting.has_line(shard)
                 || is_planted(Fault::LineJumped);
             let is_here = first && self.store.shards.holds(usize::from(shard));
-            if !is_here && gather.collected.iter().any(|held| held.id() > shard) {
-                // It must not wait with what others may collect before they come for this.
+            let holds_higher = || gather.collected.iter().any(|held| held.id() > shard);
+            if !is_here && (holds_higher() || self.scripts.long.is_occupied(&[shard])) {
+                // It must not wait with what others may collect before they come for this, nor
+                // for a long script.
                 gather.is_turned_back = true;
                 gather.wanted.clear();
                 break;

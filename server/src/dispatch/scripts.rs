@@ -94,6 +94,7 @@ impl Core {
             began_ns: self.context.now.mono_ns,
             ran_ns: 0,
             is_killed: false,
+            is_reported: false,
         };
         self.want_shards(connection, &mut long, needed, can_go_on);
         self.scripts.long.jobs.push_back(long);
@@ -245,6 +246,7 @@ impl Core {
         let ended_ns = self.context.host.monotonic_ns();
         self.scripts.long.on_slice_end(ended_ns);
         long.ran_ns += ended_ns.saturating_sub(began_ns);
+        long.report_if_slow(&self.context, connection.peer);
         match result {
             Ok(()) => return self.end_long_job(connection, long),
             Err(Halt::Fails(error)) => {

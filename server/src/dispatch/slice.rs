@@ -5,6 +5,7 @@ use engine::command::call::{Run, ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{DENYOOM, MAY_REPLICATE, NOSCRIPT, PROTECTED, WRITE};
 use engine::command::table::{self, find_command};
+use engine::effect::bytes_of_words;
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Space;
 use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
@@ -215,6 +216,11 @@ impl Slice<'_> {
     fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>, can_go_on: bool) -> Result<(), Halt> {
         let needed = self.core.store.shards_needed(spec, args);
         self.touch(&needed, can_go_on)?;
+        let mut shards =
+            needed.iter().filter_map(|shard| self.core.store.shards.get(usize::from(*shard)));
+        if shards.any(|held| held.notices.bytes() > SCRIPT_PUBLISHED_BYTES_MAX) {
+            return Err(tells_too_much());
+        }
         if !spec.has(WRITE) {
             return Ok(());
         }
@@ -223,17 +229,9 @@ impl Slice<'_> {
             false => self.core.refuse_logging(spec),
         };
         refusal.map_or(Ok(()), |text| Err(Halt::Fails(CommandError::new(text))))?;
-        for held in
-            needed.iter().filter_map(|shard| self.core.store.shards.get(usize::from(*shard)))
-        {
-            self.core
-                .context
-                .settings
-                .entry
-                .check_copied(held.effects.len(), 0)
-                .map_err(Halt::Fails)?;
-        }
-        Ok(())
+        // The rule of transactions. It bounds the undo log too, which grows without effects.
+        self.job.written_bytes += bytes_of_words(args);
+        self.core.context.settings.entry.check_words(self.job.written_bytes).map_err(Halt::Fails)
     }
 
     fn touch(&mut self, needed: &[u16], can_go_on: bool) -> Result<(), Halt> {
@@ -277,9 +275,7 @@ impl Slice<'_> {
         }
         match self.job.published_bytes <= SCRIPT_PUBLISHED_BYTES_MAX {
             true => Ok(()),
-            false => Err(Halt::Fails(CommandError::from_text(format!(
-                "ERR Script undone: it may publish {SCRIPT_PUBLISHED_BYTES_MAX} bytes at most"
-            )))),
+            false => Err(tells_too_much()),
         }
     }
 
@@ -363,4 +359,10 @@ fn admit(context: &Context, flags: Flags, lacks_memory: bool) -> CommandResult {
         true => Err(CommandError::new(OUT_OF_MEMORY)),
         false => Ok(()),
     }
+}
+
+fn tells_too_much() -> Halt {
+    Halt::Fails(CommandError::from_text(format!(
+        "ERR Script undone: its messages or notifications exceed {SCRIPT_PUBLISHED_BYTES_MAX} bytes"
+    )))
 }

@@ -1,11 +1,14 @@
 //! A job: one EVAL, or one EXEC with a script among its commands. Until its end it can be undone.
 
+use std::net::SocketAddr;
+
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
 use engine::keyspace::Shard;
 use lua::{Run, Sha};
 
 use crate::connection::publication::Publication;
+use crate::context::Context;
 use crate::machine::io::ConnId;
 use crate::mesh::lead::Period;
 use crate::mesh::scripts::Flags;
@@ -20,6 +23,8 @@ pub struct Job {
     pub unix_ms: i64,
     pub lacks_memory: bool,
     pub has_written: bool,
+    /// The most that the words of its writes can leave in the log.
+    pub written_bytes: usize,
     pub publications: Vec<Publication>,
     pub published_bytes: usize,
 
@@ -66,6 +71,8 @@ pub struct LongJob {
     pub began_ns: u64,
     pub ran_ns: u64,
     pub is_killed: bool,
+    /// The log has named it as slow.
+    pub is_reported: bool,
 }
 
 /// A long job gets all its shards at once, so it never waits with one in hand.
@@ -79,6 +86,17 @@ pub enum Hand {
 impl LongJob {
     pub fn can_run(&self) -> bool {
         matches!(self.hand, Hand::Empty | Hand::Holds { .. })
+    }
+
+    pub fn report_if_slow(&mut self, context: &Context, client: SocketAddr) {
+        let ms = context.now.mono_ns.saturating_sub(self.began_ns) / 1_000_000;
+        if let Some(Running { sha, .. }) = self.job.script
+            && (1..=ms).contains(&context.config.busy_reply_threshold_ms)
+            && !std::mem::replace(&mut self.is_reported, true)
+        {
+            let (sha, shards) = (sha.escape_ascii(), self.held());
+            tracing::warn!(%sha, %client, ?shards, ms, "a script still runs; SCRIPT KILL ends it");
+        }
     }
 
     pub fn held(&self) -> ShardSet {

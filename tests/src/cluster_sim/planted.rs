@@ -54,6 +54,7 @@ planted! {
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 17
     aside_unchecked AsideUnchecked 224
+    moves_untold MovesUntold 0
     names_forgotten NamesForgotten 1
 }
 
@@ -153,6 +154,14 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         // A node that came leads, and others start with a core that has no shard.
         // All are elsewhere, and only names lead there.
         Fault::NamesForgotten => Plan { only: Some(Trouble::Move), named: true, ..longer },
+        Fault::MovesUntold => Plan {
+            only: Some(Trouble::Move),
+            buggify: true,
+            nodes: 5,
+            shards: 3,
+            cores: 1,
+            ..usual
+        },
         Fault::AskersUnseen => Plan { only: Some(Trouble::Move), ..longer },
         Fault::OwnEntryUncounted => Plan { shards: 3, cores: 1, ..usual },
         Fault::FirstEntryIgnored => {
