@@ -43,7 +43,7 @@ pub const TIMEOUT_NOT_A_FLOAT: CommandError =
     CommandError::new("ERR timeout is not a float or out of range");
 pub const TIMEOUT_NEGATIVE: CommandError = CommandError::new("ERR timeout is negative");
 pub const VERSION_NOT_RAISED: CommandError = CommandError::new(
-    "ERR this needs version 3 of the cluster: upgrade all nodes, then run \
+    "ERR this needs version 3 of the data: upgrade the other nodes if there are any, then run \
      quoring-ctl raise-version",
 );
 

@@ -75,6 +75,7 @@ fn announce(addresses: &[std::net::SocketAddr], banner: &Banner) {
         entries_recovered = banner.entries_recovered,
         records_cut = banner.records_cut,
         entries_cut = banner.entries_cut,
+        serves = banner.is_member.then_some("only if its cluster agrees: ask quoring-ctl ready"),
         address = %addresses.join(" "),
         "ready"
     );

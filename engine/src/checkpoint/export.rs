@@ -36,7 +36,7 @@ impl Shard {
     }
 
     pub(crate) fn is_exporting(&self) -> bool {
-        self.export.as_ref().is_some_and(|export| export.id.is_some())
+        self.export_id().is_some()
     }
 
     /// Keeps new checkpoints away for a moment, so that all shards come to be without one.
@@ -96,6 +96,10 @@ impl Shard {
         if is_stalled {
             self.end_export(limits);
         }
+    }
+
+    pub fn export_id(&self) -> Option<i64> {
+        self.export.as_ref()?.id
     }
 
     pub fn end_export(&mut self, limits: &EncodingLimits) {

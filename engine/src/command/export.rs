@@ -3,6 +3,7 @@
 
 use super::call::Call;
 use super::parse::integer;
+use crate::args::Args;
 use crate::checkpoint::export::Fetched;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Shard;
@@ -46,6 +47,12 @@ pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.bulk(state.as_bytes());
     call.reply.bulk(bytes);
     Ok(())
+}
+
+/// The export that a command reads, if it is EXPORTREAD.
+#[cold]
+pub fn read_id(args: Args<'_>) -> Option<i64> {
+    integer(args.get(2).filter(|_| args.is(0, "exportread"))?).ok()
 }
 
 #[cfg(test)]

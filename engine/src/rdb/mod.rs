@@ -19,11 +19,12 @@ pub mod writer;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use build::build;
-pub use write::{Format, dump, dump_as};
+pub use write::{Format, dump, dump_as, dump_portable};
 
 /// The checksum of payloads and files.
 pub static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
+const REDIS_7_0: u16 = 10;
 const REDIS_7_2: u16 = 11;
 const REDIS_7_4: u16 = 12;
 const REDIS_8_8: u16 = 14;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
 use super::packed::{fits, listpack};
 use super::stream::SHARED_FIELDS;
-use super::{REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, seal};
+use super::{REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, seal};
 use crate::keyspace::ValueRef;
 use crate::number::parse_i64;
 use crate::value::LiveFields;
@@ -14,6 +14,8 @@ use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, UN
 /// The oldest server that reads the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
+    /// As the next, and consumers of streams lose their active times.
+    Redis70,
     /// Hash fields lose their deadlines.
     Redis72,
     Redis74,
@@ -25,6 +27,7 @@ pub enum Format {
 impl Format {
     pub(super) fn version(self) -> u16 {
         match self {
+            Format::Redis70 => REDIS_7_0,
             Format::Redis72 => REDIS_7_2,
             Format::Redis74 => REDIS_7_4,
             Format::Redis88 => REDIS_8_8,
@@ -38,12 +41,24 @@ pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
     dump_as(Format::Redis74, value)
 }
 
-/// A payload has the version of Redis 7.2, unless its encoding is newer.
+/// As [`dump`], and in the format of Redis 7.0 where that loses nothing more.
+pub fn dump_portable(value: ValueRef<'_>) -> Vec<u8> {
+    let is_newer = match value {
+        ValueRef::ExpiringHash(hash) => hash.earliest().is_some(),
+        ValueRef::Stream(stream) => {
+            stream.groups().flat_map(Group::consumers).any(|it| it.active_ms != it.seen_ms)
+        }
+        _ => false,
+    };
+    if is_newer { dump(value) } else { dump_as(Format::Redis70, value) }
+}
+
+/// A payload has at most the version of Redis 7.2, unless its encoding is newer.
 pub fn dump_as(format: Format, value: ValueRef<'_>) -> Vec<u8> {
     let mut out = Output { bytes: Vec::new(), format, now_ms: 0 };
     out.value(None, value);
     let version = if out.bytes[0] > kind::STREAM_3 { format.version() } else { REDIS_7_2 };
-    seal(&mut out.bytes, version);
+    seal(&mut out.bytes, version.min(format.version()));
     out.bytes
 }
 
@@ -104,12 +119,13 @@ impl Output {
             ValueRef::Set(_) => kind::SET,
             ValueRef::ZSet(_) => kind::ZSET,
             ValueRef::ExpiringHash(hash) if hash.earliest().is_some() => match self.format {
-                Format::Redis72 => kind::HASH,
+                Format::Redis70 | Format::Redis72 => kind::HASH,
                 Format::Redis74 | Format::Redis88 => kind::HASH_DELAYS,
                 Format::Valkey9 => kind::HASH_DEADLINES,
             },
             ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => kind::HASH,
             ValueRef::Stream(_) if self.format == Format::Redis88 => kind::STREAM_5,
+            ValueRef::Stream(_) if self.format == Format::Redis70 => kind::STREAM_2,
             ValueRef::Stream(_) => kind::STREAM_3,
         }
     }
@@ -201,9 +217,12 @@ impl Output {
         }
     }
 
-    fn consumer(&mut self, name: &[u8], times_ms: [i64; 2], pending: &[Id]) {
+    fn consumer(&mut self, name: &[u8], [seen_ms, active_ms]: [i64; 2], pending: &[Id]) {
         self.string(name);
-        times_ms.into_iter().for_each(|at_ms| self.time(at_ms));
+        self.time(seen_ms);
+        if self.format != Format::Redis70 {
+            self.time(active_ms);
+        }
         self.raw_ids(pending);
     }
 

@@ -51,7 +51,9 @@ impl FileWriter {
         }
         counts.written += 1;
         match value {
-            ValueRef::ExpiringHash(hash) if out.format == Format::Redis72 => {
+            ValueRef::ExpiringHash(hash)
+                if matches!(out.format, Format::Redis70 | Format::Redis72) =>
+            {
                 counts.without_field_deadlines += u64::from(hash.earliest().is_some());
             }
             ValueRef::Stream(stream) if out.format != Format::Redis88 => {

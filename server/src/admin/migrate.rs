@@ -108,7 +108,7 @@ fn pack(
     let mut space = Space::new(&mut store.shards, &context.settings, db, now_ms);
     for key in options.keys.clone().map(|at| args.at(at)) {
         let Some(entry) = space.read(key) else { continue };
-        let (payload, expires_at_ms) = (rdb::dump(entry.value()), entry.expires_at_ms());
+        let (payload, expires_at_ms) = (rdb::dump_portable(entry.value()), entry.expires_at_ms());
         if commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
             let text = format!("ERR MIGRATE sends {REPLY_BYTES_MAX} bytes at most");
             return Err(CommandError::from_text(text));
@@ -164,8 +164,9 @@ fn finish(
         if options.copy || outcome.confirmed.get(at) != Some(&true) {
             continue;
         }
-        let has_same_groups =
-            |value| sent.stream_checksum.is_none_or(|sum| rdb::dump(value).ends_with(&sum));
+        let has_same_groups = |value| {
+            sent.stream_checksum.is_none_or(|sum| rdb::dump_portable(value).ends_with(&sum))
+        };
         let mut space = Space::new(&mut store.shards, &context.settings, *db, now_ms);
         match space.peek(key) {
             Some(entry) if is_untouched && has_same_groups(entry.value()) => {

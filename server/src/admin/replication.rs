@@ -153,7 +153,8 @@ pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, 
 
 /// SYNC, PSYNC and REPLCONF.
 pub(crate) fn refuse_stream(connection: &mut Connection) {
-    let text = "ERR this server sends no replication stream: --nodes or --join form a cluster";
+    let text = "ERR this server sends no replication stream: quoring-ctl export writes an RDB \
+                file, and --nodes or --join form a cluster";
     connection.reply(|reply| reply.error(text));
 }
 

@@ -275,13 +275,17 @@ impl Checkpoints {
     pub(crate) fn note_fullness(&mut self, context: &Context, store: &Store) {
         let lack = store.log.as_ref().and_then(LogWriter::full_for);
         let (core, now_ns) = (context.id, context.now.mono_ns);
+        let clients_wait = lack.is_some() && self.waits_for_space(context, store);
         let space = &mut self.space;
         match lack {
             Some(_) => _ = space.full_since_ns.get_or_insert(now_ns),
             None => space.full_since_ns = None,
         }
         let lasts = space.full_since_ns.is_none_or(|since_ns| now_ns > since_ns + TOLD_NS_MIN);
-        if !lasts || lack.is_some() == space.told || now_ns < space.told_ns + TOLD_NS_MIN {
+        if clients_wait && !lasts
+            || lack.is_some() == space.told
+            || now_ns < space.told_ns + TOLD_NS_MIN
+        {
             return;
         }
         (space.told, space.told_ns) = (lack.is_some(), now_ns);

@@ -185,6 +185,8 @@ pub struct Config {
     pub script_stall_limit_ms: u64,
     /// 40 digits that no two starts share.
     pub run_id: String,
+    /// The address that this node takes while it is the only one of its cluster.
+    pub lone_address: Option<std::net::SocketAddr>,
     /// Keys that the start has recovered.
     pub keys_loaded: usize,
     /// Wall clock at the start, seconds since 1970.
@@ -250,6 +252,7 @@ impl Default for Config {
             scripts_may_debug: false,
             busy_reply_threshold_ms: 5000,
             script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
+            lone_address: None,
             run_id: "0".repeat(40),
             keys_loaded: 0,
             started_unix_s: 0,

@@ -147,6 +147,8 @@ pub struct Connection {
     pub created_ns: u64,
     pub last_active_ns: u64,
     pub last_command: Option<&'static CommandSpec>,
+    /// The export that it has read last, which ends with it.
+    pub export_id: Option<i64>,
     pub commands_total: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -209,6 +211,7 @@ impl Connection {
             created_ns: now.mono_ns,
             last_active_ns: now.mono_ns,
             last_command: None,
+            export_id: None,
             commands_total: 0,
             bytes_in: 0,
             bytes_out: 0,

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
+use engine::command::export;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, NO_AUTH, NO_MULTI, PROTECTED};
+use engine::command::spec::flag::{BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR};
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
 use engine::reply::Protocol;
@@ -93,6 +94,9 @@ impl Core {
             }
         };
         connection.last_command = Some(spec);
+        if spec.has(SHARD_CURSOR) {
+            connection.export_id = export::read_id(args).or(connection.export_id);
+        }
         if self.context.pause.is_on()
             && is_paused(&self.context, &self.scripts, connection, spec, args)
         {

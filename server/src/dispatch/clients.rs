@@ -21,6 +21,7 @@ use crate::limits::{
     WAITING_QUERY_BYTES_MAX,
 };
 use crate::machine::io::{ConnId, Output};
+use crate::mesh::question::Question;
 use crate::placement::ShardSet;
 use crate::resp::parser::ProtocolError;
 use crate::tunnel::upstream::end_upstream;
@@ -326,6 +327,11 @@ impl Core {
         self.pubsub.forget_client(&mut self.context, &mut self.store.shards, &mut connection);
         let migrating = self.clients.migrations.forget(conn);
         unwatch_keys(&mut self.context, &mut self.store, &mut self.waiting, migrating);
+        if let Some(id) = connection.export_id {
+            self.store.abandon_export(&self.context, id);
+            let ticket = self.context.next_ticket();
+            self.context.ask_others(ticket, &Question::AbandonExport(id));
+        }
         self.clients.connections.on_closed(&connection);
         self.context.outputs.push(Output::Close { conn });
     }

@@ -353,6 +353,7 @@ impl Core {
             Question::Debug(setting) => apply_debug_setting(context, *setting),
             Question::Subscriptions(change) => pubsub.note_subscriptions(change),
             Question::Scripts(news) => self.scripts.on_news(context, news.clone()),
+            Question::AbandonExport(id) => self.store.abandon_export(context, *id),
             Question::GiveMemoryBack => crate::process::give_back(),
             question => unreachable!("{question:?} is not an order"),
         }

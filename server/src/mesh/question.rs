@@ -53,6 +53,8 @@ pub enum Question {
     Histograms,
     Debug(DebugSetting),
     GiveMemoryBack,
+    /// The client of the export with this id has disconnected.
+    AbandonExport(i64),
     Scripts(ScriptNews),
     KillScripts,
     /// What another core's clients listen to has changed.

@@ -83,6 +83,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     let banner = Banner {
         cores: config.cores,
         io,
+        is_member: config.is_member(),
         shards: prepared.recovered.shards.count(),
         directory: lock.is_some().then(|| config.dir.display().to_string()),
         durability: config.durability,
@@ -264,6 +265,8 @@ fn warn_of_unread_data(config: &Config) {
 pub struct Banner {
     pub cores: usize,
     pub io: Io,
+    /// A node learns only later whether it has a leader, or was removed.
+    pub is_member: bool,
     pub shards: usize,
     pub directory: Option<String>,
     pub durability: Durability,
@@ -308,6 +311,10 @@ impl Prepared {
         config.shards = Some(identity.shards);
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
         identity.warn_of_flags(config);
+        // Other nodes are spared the wait for a name server.
+        if identity.is_member() && (identity.epoch > 0 || identity.addresses.len() == 1) {
+            config.lone_address = own_address::of_node(config);
+        }
         if identity.origin.detached {
             tracing::info!("the directory is of no cluster any more: it was detached from one");
         } else if identity.epoch > 0 {

@@ -4,6 +4,8 @@
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+use crate::config::Config;
+
 /// As an operator has said it, or as this machine listens.
 #[derive(Clone)]
 pub struct OwnAddress {
@@ -25,6 +27,15 @@ impl OwnAddress {
             others.filter(|at| !at.ip().is_loopback()).find_map(|at| source_to(at).ok());
         Ok(elsewhere.map_or(own, |ip| SocketAddr::new(ip, self.port)))
     }
+}
+
+/// The address of a node by the flags of this start, if they give one.
+pub fn of_node(config: &Config) -> Option<SocketAddr> {
+    let cluster = config.cluster.as_ref()?;
+    let Some(join) = &config.join else { return cluster.told_address(cluster.node) };
+    let name = join.advertise.clone().or_else(|| config.bind.first().map(IpAddr::to_string))?;
+    let address = OwnAddress { name, port: config.peer_port }.look_up(&join.named).ok()?;
+    (!address.ip().is_unspecified() && address.port() != 0).then_some(address)
 }
 
 /// Where a name with a port leads; nowhere if nobody knows it.

@@ -66,8 +66,8 @@ fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
         None => Ok(()),
         Some(found) => Err(format!(
             "{} has the data of a Redis or Valkey ({found}), which this server does not read. \
-             Nothing was changed. Name another --dir, and copy the data over from the running \
-             server: see docs/migration.md",
+             Nothing was changed. Name another --dir, and load an RDB file into the running \
+             server with quoring-ctl import: see docs/migration.md",
             directory.display()
         )),
     }

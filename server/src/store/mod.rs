@@ -33,6 +33,8 @@ pub struct Store {
     /// log write ends.
     pub released: Vec<u64>,
     pub away: Away,
+    /// The newest export without a client. It is kept for shards that were away at the time.
+    abandoned_export: Option<i64>,
     /// Shards that were thrown away, to be freed in slices.
     pub graves: Vec<Box<Shard>>,
 
@@ -66,6 +68,7 @@ impl Store {
             released: (0..shards.count()).map(released).collect(),
             shards,
             away: Away::default(),
+            abandoned_export: None,
             graves: Vec::new(),
             touched: Vec::new(),
             transactions,
@@ -100,8 +103,16 @@ impl Store {
         [0, 1].map(|at| self.figures(context).map(|shard| shard.blocking_keys[at]).sum())
     }
 
+    pub(crate) fn abandon_export(&mut self, context: &Context, id: i64) {
+        self.abandoned_export = Some(id);
+        self.end_stalled_exports(context);
+    }
+
     pub(crate) fn end_stalled_exports(&mut self, context: &Context) {
         for shard in self.shards.held_mut() {
+            if shard.export_id().is_some_and(|id| self.abandoned_export == Some(id)) {
+                shard.end_export(&context.settings.encoding);
+            }
             shard.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
         }
     }

@@ -268,6 +268,22 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     assert_eq!(client.run("GET a").unwrap(), Value::bulk("2"));
 }
 
+#[test]
+fn a_lone_survivor_takes_its_new_address() {
+    let mut old = Machine::new(0);
+    let join = old.peers.clone();
+    old.wait_for_cluster(&join);
+    form(&old);
+    await_nodes(std::slice::from_ref(&old), "it is formed", |_| true);
+    old.server.take().unwrap().stop().unwrap();
+    server::storage::alone::force_quorum(old.directory.path()).unwrap();
+    let mut new = Machine { directory: old.directory, ..Machine::new(0) };
+    let port = new.port.number.to_string();
+    let flags = ["--cluster-token", "the secret of a test", "--peer-port", &port, "--join", &join];
+    new.server = Some(Server::start(new.directory.path(), &flags).unwrap());
+    await_nodes(&[new], "the leader has the new address", |_| true);
+}
+
 fn copy_files(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status();
     assert!(copied.unwrap().success());

@@ -83,6 +83,13 @@ impl Replication {
 
     /// Whoever leads hears of it until the roster says something else.
     pub(crate) fn tell_moves(&mut self, context: &Context, store: &mut Store) {
+        // No other node can find a lone one at its new address.
+        if let ([only], Some(address)) = (&self.roster().nodes[..], context.config.lone_address)
+            && only.node.0 == context.node.node
+            && only.address != address
+        {
+            let _ = self.obey_members(context, store, MembersOrder::Move(only.node, address));
+        }
         let is_news = |node: NodeId, found: &Found| {
             let known = self.roster().get(node).map(|known| known.address);
             found.reached && found.address != found.instead_of && known == Some(found.instead_of)
