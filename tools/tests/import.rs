@@ -137,12 +137,32 @@ fn an_interrupted_import_resumes_at_the_key_that_failed() {
     let long = record_of(b'b', &payload_of(&format!("SET k {}", "x".repeat(1_200_000))));
     let file = file_of(&[b"\xfe\x03\0\x01a\x011", &long[..], b"\0\x01c\x013"].concat());
     target.run("CONFIG SET proto-max-bulk-len 1048576");
-    target.import(&file, &[], 2, "offset 16: the server says: -ERR string exceeds");
+    target.import(&file, &[], 2, "\"b\" at offset 16: the server says: ERR string exceeds");
     target.run("CONFIG SET proto-max-bulk-len 2000000");
     target.import(FILES[0], &["--resume"], 2, "no progress of this file");
+    // The same data at another address.
+    target.server.stop().unwrap();
+    target.server = Server::start(&target.directory.path().join("data"), &[]).unwrap();
+    target.client = target.server.client().unwrap();
     target.import(&file, &["--resume"], 0, "imported 2 keys of 3");
     target.run("SELECT 3");
     assert_eq!(target.run("STRLEN b"), Value::Integer(1_200_000));
     assert_eq!(target.run("DBSIZE"), Value::Integer(3));
     assert!(!target.directory.path().join("dump.rdb.progress").exists());
+}
+
+#[test]
+fn values_that_are_evicted_between_their_parts_are_absent() {
+    let (mut target, long) = (Target::start(), "x".repeat(100_000));
+    let info = target.run("INFO memory").flat();
+    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
+    let limit = used.parse::<u64>().unwrap() + 2_000_000;
+    target.run(&format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    for command in ["APPEND k #", "RPUSH k #", "SADD k #", "ZADD k 1 #", "HSET k # ", "XADD k # f "]
+    {
+        let lines = (1..50).map(|number| command.replace('#', &number.to_string()) + &long);
+        let payload = payload_of(&lines.collect::<Vec<_>>().join(";"));
+        target.import(&file_of(&record_of(b'k', &payload)), &[], 0, "1 keys were evicted");
+        assert_eq!(target.run("DBSIZE"), Value::Integer(0), "{command}");
+    }
 }

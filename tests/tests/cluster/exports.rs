@@ -51,7 +51,10 @@ fn all_types_go_into_a_cluster_and_come_back() {
     assert_eq!(run(&mut Client::connect(follower).unwrap(), &(migrate + "; EXISTS l")), "0");
     assert_eq!(run(client, "DEBUG DIGEST"), expected);
 
-    for (format, keeps) in [("redis-7.4", true), ("valkey-9", true), ("redis-7.2", false)] {
+    for (format, keeps) in
+        [("redis-7.4", true), ("valkey-9", true), ("redis-7.2", false), ("redis-7.0", false)]
+    {
+        run(client, "SELECT 0; HEXPIRE h 9000 FIELDS 1 7");
         let said = transfer(&format!("export --format {format}"), file, server.address());
         assert!(said.contains("1 hashes lack") != keeps, "{said}");
         transfer("import --replace", file, server.address());
@@ -82,4 +85,25 @@ fn an_export_among_writes_and_checkpoints_is_one_instant() {
     let round = run(client, "GET 0");
     (1..64).for_each(|key| assert_eq!(run(client, &format!("GET {key}")), round));
     assert_eq!(run(client, "DBSIZE"), "2064");
+}
+
+#[test]
+fn a_follower_redirects_an_import_and_ends_an_export_with_its_client() {
+    let flags = ["--election-timeout-ms", "2000", "--cluster-enabled", "yes"];
+    let (cluster, directory) =
+        (Cluster::start_with(3, &flags).unwrap(), tempfile::tempdir().unwrap());
+    let (place, file) = (cluster.leader().unwrap(), &directory.path().join("dump.rdb"));
+    let [leader, follower] = [place, (place + 1) % 3].map(|at| cluster.addresses()[at]);
+    let client = &mut Client::connect(leader).unwrap();
+    run(client, "SELECT 2; SET a 1");
+    let mut lost = Client::connect(follower).unwrap();
+    let Value::Array(begun) = lost.run("EXPORTBEGIN").unwrap() else { panic!("it is refused") };
+    run(&mut lost, &format!("EXPORTREAD 0 {} 0", begun[0].flat()));
+    drop(lost);
+    let began = std::time::Instant::now();
+    transfer("export", file, follower);
+    assert!(began.elapsed().as_millis() < u128::from(engine::limits::EXPORT_IDLE_MS_MAX / 2));
+    run(client, "FLUSHALL");
+    assert!(transfer("import --replace", file, follower).contains("imported 1 keys of 1"));
+    assert_eq!(run(client, "GET a"), "1");
 }

@@ -194,7 +194,9 @@ fn main() -> ExitCode {
             let is_full = |shown: &str| nodes::has_duty(shown, node, "full");
             tell_until(at, "UNDRAIN", node, is_full, &mut out)
         }
-        Action::RaiseVersion { version, at } => raise_version(at, version, &mut out),
+        Action::RaiseVersion { version, at } => {
+            at.server().and_then(|server| nodes::raise_version(&server, version, &mut out))
+        }
         Action::ForceQuorum { directory, yes_i_accept_losing_acknowledged_writes } => {
             nodes::force_quorum(&directory, yes_i_accept_losing_acknowledged_writes, &mut out)
         }
@@ -235,12 +237,6 @@ fn tell_until(
     out: &mut impl Write,
 ) -> anyhow::Result<bool> {
     nodes::tell_until(&at.server()?, &["NODES", what, &node.to_string()], holds, out)
-}
-
-fn raise_version(at: At, version: Option<u16>, out: &mut impl Write) -> anyhow::Result<bool> {
-    let number = version.map(|version| version.to_string());
-    let words: Vec<_> = ["NODES", "RAISE-VERSION"].into_iter().chain(number.as_deref()).collect();
-    nodes::tell_until(&at.server()?, &words, |shown| nodes::has_version(shown, version), out)
 }
 
 fn is_closed_pipe(error: &anyhow::Error) -> bool {

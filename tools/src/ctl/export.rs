@@ -3,6 +3,7 @@
 //! The server sends its shards as the blocks of checkpoints. This program turns them into RDB, so
 //! the server's cores do not. The file gets its name only when it is whole and on stable storage.
 
+mod draft;
 mod session;
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use engine::rdb::writer::{Counts, FileWriter};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::status::Server;
+use draft::Draft;
 use session::{Refusal, Session};
 
 /// Well below the time for which a server keeps new checkpoints away.
@@ -34,8 +36,9 @@ const UNANSWERED_READS_MAX: usize = 2;
 pub struct Options {
     /// The RDB file to write; an existing one is replaced at the end
     file: PathBuf,
-    /// The oldest server that is to load it: redis-7.2 (also Valkey); redis-7.4 or valkey-9, with
-    /// the expiry times of hash fields; redis-8.8, with those and the idempotent ids of streams
+    /// The oldest server that is to load it: redis-7.0 or redis-7.2 (also Valkey); redis-7.4 or
+    /// valkey-9, with the expiry times of hash fields; redis-8.8, with those and the idempotent ids
+    /// of streams
     #[arg(long, default_value = "redis-7.2", value_parser = parse_format)]
     format: Format,
     /// Fetch at most so many megabytes a second
@@ -61,18 +64,15 @@ struct Fetch {
 
 pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let name = options.file.display();
+    ensure!(options.file != Path::new("-"), "an export cannot go to standard output: name a file");
     let path = options.file.canonicalize().or_else(|_| std::path::absolute(&options.file))?;
     ensure!(!path.exists() || path.is_file(), "{name} is no regular file");
     let folder = path.parent().unwrap_or(Path::new("/"));
-    let mut draft = tempfile::Builder::new()
-        .prefix("export-")
-        .suffix(".partial")
-        .tempfile_in(folder)
-        .with_context(|| format!("cannot write {name}"))?;
+    let mut draft = Draft::create(folder).with_context(|| format!("cannot write {name}"))?;
     // Flattened, since a broken pipe to the server must not pass for one of standard output.
-    let counts = write(options, server, draft.as_file_mut())
+    let counts = write(options, server, &mut draft.file)
         .map_err(|error| anyhow!("{error:#}; {name} was not written"))?;
-    draft.persist(&path)?;
+    draft.persist(folder, &path)?;
     File::open(folder)?.sync_all()?;
     writeln!(out, "exported {} keys to {name}", counts.written)?;
     for (count, loss) in [
@@ -88,11 +88,12 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
 
 fn parse_format(name: &str) -> Result<Format> {
     Ok(match name {
+        "redis-7.0" => Format::Redis70,
         "redis-7.2" => Format::Redis72,
         "redis-7.4" => Format::Redis74,
         "redis-8.8" => Format::Redis88,
         "valkey-9" => Format::Valkey9,
-        _ => bail!("the formats are redis-7.2, redis-7.4, redis-8.8 and valkey-9"),
+        _ => bail!("the formats are redis-7.0, redis-7.2, redis-7.4, redis-8.8 and valkey-9"),
     })
 }
 

@@ -21,10 +21,14 @@ use engine::limits::DATABASE_COUNT;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
 
-use super::status::{self, Server};
-use pipeline::Pipeline;
+use super::status::{self, Info, Server};
+use commands::Arrival;
+use pipeline::{Moved, Pipeline};
 use progress::Progress;
 use source::{Source, Unreadable};
+
+/// One leads from a follower to the leader, and each hand-over adds one.
+const REDIRECTS_MAX: usize = 8;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -59,6 +63,16 @@ struct Contents {
     checksum: u64,
 }
 
+/// The second pass, over all its connections.
+struct Transfer {
+    progress: Progress,
+    /// Keys before this offset were imported by an earlier run.
+    start: u64,
+    server_evicts: bool,
+    /// Values that were deleted since the server had evicted their first parts.
+    evicted_count: u64,
+}
+
 /// Imports the file. Returns false if it is refused; then nothing was sent.
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let name = options.file.display();
@@ -89,17 +103,24 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         return Ok(true);
     }
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
-    let mut progress = Progress::new(path, contents.checksum, server);
+    let info = Info::parse(&status::command(server, &["INFO"])?);
+    let mut progress = Progress::new(path, contents.checksum, info.data_id()?);
     // An empty server has none of what the note counts as done.
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
     progress.save(start)?;
-    let mut pipeline = Pipeline::open(server, options.rate, start)?;
-    let sent = send(&mut source, &mut pipeline, &mut progress);
-    progress.save(pipeline.done_offset())?;
+    let mut transfer = Transfer { progress, start, server_evicts: info.evicts(), evicted_count: 0 };
+    let sent = transfer.run(&mut source, server.clone(), options.rate);
     // Flattened, since a broken pipe to the server must not pass for one of standard output.
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; --resume goes on from there"))?;
+    let Transfer { progress, server_evicts, evicted_count, .. } = transfer;
     progress.remove()?;
-    writeln!(out, "imported {count} keys of {}", contents.key_count)?;
+    writeln!(out, "imported {} keys of {}", count - evicted_count, contents.key_count)?;
+    if evicted_count > 0 {
+        writeln!(out, "warning: {evicted_count} keys were evicted while they arrived")?;
+    }
+    if server_evicts {
+        writeln!(out, "warning: maxmemory-policy may have evicted imported keys; compare DBSIZE")?;
+    }
     Ok(true)
 }
 
@@ -134,25 +155,56 @@ fn check(source: &mut Source) -> Result<Contents> {
     Ok(contents)
 }
 
-/// Returns the number of keys sent.
-fn send(source: &mut Source, pipeline: &mut Pipeline, progress: &mut Progress) -> Result<u64> {
-    let (start, mut count) = (pipeline.done_offset(), 0);
-    source.read("importing", source::skip_value, |entry| {
-        if let Record::Key { name, expires_at_ms, encoding } = &entry.record
-            && entry.database < DATABASE_COUNT as u64
-            && entry.offset >= start
-        {
-            pipeline.begin_key(entry.offset, entry.database)?;
-            let key = commands::Key {
-                name,
-                expires_at_ms: *expires_at_ms,
-                encoding: *encoding,
-                value: entry.value,
-            };
-            key.send(entry.expanded_bytes, pipeline)?;
-            count += 1;
+impl Transfer {
+    /// Follows redirects. Returns the number of keys sent.
+    fn run(
+        &mut self,
+        source: &mut Source,
+        mut server: Server,
+        rate: Option<NonZeroU32>,
+    ) -> Result<u64> {
+        let mut offset = self.start;
+        for _ in 0..=REDIRECTS_MAX {
+            let mut pipeline = Pipeline::open(&server, rate, offset)?;
+            let sent = self.send(source, &mut pipeline);
+            offset = pipeline.done_offset();
+            self.progress.save(offset)?;
+            match sent {
+                Ok(count) => return Ok(count),
+                Err(error) => Moved { host: server.host, port: server.port } = error.downcast()?,
+            }
         }
-        progress.advance(pipeline.done_offset())
-    })?;
-    pipeline.finish().map(|()| count)
+        anyhow::bail!("the nodes redirected more than {REDIRECTS_MAX} times")
+    }
+
+    fn send(&mut self, source: &mut Source, pipeline: &mut Pipeline) -> Result<u64> {
+        let (done_offset, mut count) = (pipeline.done_offset(), 0);
+        source.read("importing", source::skip_value, |entry| {
+            if let Record::Key { ref name, expires_at_ms, encoding } = entry.record
+                && entry.database < DATABASE_COUNT as u64
+            {
+                count += u64::from(entry.offset >= self.start);
+                if entry.offset >= done_offset {
+                    pipeline.begin_key(entry.offset, entry.database, name)?;
+                    let key = commands::Key { name, expires_at_ms, encoding, value: entry.value };
+                    let arrival = key.send(entry.expanded_bytes, pipeline)?;
+                    self.on_arrival(arrival, name, pipeline)?;
+                }
+            }
+            self.progress.advance(pipeline.done_offset())
+        })?;
+        pipeline.finish().map(|()| count)
+    }
+
+    fn on_arrival(&mut self, arrival: Arrival, name: &[u8], pipeline: &mut Pipeline) -> Result<()> {
+        let Arrival::OtherLength { sent, found } = arrival else { return Ok(()) };
+        ensure!(
+            self.server_evicts && found < sent,
+            "{} was changed while it arrived: its length is {found}, not {sent}",
+            pipeline.describe_key()
+        );
+        pipeline.ask(&[b"DEL", name])?;
+        self.evicted_count += 1;
+        Ok(())
+    }
 }

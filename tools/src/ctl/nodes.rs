@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use replication::version::Version;
 
 use super::owner::write_as_owner_of;
 use super::status::{Server, command};
@@ -89,15 +90,21 @@ pub fn is_drained(nodes: &str, node: u64) -> bool {
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
 }
 
-/// Whether NODES shows this version of the cluster, or else the newest that the leader applies.
-pub fn has_version(nodes: &str, version: Option<u16>) -> bool {
-    let newest = || {
-        let leader = nodes.lines().find(|line| line.contains(" leads=yes "))?;
-        let range = leader.split(' ').find_map(|field| field.strip_prefix("applies="))?;
-        range.rsplit('-').next()?.parse().ok()
+/// Raises the cluster to this version, or else to the newest that any node applies. The number is
+/// always sent: a leader with an older program would take its own newest, and answer OK.
+pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write) -> Result<bool> {
+    let version = match version {
+        Some(version) => version,
+        None => newest_version(&command(server, &["NODES"])?).unwrap_or(Version::NEWEST.0),
     };
-    let wanted = version.or_else(newest).map(|version| format!("cluster version={version}"));
-    nodes.lines().any(|line| Some(line) == wanted.as_deref())
+    let wanted = format!("cluster version={version}");
+    let holds = |nodes: &str| nodes.lines().any(|line| line == wanted);
+    tell_until(server, &["NODES", "RAISE-VERSION", &version.to_string()], holds, out)
+}
+
+fn newest_version(nodes: &str) -> Option<u16> {
+    let ranges = nodes.split_whitespace().filter_map(|field| field.strip_prefix("applies="));
+    ranges.filter_map(|range| range.rsplit('-').next()?.parse().ok()).max()
 }
 
 /// Whether NODES does not show it.
@@ -175,6 +182,12 @@ pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_newest_version_may_be_that_of_a_follower() {
+        let nodes = "leads=yes applies=1-2\r\nleads=no applies=1-3\r\nleads=no applies=unknown\r\n";
+        assert_eq!(super::newest_version(nodes), Some(3));
+    }
+
     #[test]
     fn drain_holds_once_another_node_leads() {
         let holds = |first, second| {

@@ -16,6 +16,10 @@ const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// Far above what INFO says; a longer answer is not of this server.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
+pub(super) const WANTS_PASSWORD: &str =
+    "the server wants a password: give --password, or QUORING_PASSWORD";
+
+#[derive(Clone)]
 pub struct Server {
     pub host: String,
     pub port: u16,
@@ -84,11 +88,18 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
 /// Why writes are refused, if they are. Older servers do not say it.
 fn refusal(info: &Info) -> Option<&'static str> {
     let number = |name| info.number(name).unwrap_or_default();
+    if number("busy_shards") > 0 {
+        return Some("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
+    }
     let evicts = info.fields.get("maxmemory_policy").is_none_or(|policy| policy != "noeviction");
     if number("maxmemory") > 0 && number("used_memory") > number("maxmemory") && !evicts {
         return Some("REFUSED: maxmemory is reached; deletions are taken");
     }
     match info.fields.get("writes_refused")?.as_str() {
+        "no" if cluster::standing(&info.fields).is_some_and(|standing| !standing.is_well) => {
+            Some("NOT TAKEN: this node knows of no leader with a majority")
+        }
+        "no" if info.fields.contains_key("quoring_waits_for") => Some("NOT TAKEN: not ready"),
         "no" => None,
         "disk_full" => Some("REFUSED: the disk is full; deletions are taken as long as possible"),
         "too_many_files" => Some("REFUSED: too many files are open (ulimit -n, maxclients)"),
@@ -164,14 +175,25 @@ fn bytes(count: u64) -> String {
 }
 
 /// The fields of INFO.
-struct Info {
+pub(super) struct Info {
     fields: HashMap<String, String>,
 }
 
 impl Info {
-    fn parse(text: &str) -> Info {
+    pub fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         Info { fields: fields.map(|(name, value)| (name.into(), value.into())).collect() }
+    }
+
+    /// The same on all nodes of a cluster. Without a data directory it changes at each start.
+    pub fn data_id(&self) -> Result<&str> {
+        let id = self.text("master_replid")?;
+        if id.bytes().all(|digit| digit == b'0') { self.text("run_id") } else { Ok(id) }
+    }
+
+    pub fn evicts(&self) -> bool {
+        self.number("maxmemory").is_ok_and(|bytes| bytes > 0)
+            && self.text("maxmemory_policy").is_ok_and(|policy| policy != "noeviction")
     }
 
     fn text(&self, name: &str) -> Result<&str> {
@@ -230,7 +252,7 @@ fn say_late(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-fn connect(server: &Server) -> Result<TcpStream> {
+pub(super) fn connect(server: &Server) -> Result<TcpStream> {
     let mut last = None;
     for address in (server.host.as_str(), server.port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, ANSWER_WAIT) {
@@ -263,7 +285,7 @@ fn exchange(
     match line.split_at_checked(1) {
         Some(("+", text)) => Ok(plain(text)),
         Some(("-", text)) if text.starts_with("NOAUTH") => {
-            bail!("the server wants a password: give --password, or QUORING_PASSWORD")
+            bail!(WANTS_PASSWORD)
         }
         Some(("-", text)) => bail!("the server says: {}", plain(text)),
         Some(("$", length)) => {
@@ -281,7 +303,7 @@ fn exchange(
 }
 
 /// What a terminal may be shown: of control characters the ends of lines alone are as they came.
-fn plain(text: &str) -> String {
+pub(super) fn plain(text: &str) -> String {
     let is_shown = |c: &char| !c.is_control() || matches!(c, '\r' | '\n');
     let mut plain = String::new();
     for c in text.chars() {
@@ -296,6 +318,14 @@ fn plain(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_are_not_taken_while_busy_or_without_a_leader() {
+        let said = |more| refusal(&Info::parse(&format!("writes_refused:no\n{more}")));
+        assert_eq!([said(""), said("busy_shards:0")], [None; 2]);
+        assert!(said("busy_shards:2").unwrap().contains("SCRIPT KILL"));
+        assert!(said("quoring_node:1\nquoring_leader:0").unwrap().contains("no leader"));
+    }
 
     #[test]
     fn replies_bring_no_control_characters_to_a_terminal() {

@@ -27,6 +27,11 @@ use super::owner::write_as_owner_of;
 /// Checks the log of every core and that no entry of a shard is missing among them. Returns
 /// whether all is well; an error only where the directory is none of a server.
 pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<bool> {
+    anyhow::ensure!(
+        !directory.is_file(),
+        "{0} is no data directory; for an RDB file: quoring-ctl import --check {0}",
+        directory.display()
+    );
     let identity = Identity::load(directory).map_err(|message| anyhow!(message))?;
     writeln!(
         out,

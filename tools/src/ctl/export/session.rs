@@ -7,9 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
 
-use crate::ctl::status::Server;
+use crate::ctl::status::{Server, WANTS_PASSWORD, plain};
 
 pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
+
+const NO_LEADER: &str = "an export needs a leader, and none answers. Without a majority, export \
+                         from a copy of a node's directory (quoring-ctl detach)";
+const NO_EXPORT: &str = "the server, or its leader, runs a program without exports: upgrade it";
 
 /// A server may hold commands back while it makes room in its log.
 const ANSWER_WAIT: Duration = Duration::from_secs(120);
@@ -23,7 +27,12 @@ pub struct Refusal(pub String);
 
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the server says: {}", self.0)
+        match self.0.split_once(' ') {
+            Some(("NOAUTH", _)) => f.write_str(WANTS_PASSWORD),
+            Some(("CLUSTERDOWN", _)) => f.write_str(NO_LEADER),
+            Some(("ERR", why)) if why.starts_with("unknown command") => f.write_str(NO_EXPORT),
+            _ => write!(f, "the server says: {}", plain(&self.0)),
+        }
     }
 }
 

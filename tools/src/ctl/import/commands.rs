@@ -1,7 +1,8 @@
 //! The commands that make one key of the file.
 //!
 //! A small value is one RESTORE. A large one is sent element by element: that keeps the server's
-//! turns short, and no limit on the size of a command applies.
+//! turns short, and no limit on the size of a command applies. The server may evict the key
+//! between two parts, so its length is compared at the end, before any deadline is set.
 
 use anyhow::{Context, Result};
 use engine::keyspace::Value;
@@ -24,8 +25,13 @@ pub struct Key<'a> {
     pub value: &'a [u8],
 }
 
+pub enum Arrival {
+    Whole,
+    OtherLength { sent: u64, found: u64 },
+}
+
 impl Key<'_> {
-    pub fn send(&self, expanded_bytes: u64, pipeline: &mut Pipeline) -> Result<()> {
+    pub fn send(&self, expanded_bytes: u64, pipeline: &mut Pipeline) -> Result<Arrival> {
         // For RESTORE, 0 means that the key never expires.
         let at_ms = self.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
         let at_ms = at_ms.as_deref().map(str::as_bytes);
@@ -33,15 +39,41 @@ impl Key<'_> {
         if is_small && (at_ms.is_some() || !self.encoding.is_string()) {
             let mut payload = [&[self.encoding.kind], self.value].concat();
             rdb::seal(&mut payload, self.encoding.version);
-            return self.restore(&payload, at_ms, pipeline);
+            return self.restore(&payload, at_ms, pipeline).map(|()| Arrival::Whole);
         }
         if self.encoding.is_stream() {
             self.restore(&self.groups()?, None, pipeline)?;
         } else if !self.encoding.is_string() {
             pipeline.send(&[b"DEL", self.name])?;
         }
-        self.for_items(|item| self.send_item(item, pipeline))?;
-        at_ms.map_or(Ok(()), |at_ms| pipeline.send(&[b"PEXPIREAT", self.name, at_ms]))
+        let (mut length_command, mut sent, mut has_deadlines) = ("", 0, false);
+        self.for_items(|item| {
+            let (command, length) = measure(&item);
+            (length_command, sent) = (command, sent + length);
+            has_deadlines |= matches!(item, Item::Field { deadline_ms: Some(_), .. });
+            self.send_item(item, pipeline)
+        })?;
+        if !is_small {
+            let found = pipeline.ask(&[length_command.as_bytes(), self.name])?;
+            if found != sent {
+                return Ok(Arrival::OtherLength { sent, found });
+            }
+        }
+        if has_deadlines {
+            self.send_field_deadlines(pipeline)?;
+        }
+        if let Some(at_ms) = at_ms {
+            pipeline.send(&[b"PEXPIREAT", self.name, at_ms])?;
+        }
+        Ok(Arrival::Whole)
+    }
+
+    fn send_field_deadlines(&self, pipeline: &mut Pipeline) -> Result<()> {
+        self.for_items(|item| {
+            let Item::Field { name, deadline_ms: Some(at_ms), .. } = item else { return Ok(()) };
+            let at_ms = at_ms.to_string();
+            pipeline.send(&[b"HPEXPIREAT", self.name, at_ms.as_bytes(), b"FIELDS", b"1", name])
+        })
     }
 
     fn restore(&self, payload: &[u8], at_ms: Option<&[u8]>, pipeline: &mut Pipeline) -> Result<()> {
@@ -94,11 +126,7 @@ impl Key<'_> {
             Item::Scored(member, score) => {
                 pipeline.send(&[b"ZADD", key, format_double(score).as_bytes(), member])
             }
-            Item::Field { name, value, deadline_ms } => {
-                pipeline.send(&[b"HSET", key, name, value])?;
-                let Some(at_ms) = deadline_ms.map(|at_ms| at_ms.to_string()) else { return Ok(()) };
-                pipeline.send(&[b"HPEXPIREAT", key, at_ms.as_bytes(), b"FIELDS", b"1", name])
-            }
+            Item::Field { name, value, .. } => pipeline.send(&[b"HSET", key, name, value]),
             Item::Stream(edit) => self.send_edit(edit, pipeline),
         }
     }
@@ -110,7 +138,8 @@ impl Key<'_> {
                 pairs.extend(
                     fields.iter().zip(values.iter()).flat_map(<[_; 2]>::from).map(Word::to_vec),
                 );
-                ("XADD", id.to_string())
+                // An evicted stream must not come back without its groups.
+                ("XADD", format!("NOMKSTREAM {id}"))
             }
             Edit::SetCounters { last_id, max_deleted_id, entries_added } => (
                 "XSETID",
@@ -126,5 +155,17 @@ impl Key<'_> {
         words
             .extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
         pipeline.send(&words)
+    }
+}
+
+/// The command that returns the length of an item's value, and the item's share of that length.
+fn measure(item: &Item<'_>) -> (&'static str, u64) {
+    match item {
+        Item::String(text) => ("STRLEN", text.len() as u64),
+        Item::ListElement(_) => ("LLEN", 1),
+        Item::SetMember(_) => ("SCARD", 1),
+        Item::Scored(..) => ("ZCARD", 1),
+        Item::Field { .. } => ("HLEN", 1),
+        Item::Stream(edit) => ("XLEN", matches!(edit, Edit::Add { .. }).into()),
     }
 }

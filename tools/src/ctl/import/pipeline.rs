@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
 
-use crate::ctl::status::Server;
+use crate::ctl::status::{Server, connect, plain};
 
 const BATCH_BYTES: usize = 128 * 1024;
 
@@ -23,12 +23,32 @@ const ANSWER_WAIT: Duration = Duration::from_secs(120);
 /// Replies are statuses, numbers, ids and errors.
 const LINE_BYTES_MAX: u64 = 4096;
 
+/// The part of a key's name that an error shows.
+const NAME_BYTES_MAX: usize = 100;
+
+/// A redirect to the leader.
+#[derive(Debug)]
+pub struct Moved {
+    pub host: String,
+    pub port: u16,
+}
+
+impl std::fmt::Display for Moved {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the leader is at {}:{}", self.host, self.port)
+    }
+}
+
+impl std::error::Error for Moved {}
+
 pub struct Pipeline {
     stream: BufReader<TcpStream>,
     batch: Vec<u8>,
     line: Vec<u8>,
     /// For each command without a reply, the offset of its key in the file.
     unanswered: VecDeque<u64>,
+    /// The offsets and names of those keys, and of the newest one.
+    names: VecDeque<(u64, Vec<u8>)>,
     key_offset: u64,
     database: u64,
     megabytes_per_second: Option<NonZeroU32>,
@@ -41,7 +61,8 @@ impl Pipeline {
         megabytes_per_second: Option<NonZeroU32>,
         key_offset: u64,
     ) -> Result<Pipeline> {
-        let stream = TcpStream::connect((server.host.as_str(), server.port))?;
+        let stream = connect(server)
+            .with_context(|| format!("cannot connect to {}:{}", server.host, server.port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(ANSWER_WAIT))?;
         stream.set_write_timeout(Some(ANSWER_WAIT))?;
@@ -50,6 +71,7 @@ impl Pipeline {
             batch: Vec::new(),
             line: Vec::new(),
             unanswered: VecDeque::new(),
+            names: VecDeque::new(),
             key_offset,
             database: 0,
             megabytes_per_second,
@@ -66,8 +88,22 @@ impl Pipeline {
         self.unanswered.front().copied().unwrap_or(self.key_offset)
     }
 
-    pub fn begin_key(&mut self, offset: u64, database: u64) -> Result<()> {
+    /// The first key that is not acknowledged, for errors.
+    pub fn describe_key(&self) -> String {
+        match self.names.iter().find(|(offset, _)| *offset == self.done_offset()) {
+            Some((offset, name)) => {
+                format!("the key \"{}\" at offset {offset}", name.escape_ascii())
+            }
+            None => "AUTH".into(),
+        }
+    }
+
+    pub fn begin_key(&mut self, offset: u64, database: u64, name: &[u8]) -> Result<()> {
         self.key_offset = offset;
+        while self.names.front().is_some_and(|(offset, _)| *offset < self.done_offset()) {
+            self.names.pop_front();
+        }
+        self.names.push_back((offset, name[..name.len().min(NAME_BYTES_MAX)].into()));
         if std::mem::replace(&mut self.database, database) != database {
             // If SELECT failed unnoticed, keys would go to the wrong database.
             self.send(&[b"SELECT", database.to_string().as_bytes()])?;
@@ -82,6 +118,14 @@ impl Pipeline {
         words.iter().for_each(|word| command.bulk(word));
         self.unanswered.push_back(self.key_offset);
         if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush(UNANSWERED_COUNT_MAX) }
+    }
+
+    /// Waits for the reply, which is a number.
+    pub fn ask(&mut self, words: &[&[u8]]) -> Result<u64> {
+        self.send(words)?;
+        self.finish()?;
+        let digits = self.line.trim_ascii_end().strip_prefix(b":");
+        Ok(std::str::from_utf8(digits.context("the server's reply is no number")?)?.parse()?)
     }
 
     /// Waits for all replies.
@@ -100,8 +144,7 @@ impl Pipeline {
         while self.unanswered.len() > count_max
             || self.key_offset - self.done_offset() > UNANSWERED_BYTES_MAX
         {
-            self.read_reply()
-                .with_context(|| format!("the key at offset {}", self.done_offset()))?;
+            self.read_reply().with_context(|| self.describe_key())?;
             self.unanswered.pop_front();
         }
         Ok(())
@@ -110,8 +153,19 @@ impl Pipeline {
     fn read_reply(&mut self) -> Result<()> {
         match self.read_line()? {
             [b'+' | b':', ..] => Ok(()),
+            // A stream has vanished between its parts, as its length will show.
+            b"$-1" | b"-ERR no such key" => Ok(()),
             [b'$', ..] | b"*1" => self.read_line().map(drop),
-            other => bail!("the server says: {}", other.escape_ascii()),
+            other => {
+                let text = plain(&String::from_utf8_lossy(other));
+                match parse_redirect(&text) {
+                    Some(moved) => bail!(moved),
+                    None => bail!(
+                        "the server says: {}",
+                        text.trim_start_matches('-').trim_end_matches('.')
+                    ),
+                }
+            }
         }
     }
 
@@ -121,4 +175,10 @@ impl Pipeline {
         ensure!(read.context("no answer")? > 0, "the server closed the connection");
         Ok(self.line.trim_ascii_end())
     }
+}
+
+fn parse_redirect(reply: &str) -> Option<Moved> {
+    let (_slot, address) = reply.strip_prefix("-MOVED ")?.split_once(' ')?;
+    let (host, port) = address.rsplit_once(':')?;
+    Some(Moved { host: host.trim_matches(['[', ']']).into(), port: port.parse().ok()? })
 }

@@ -1,11 +1,10 @@
-//! The note from which an import resumes: one line with the file's checksum, the server, and the
-//! offset before which all keys are acknowledged. An older note only repeats some work.
+//! The note from which an import resumes: one line with the file's checksum, the id of the
+//! server's data, and the offset before which all keys are acknowledged. An older note only repeats
+//! some work.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-
-use crate::ctl::status::Server;
 
 /// Bytes of the file between two notes.
 const STEP_BYTES: u64 = 4 << 20;
@@ -18,8 +17,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn new(path: PathBuf, checksum: u64, server: &Server) -> Progress {
-        let subject = format!("{checksum:016x} {}:{} ", server.host, server.port);
+    pub fn new(path: PathBuf, checksum: u64, data_id: &str) -> Progress {
+        let subject = format!("{checksum:016x} {data_id} ");
         Progress { path, subject, saved_offset: 0 }
     }
 

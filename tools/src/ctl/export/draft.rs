@@ -1,0 +1,49 @@
+//! The file of an export until it is complete. It has no name where the file system allows that,
+//! so a killed export leaves nothing behind.
+
+use std::fs::File;
+use std::io::Result;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open};
+use tempfile::{Builder, TempPath};
+
+pub struct Draft {
+    pub file: File,
+    name: Option<TempPath>,
+}
+
+impl Draft {
+    pub fn create(folder: &Path) -> Result<Draft> {
+        let unnamed = open(folder, OFlags::TMPFILE | OFlags::WRONLY, Mode::RUSR | Mode::WUSR);
+        if let Some(file) = unnamed.ok().map(File::from).filter(|file| link_to(file).exists()) {
+            return Ok(Draft { file, name: None });
+        }
+        let (file, name) = namer().tempfile_in(folder)?.into_parts();
+        Ok(Draft { file, name: Some(name) })
+    }
+
+    /// Replaces `path` at once. Only a rename can do that, so the file first needs another name.
+    pub fn persist(self, folder: &Path, path: &Path) -> Result<()> {
+        let source = link_to(&self.file);
+        let link = |name: &Path| Ok(linkat(CWD, &source, CWD, name, AtFlags::SYMLINK_FOLLOW)?);
+        let name = match self.name {
+            Some(name) => name,
+            None => namer().make_in(folder, link)?.into_temp_path(),
+        };
+        // The count of links belongs to the file.
+        self.file.sync_all()?;
+        Ok(name.persist(path)?)
+    }
+}
+
+fn link_to(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn namer() -> Builder<'static, 'static> {
+    let mut builder = Builder::new();
+    builder.prefix("export-").suffix(".partial");
+    builder
+}
