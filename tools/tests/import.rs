@@ -1,6 +1,8 @@
 //! `quoring-ctl import` with the real server.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use engine::command::testing::Fixture;
@@ -17,6 +19,7 @@ struct Target {
     client: Client,
     server: Server,
     directory: TempDir,
+    relay: Option<SocketAddr>,
 }
 
 impl Target {
@@ -24,7 +27,7 @@ impl Target {
         let directory = tempfile::tempdir().unwrap();
         let flags = ["--cores", "2", "--enable-debug-command", "yes"];
         let server = Server::start(&directory.path().join("data"), &flags).unwrap();
-        Target { client: server.client().unwrap(), server, directory }
+        Target { client: server.client().unwrap(), server, directory, relay: None }
     }
 
     fn run(&mut self, line: &str) -> Value {
@@ -45,7 +48,8 @@ impl Target {
         let path = self.directory.path().join("dump.rdb");
         std::fs::write(&path, bytes).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quoring-ctl"));
-        command.args(["import", "--at", &self.server.address().to_string()]).arg(path).args(flags);
+        let at = self.relay.unwrap_or(self.server.address()).to_string();
+        command.args(["import", "--at", &at]).arg(path).args(flags);
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(output.status.code() == Some(code) && text.contains(says), "{text}");
@@ -151,18 +155,39 @@ fn an_interrupted_import_resumes_at_the_key_that_failed() {
     assert!(!target.directory.path().join("dump.rdb.progress").exists());
 }
 
+/// A relay that deletes `k` before the third command of each connection, as an eviction may.
+fn start_deleting_relay(server: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for near in listener.incoming().take(100).map(Result::unwrap) {
+            let (mut far, mut count) = (TcpStream::connect(server).unwrap(), 0);
+            let [mut from, mut to] = [&far, &near].map(|stream| stream.try_clone().unwrap());
+            std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            for line in BufReader::new(near).split(b'\n').map_while(Result::ok) {
+                count += usize::from(line.starts_with(b"*"));
+                if count == 3 && line.starts_with(b"*") {
+                    far.write_all(b"CLIENT REPLY SKIP\r\nDEL k\r\n").unwrap();
+                }
+                far.write_all(&[&line[..], b"\n"].concat()).unwrap();
+            }
+            far.shutdown(Shutdown::Both).unwrap();
+        }
+    });
+    address
+}
+
 #[test]
-fn values_that_are_evicted_between_their_parts_are_absent() {
-    let (mut target, long) = (Target::start(), "x".repeat(100_000));
-    let info = target.run("INFO memory").flat();
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
-    let limit = used.parse::<u64>().unwrap() + 2_000_000;
-    target.run(&format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
-    for command in ["APPEND k #", "RPUSH k #", "SADD k #", "ZADD k 1 #", "HSET k # ", "XADD k # f "]
-    {
-        let lines = (1..50).map(|number| command.replace('#', &number.to_string()) + &long);
-        let payload = payload_of(&lines.collect::<Vec<_>>().join(";"));
-        target.import(&file_of(&record_of(b'k', &payload)), &[], 0, "1 keys were evicted");
-        assert_eq!(target.run("DBSIZE"), Value::Integer(0), "{command}");
+fn a_value_that_loses_its_first_parts_is_absent_or_an_error() {
+    let (mut target, long) = (Target::start(), "x".repeat(400_000));
+    target.relay = Some(start_deleting_relay(target.server.address()));
+    for line in ["APPEND k #", "RPUSH k #", "SADD k #", "ZADD k 1 #", "HSET k # ", "XADD k # f "] {
+        let lines = ["1", "2", "3"].map(|number| line.replace('#', number) + &long);
+        let file = file_of(&record_of(b'k', &payload_of(&lines.join(";"))));
+        target.run("CONFIG SET maxmemory 0");
+        target.import(&file, &[], 2, "was changed while it arrived");
+        target.run("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru");
+        target.import(&file, &["--replace"], 0, "1 keys were evicted");
+        assert_eq!(target.run("DBSIZE"), Value::Integer(0), "{line}");
     }
 }

@@ -95,7 +95,7 @@ fn a_follower_redirects_an_import_and_ends_an_export_with_its_client() {
     let (place, file) = (cluster.leader().unwrap(), &directory.path().join("dump.rdb"));
     let [leader, follower] = [place, (place + 1) % 3].map(|at| cluster.addresses()[at]);
     let client = &mut Client::connect(leader).unwrap();
-    run(client, "SELECT 2; SET a 1");
+    run(client, "FLUSHALL; SELECT 2; SET a 1");
     let mut lost = Client::connect(follower).unwrap();
     let Value::Array(begun) = lost.run("EXPORTBEGIN").unwrap() else { panic!("it is refused") };
     run(&mut lost, &format!("EXPORTREAD 0 {} 0", begun[0].flat()));
