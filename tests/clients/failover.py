@@ -58,6 +58,13 @@ def start(stack: ExitStack, words: list[str], **options: Any) -> subprocess.Pope
     return process
 
 
+def node_flags(node: int, port: int, peers: list[int]) -> list[str]:
+    members = ",".join(f"{member}=127.0.0.1:{peer}" for member, peer in enumerate(peers, 1))
+    flags = f"--port {port} --node {node} --nodes {members} --cores 2 --dir {node}"
+    flags += " --cluster-token the-secret-of-a-test --log-segment-bytes 4194304"
+    return flags.split()
+
+
 def leader_among(ports: list[int], followers: int) -> int:
     def leads(port: int) -> bool:
         return bool(ask(port, "INFO").get("connected_slaves") == followers)
@@ -102,13 +109,10 @@ def run(stack: ExitStack, server: str, mode: str, commands: list[str]) -> None:
     directory = stack.enter_context(tempfile.TemporaryDirectory())
     free = free_ports(9)
     ports, peers, sentinels = free[:3], free[3:6], free[6:]
-    members = ",".join(f"{node}=127.0.0.1:{peer}" for node, peer in enumerate(peers, 1))
     nodes = {}
     for node, (port, sentinel) in enumerate(zip(ports, sentinels, strict=True), 1):
         flags = "--cluster-enabled yes" if mode == "cluster" else f"--sentinel-port {sentinel}"
-        flags += f" --port {port} --node {node} --nodes {members} --cores 2 --dir {node}"
-        flags += " --cluster-token the-secret-of-a-test --log-segment-bytes 4194304"
-        words = [server, *flags.split()]
+        words = [server, *flags.split(), *node_flags(node, port, peers)]
         nodes[port] = start(stack, words, cwd=directory, stderr=subprocess.DEVNULL)
     leader_among(ports, 2)
     arguments = [mode, *map(str, ports if mode == "cluster" else sentinels)]
