@@ -42,7 +42,7 @@ def cpu_us(server: Server, source: str) -> float:
 
 
 def p99_ms(server: Server, clients: int) -> float:
-    command = f"taskset -c 1 redis-benchmark -p {server.port} -c {clients} -n 20000 -t set --csv"
+    command = f"taskset -c 1 redis-benchmark -p {server.port} -c {clients} -n 10000 -t set --csv"
     runs = (subprocess.check_output(command.split(), text=True) for _ in range(5))
     return statistics.median(float(run.split(",")[-2].strip('"')) for run in runs)
 

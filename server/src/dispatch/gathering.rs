@@ -396,6 +396,7 @@ impl Core {
             self.store.away.figures.resize_with(place + 1, Figures::default);
         }
         self.store.away.figures[place] = Figures::of(&taken);
+        self.store.away.recalled.retain(|other| *other != shard);
         self.replication.replicas.note_out(shard, true);
         Some(taken)
     }

@@ -19,7 +19,6 @@ use crate::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use crate::machine::io::ConnId;
 use crate::mesh::message::Gather;
 use crate::mesh::scripts::ScriptNews;
-use crate::metrics::measure::Timing;
 use crate::placement::{ShardSet, add_shard};
 use crate::replica::members::versions::follow_version;
 use crate::resp::write_reply;
@@ -29,7 +28,7 @@ use crate::script::timer::Timer;
 const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops, or the lead changes";
+const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops, or the cluster changes";
 
 impl Core {
     /// The shards with which a job starts.
@@ -94,6 +93,7 @@ impl Core {
             began_ns: self.context.now.mono_ns,
             ran_ns: 0,
             is_killed: false,
+            is_recalled: false,
             is_reported: false,
         };
         self.want_shards(connection, &mut long, needed, can_go_on);
@@ -287,10 +287,7 @@ impl Core {
     fn end_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
         let (held, is_long) = (long.held(), long.ran_ns > SCRIPT_SLICE_NS_MAX);
         self.scripts.learn(&long.job, |cached| cached.is_long = is_long);
-        let timing = Timing { began_ns: long.began_ns, sample: false };
-        if let Some(slow) = self.context.note_command(timing, long.spec, long.command.as_args()) {
-            self.context.log_slow(&connection, slow);
-        }
+        long.note_time(&mut self.context, &connection);
         self.take_back(&mut long);
         for shard in long.shards.iter_mut().filter(|shard| self.context.is_home(shard.id().into()))
         {
@@ -318,13 +315,19 @@ impl Core {
         self.context.measures.calls.fail(long.spec);
         if let Some(mut connection) = self.clients.connections.take(long.conn) {
             self.waiting.leave(&mut connection);
+            long.note_time(&mut self.context, &connection);
             self.refuse(&mut connection, long.command.as_args(), text);
             self.settle(connection);
         }
     }
 
     /// Undoes the long jobs that may not go on.
-    pub(crate) fn end_lost_jobs(&mut self) {
+    fn end_lost_jobs(&mut self) {
+        for shard in std::mem::take(&mut self.store.away.recalled) {
+            if self.scripts.long.is_occupied(&[shard]) {
+                self.scripts.tell(&mut self.context, ScriptNews::Recalled(shard));
+            }
+        }
         let busy = self.scripts.long.busy_shards(&self.context);
         let Core { context, replication, .. } = &*self;
         let is_ending = context.draining || replication.handover.holds_commands();
@@ -336,7 +339,8 @@ impl Core {
             let why = match &long.hand {
                 _ if long.is_killed => KILLED,
                 _ if is_stale
-                    || is_ending && self.context.now.mono_ns >= long.began_ns + SCRIPT_GRACE_NS =>
+                    || (is_ending || long.is_recalled)
+                        && self.context.now.mono_ns >= long.began_ns + SCRIPT_GRACE_NS =>
                 {
                     INTERRUPTED
                 }

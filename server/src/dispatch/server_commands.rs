@@ -414,7 +414,7 @@ impl Core {
             calls: context.measures.calls.all(),
             histograms: context.measures.histograms.all().into_iter().collect(),
             unfreed,
-            scripts: self.scripts.figures(),
+            scripts: self.scripts.figures(context),
             groups: see_groups(context, replication),
         }
     }

@@ -53,13 +53,10 @@ impl Core {
                 false => self.queue_command(connection, spec, args),
             });
         }
-        if matches!(spec.run, Run::Server(ServerCommand::Script))
-            && let Ok(Some(news)) = self.scripts.change_of(spec.name, args)
-        {
-            // EVALSHA_RO may run on this node.
-            self.scripts.tell(&mut self.context, news);
-        }
+        let is_for_own_scripts = matches!(spec.run, Run::Server(ServerCommand::Script))
+            && self.scripts.obey_at_follower(&mut self.context, spec.name, args);
         let place = match place_of(connection, spec) {
+            _ if is_for_own_scripts => Place::Node,
             // Who is there is asked above all where nobody leads.
             Place::Primary if self.is_about_missing_nodes(spec, args) => Place::Node,
             place => place,

@@ -15,6 +15,8 @@ pub enum ScriptNews {
     },
     Flushed,
     Occupied(Occupation),
+    /// The home of an occupied shard needs it back.
+    Recalled(u16),
     Vacated {
         core: u16,
         trip: u64,

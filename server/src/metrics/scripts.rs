@@ -10,14 +10,16 @@ pub struct ScriptFigures {
     pub sandbox_bytes: usize,
     pub long: usize,
     pub undone: u64,
+    pub busy_shards: usize,
 }
 
 impl ScriptFigures {
-    /// All cores cache the same scripts.
+    /// All cores cache the same scripts, and know the same busy shards.
     pub fn add(&mut self, other: &ScriptFigures) {
         self.cached = self.cached.max(other.cached);
         self.cached_bytes = self.cached_bytes.max(other.cached_bytes);
         self.evicted = self.evicted.max(other.evicted);
+        self.busy_shards = self.busy_shards.max(other.busy_shards);
         self.sandbox_bytes += other.sandbox_bytes;
         self.long += other.long;
         self.undone += other.undone;
@@ -38,7 +40,10 @@ impl ScriptFigures {
     }
 
     pub fn info_stats(&self) -> String {
-        let ScriptFigures { evicted, long, undone, .. } = self;
-        format!("evicted_scripts:{evicted}\r\nlong_scripts:{long}\r\nundone_scripts:{undone}\r\n")
+        let ScriptFigures { evicted, long, undone, busy_shards, .. } = self;
+        format!(
+            "evicted_scripts:{evicted}\r\nlong_scripts:{long}\r\nundone_scripts:{undone}\r\n\
+             busy_shards:{busy_shards}\r\n"
+        )
     }
 }

@@ -6,6 +6,7 @@ use engine::error::{CommandError, CommandResult};
 use super::source::parse_sha;
 use super::{NO_SCRIPT, Scripts};
 use crate::connection::Connection;
+use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::mesh::scripts::ScriptNews;
@@ -22,6 +23,18 @@ impl Scripts {
         if let Err(CommandError(text)) = self.try_command(inquiries, connection, name, args) {
             connection.reply(|reply| reply.error(text));
         }
+    }
+
+    /// A follower runs read-only scripts itself, so it obeys what it passes on. Returns whether
+    /// the subcommand is meant for this node alone.
+    pub fn obey_at_follower(&mut self, context: &mut Context, name: &str, args: Args<'_>) -> bool {
+        match self.change_of(name, args) {
+            Ok(Some(news)) => self.tell(context, news),
+            _ if name != "kill" => {}
+            _ if !self.long.is_idle() || self.long.has_occupations() => return true,
+            _ => context.tell_others_of(&Question::KillScripts),
+        }
+        false
     }
 
     /// The change that a subcommand makes to the cache.

@@ -7,11 +7,13 @@ use engine::command::spec::CommandSpec;
 use engine::keyspace::Shard;
 use lua::{Run, Sha};
 
+use crate::connection::Connection;
 use crate::connection::publication::Publication;
 use crate::context::Context;
 use crate::machine::io::ConnId;
 use crate::mesh::lead::Period;
 use crate::mesh::scripts::Flags;
+use crate::metrics::measure::Timing;
 use crate::placement::ShardSet;
 
 /// One attempt at a job.
@@ -71,6 +73,7 @@ pub struct LongJob {
     pub began_ns: u64,
     pub ran_ns: u64,
     pub is_killed: bool,
+    pub is_recalled: bool,
     /// The log has named it as slow.
     pub is_reported: bool,
 }
@@ -96,6 +99,14 @@ impl LongJob {
         {
             let (sha, shards) = (sha.escape_ascii(), self.held());
             tracing::warn!(%sha, %client, ?shards, ms, "a script still runs; SCRIPT KILL ends it");
+        }
+    }
+
+    /// At its end, for SLOWLOG and the statistics of its command.
+    pub fn note_time(&self, context: &mut Context, connection: &Connection) {
+        let timing = Timing { began_ns: self.began_ns, sample: false };
+        if let Some(slow) = context.note_command(timing, self.spec, self.command.as_args()) {
+            context.log_slow(connection, slow);
         }
     }
 

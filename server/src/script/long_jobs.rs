@@ -49,6 +49,10 @@ impl LongJobs {
         self.occupations.push(occupation);
     }
 
+    pub(super) fn on_recalled(&mut self, shard: u16) {
+        self.jobs.iter_mut().for_each(|long| long.is_recalled |= long.held().contains(&shard));
+    }
+
     pub(super) fn on_vacated(&mut self, context: &Context, core: u16, trip: u64) {
         self.occupations.retain(|one| (one.core, one.trip) != (core, trip));
         // The long jobs of other cores come before this one's next.

@@ -143,6 +143,7 @@ impl Scripts {
             ScriptNews::Cached { script, is_pinned } => self.cache.insert(script, is_pinned),
             ScriptNews::Flushed => self.cache.clear(),
             ScriptNews::Occupied(occupation) => self.long.on_occupied(occupation),
+            ScriptNews::Recalled(shard) => self.long.on_recalled(shard),
             ScriptNews::Vacated { core, trip } => self.long.on_vacated(context, core, trip),
         }
     }
@@ -184,7 +185,7 @@ impl Scripts {
         }
     }
 
-    pub fn figures(&self) -> ScriptFigures {
+    pub fn figures(&self, context: &Context) -> ScriptFigures {
         ScriptFigures {
             cached: self.cache.count(),
             cached_bytes: self.cache.bytes,
@@ -192,6 +193,7 @@ impl Scripts {
             sandbox_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.used_bytes()),
             long: self.long.jobs.len(),
             undone: self.undone,
+            busy_shards: self.long.busy_shards(context).len(),
         }
     }
 

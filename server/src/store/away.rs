@@ -5,6 +5,8 @@ use engine::keyspace::Shard;
 use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
 
+use crate::placement::ShardSet;
+
 /// What is told of a shard.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
@@ -38,4 +40,6 @@ pub struct Away {
     pub(crate) figures: Vec<Figures>,
     /// Those that were away when ended keys were looked for.
     pub(crate) unexpired: Vec<u16>,
+    /// Those that a change of members has waited for since they left.
+    pub(crate) recalled: ShardSet,
 }

@@ -106,3 +106,22 @@ fn handover_undoes_an_endless_script_and_followers_run_reading_ones() {
     assert_eq!(cluster.ask("GET k").unwrap().flat(), "1");
     cluster.await_equal().unwrap();
 }
+
+#[test]
+fn endless_scripts_yield_to_a_drain_and_to_a_kill_at_their_follower() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    let drain = format!("NODES DRAIN {}", leader + 1);
+    for (place, order, said) in
+        [((leader + 1) % 3, "SCRIPT KILL", "killed"), (leader, &drain, "TRYAGAIN")]
+    {
+        let mut operator = cluster.servers[place].as_ref().unwrap().client().unwrap();
+        operator.run("CONFIG SET busy-reply-threshold 20").unwrap();
+        let mut looping = cluster.reader(place).unwrap();
+        looping.send(&["EVAL_RO", "redis.call('GET', 'k') while true do end", "1", "k"]).unwrap();
+        operator.await_reply("INFO stats", "busy_shards:1").unwrap();
+        operator.await_reply(order, "OK").unwrap();
+        assert!(looping.read().unwrap().flat().contains(said));
+        assert!(operator.run("SLOWLOG GET").unwrap().flat().contains("EVAL_RO"));
+    }
+}

@@ -26,6 +26,7 @@ use crate::mesh::kinds::JOIN;
 use crate::mesh::lead::Word;
 use crate::mesh::members::{Followed, MembersOrder, Plan, with_voter};
 use crate::mesh::message::Message;
+use crate::placement::add_shard;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::lead::standing::follow_index;
@@ -442,7 +443,11 @@ fn change_members(
     let held = store.shards.get(usize::from(shard.0));
     let quiet = held.is_some_and(|held| held.effects.is_empty());
     let goes_on = replica.group.would_commit(&goal.voters) || is_planted(Fault::RemovesAnyway);
-    if !quiet || !goes_on || !replica.group.can_change() || !replica.executes() || replica.refused {
+    let is_due = goes_on && replica.group.can_change() && replica.executes() && !replica.refused;
+    if is_due && held.is_none() {
+        add_shard(&mut store.away.recalled, shard.0);
+    }
+    if !quiet || !is_due {
         return false;
     }
     let proposed = replica.group.step_to(&goal.voters, &goal.learners, &goal.roster).is_ok();
