@@ -48,6 +48,12 @@ pub fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, observed) = (call.args.at(1), call.args.iter_from(2).map(observe));
     let sparse_bytes_max = call.space.settings.encoding.hll_sparse_max_bytes;
     let changed = match sketch(&mut call.space, key)? {
+        // The usual call needs no overlay.
+        Some(old) if old[FORM_AT] == DENSE && observed.len() == 1 && old[STALE_AT] & STALE != 0 => {
+            let (index, rank) = observe(call.args.at(2));
+            let patch = dense::raised(|at| old[at], index, rank);
+            patch.map(|(at, bytes)| call.space.patch_string(key, at, &bytes)).transpose()?.is_some()
+        }
         Some(old) if old[FORM_AT] == DENSE => {
             let mut text = Overlay::new(old);
             let raised = observed.filter(|(index, rank)| dense::raise(&mut text, *index, *rank));

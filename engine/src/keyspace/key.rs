@@ -120,7 +120,7 @@ impl Space<'_> {
         };
         entry.set_access(clock.fresh());
         if !shard.effects.muted() {
-            let mut bytes = Vec::new();
+            let mut bytes = Vec::with_capacity(EMBEDDED_STRING_BYTES_MAX);
             image::write(entry.value(), &mut bytes);
             let at_ms = expires_at_ms.unwrap_or(-1);
             shard.effects.begin(Kind::Put, db, key).i64(at_ms).bytes(&bytes);

@@ -11,14 +11,18 @@ pub const BYTES: usize = HEADER_BYTES + REGISTER_COUNT * RANK_BITS / 8;
 
 /// Raises a register to `rank`. Returns whether it was lower.
 pub fn raise(text: &mut Overlay<'_>, index: usize, rank: u8) -> bool {
-    let (at, shift) = (HEADER_BYTES + index * RANK_BITS / 8, index * RANK_BITS % 8);
-    let window = u16::from_le_bytes([text.get(at), text.get(at + 1)]);
+    let Some((at, bytes)) = raised(|at| text.get(at), index, rank) else { return false };
+    (at..).zip(bytes).for_each(|(at, byte)| text.set(at, byte));
+    true
+}
+
+/// The two bytes that raise a lower register to `rank`, and their position.
+pub fn raised(get: impl Fn(usize) -> u8, index: usize, rank: u8) -> Option<(usize, [u8; 2])> {
+    let bit = HEADER_BYTES * 8 + index * RANK_BITS;
+    let at = (bit / 8).min(BYTES - 2);
+    let (window, shift) = (u16::from_le_bytes([get(at), get(at + 1)]), bit - at * 8);
     let old = (window >> shift) as u8 & RANK_MASK;
-    if old < rank {
-        let bytes = (window ^ u16::from(old ^ rank) << shift).to_le_bytes();
-        (at..BYTES).zip(bytes).for_each(|(at, byte)| text.set(at, byte));
-    }
-    old < rank
+    (old < rank).then(|| (at, (window ^ u16::from(old ^ rank) << shift).to_le_bytes()))
 }
 
 /// A dense string with the header of `old`.

@@ -40,12 +40,35 @@ pub struct Cursor {
 impl Cursor {
     pub const START: Cursor = Cursor { at: HEADER_BYTES, first_index: 0 };
 
+    /// Most of a string is pairs of zeros and a rank. They are passed without a branch on the
+    /// kind of the zeros, which no processor can predict.
+    fn skip_pairs(&mut self, text: &[u8], index: usize) {
+        let mut next = *self;
+        while let Some(&[head, second, third]) = text.get(next.at..next.at + 3) {
+            let is_long = head >> 6 == 1;
+            let long = usize::from(head & 0x3f) << 8 | usize::from(second);
+            let (zeros, ranked) =
+                std::hint::select_unpredictable(is_long, (long, third), (head.into(), second));
+            let (len, bytes) = match (head, ranked) {
+                (0x80.., _) => (usize::from(head & 3) + 1, 1),
+                (_, 0x80..) => (zeros + usize::from(ranked & 3) + 2, 2 + usize::from(is_long)),
+                _ => return,
+            };
+            if index < next.first_index + len {
+                return;
+            }
+            *self = next;
+            next = Cursor { at: next.at + bytes, first_index: next.first_index + len };
+        }
+    }
+
     /// Finds the run of a register and the number of registers before it in that run. The cursor
     /// moves to the previous run, if there is one.
     fn seek(&mut self, text: &[u8], index: usize) -> Option<(Run, usize)> {
         if index < self.first_index + run_at(text, self.at)?.len {
             *self = Cursor::START;
         }
+        self.skip_pairs(text, index);
         let (mut run, mut first_index) = (run_at(text, self.at)?, self.first_index);
         while index >= first_index + run.len {
             *self = Cursor { at: run.at, first_index };
