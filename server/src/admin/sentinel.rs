@@ -25,7 +25,8 @@ const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 
 /// Rows of the command table that hold on this port too.
 const SHARED: &str = "auth hello ping quit subscribe psubscribe unsubscribe punsubscribe \
-    client|getname client|id client|info client|setinfo client|setname";
+    client|getname client|id client|info client|no-evict client|no-touch \
+    client|setinfo client|setname";
 
 /// Name, whether the master's name follows, and the line of HELP.
 const SUBCOMMANDS: &[(&str, bool, &str)] = &[
@@ -55,6 +56,11 @@ pub(crate) fn run(
     connection: &mut Connection,
     args: Args<'_>,
 ) -> CommandResult {
+    // Some clients ask for it on every connection. This port has no keys to track.
+    if find_command(args).is_ok_and(|spec| spec.full_name == "client|tracking") {
+        connection.reply_ok();
+        return Ok(());
+    }
     let name = ["sentinel", "info", "role"].into_iter().find(|name| args.is(0, name));
     let name = name.ok_or_else(|| unknown_command(args))?;
     if context.is_unauthenticated(connection) {

@@ -260,7 +260,7 @@ impl Core {
         self.run_ready();
     }
 
-    fn may_go_on(&mut self, connection: &Connection) -> bool {
+    pub(super) fn may_go_on(&mut self, connection: &Connection) -> bool {
         connection.may_run() && !self.is_pressed(connection)
     }
 

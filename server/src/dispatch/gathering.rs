@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::call::Run;
+use engine::command::spec::flag::{ADMIN, BLOCKING};
 use engine::command::table::find_command;
 use engine::keyspace::Shard;
 use replication::buggify::{self, Point};
@@ -15,13 +17,16 @@ use replication::ids::ShardId;
 use replication::release::Transaction;
 use smallvec::SmallVec;
 
+use crate::clients::ahead::{Next, read_ahead};
 use crate::clients::waiting_room::Parked;
-use crate::connection::Connection;
 use crate::connection::replies::Hold;
 use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::crossing::gatherings::{Trip, Unreleased};
-use crate::limits::{COMMANDS_AHEAD_MAX, GATHERED_OPERATIONS_MAX};
+use crate::limits::{
+    COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, GATHERED_OPERATIONS_MAX,
+};
 use crate::machine::io::ConnId;
 use crate::mesh::lead::Period;
 use crate::mesh::message::{Answers, ForwardedCommands, ForwardedHead, Gather, Message};
@@ -146,7 +151,7 @@ impl Core {
                 self.waiting.for_trip.push_back((conn, needed));
                 continue;
             }
-            self.run_gathered_operation(conn);
+            self.run_gathered_operation(conn, &held);
             self.serve_keys();
         }
         self.send_home(gather.id, &held);
@@ -222,7 +227,7 @@ impl Core {
         }
     }
 
-    fn run_gathered_operation(&mut self, conn: ConnId) {
+    fn run_gathered_operation(&mut self, conn: ConnId, held: &[u16]) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         // The trip may be for what it waited with before a CLIENT UNBLOCK.
         let is_in_hand = match &connection.waiting {
@@ -239,8 +244,53 @@ impl Core {
             let needed = self.store.shards_in_hand(spec, command.as_args());
             self.await_homes(&mut connection);
             self.run_here(&mut connection, spec, command.as_args(), &needed);
+            if spec.is_script() {
+                self.run_pipeline(&mut connection, held);
+            }
         }
         self.settle(connection);
+    }
+
+    /// Goes on with a client's commands as long as they need only what is in hand. Scripts are not
+    /// forwarded, so each of a pipeline would take a trip of its own.
+    fn run_pipeline(&mut self, connection: &mut Connection, held: &[u16]) {
+        let (mut ahead, mut query) =
+            (std::mem::take(&mut self.clients.ahead), std::mem::take(&mut connection.query));
+        let (mut commands, mut goes_on) = (0, connection.reply_mode == ReplyMode::On);
+        while goes_on && !query.is_empty() && commands < COMMANDS_PER_CLIENT_AND_TURN_MAX {
+            let bytes = query.as_slice();
+            let (read, next) =
+                read_ahead(&self.context, &self.store, connection, &mut ahead, bytes);
+            connection.parser.reset();
+            let left = (0..ahead.count())
+                .find(|place| !self.run_in_trip(connection, ahead.get(*place, bytes).0, held));
+            query.consume(left.map_or(read, |place| ahead.start_of(place)));
+            commands += ahead.count() + 1;
+            goes_on = left.is_none() && matches!(next, Next::More);
+        }
+        (self.clients.ahead, connection.query) = (ahead, query);
+    }
+
+    /// Returns whether the command has run. Its reply stands behind one that awaits the homes.
+    fn run_in_trip(&mut self, connection: &mut Connection, args: Args<'_>, held: &[u16]) -> bool {
+        self.serve_keys();
+        let needed = match find_command(args) {
+            Ok(spec) if !spec.arity_fits(args.len()) || spec.has(BLOCKING | ADMIN) => return false,
+            Ok(spec) if spec.is_script() => self.shards_of_job(connection, spec, args),
+            Ok(spec) if matches!(spec.run, Run::Engine(_)) => self.store.shards_needed(spec, args),
+            _ => return false,
+        };
+        let runs = self.store.holds_all(&needed)
+            && self.may_go_on(connection)
+            && !self.context.budget.is_spent()
+            && !self.store.holds_large_entry(&self.context, held)
+            && !self.store.owes_waiters(held)
+            && !self.store.owes_waiters(&needed);
+        if runs {
+            self.run_command(connection, args);
+            self.context.spend_commands(1);
+        }
+        runs
     }
 
     /// The reply that comes next stands behind a place that the last home's release opens. Only

@@ -74,7 +74,7 @@ impl Core {
                 self.pubsub.show_command(&self.context, connection, spec, args);
             }
             Command::Eval => self.run_job(connection, spec, args),
-            Command::Script => self.scripts.script_command(inquiries, connection, name, args),
+            Command::Script => self.scripts.command(context, inquiries, connection, name, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, args),
             Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
@@ -352,7 +352,6 @@ impl Core {
             Question::ResetSlowlog => context.measures.slowlog.reset(),
             Question::Debug(setting) => apply_debug_setting(context, *setting),
             Question::Subscriptions(change) => pubsub.note_subscriptions(change),
-            Question::Scripts(news) => self.scripts.on_news(context, news.clone()),
             Question::AbandonExport(id) => self.store.abandon_export(context, *id),
             Question::GiveMemoryBack => crate::process::give_back(),
             question => unreachable!("{question:?} is not an order"),

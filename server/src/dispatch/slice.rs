@@ -107,7 +107,7 @@ impl Slice<'_> {
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
         use ServerCommand::{Eval, Publish, Script, Select};
-        let Core { context, pubsub, scripts, .. } = &mut *self.core;
+        let Core { context, pubsub, .. } = &mut *self.core;
         match spec.run {
             Run::Server(Eval) => {
                 if self.job.run.is_none() {
@@ -116,18 +116,13 @@ impl Slice<'_> {
                 }
                 return self.run_script(spec, args);
             }
-            Run::Engine(_) | Run::Server(Publish | Select) => {
+            Run::Server(Script) if spec.name == "kill" => {}
+            Run::Engine(_) | Run::Server(Publish | Script | Select) => {
                 self.prepare(spec, args, true)?;
                 self.core.pubsub.show_command(&self.core.context, self.connection, spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
                 self.execute(spec, args, false, &mut replies)?;
                 (self.job.replies, self.job.db) = (replies, self.connection.db);
-            }
-            // A later EVALSHA may need it.
-            Run::Server(Script) => {
-                if let Ok(Some(news)) = scripts.change_of(spec.name, args) {
-                    scripts.on_news(context, news);
-                }
             }
             // These cannot be undone, and touch no key: they run at the job's end.
             Run::Server(_) | Run::Container => {}

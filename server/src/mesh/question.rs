@@ -7,7 +7,6 @@ use replication::group::NodeId;
 
 use super::lead::FailoverOrder;
 use super::members::MembersOrder;
-use super::scripts::ScriptNews;
 use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::metrics::events::Event;
@@ -55,7 +54,6 @@ pub enum Question {
     GiveMemoryBack,
     /// The client of the export with this id has disconnected.
     AbandonExport(i64),
-    Scripts(ScriptNews),
     KillScripts,
     /// What another core's clients listen to has changed.
     Subscriptions(Change),

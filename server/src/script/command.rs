@@ -10,17 +10,19 @@ use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::mesh::scripts::ScriptNews;
-use crate::resp::write_reply;
 
 impl Scripts {
-    pub fn script_command(
-        &self,
+    pub fn command(
+        &mut self,
+        context: &mut Context,
         inquiries: &mut Inquiries,
         connection: &mut Connection,
         name: &str,
         args: Args<'_>,
     ) {
-        if let Err(CommandError(text)) = self.try_command(inquiries, connection, name, args) {
+        if let Err(CommandError(text)) =
+            self.try_command(context, inquiries, connection, name, args)
+        {
             connection.reply(|reply| reply.error(text));
         }
     }
@@ -38,11 +40,7 @@ impl Scripts {
     }
 
     /// The change that a subcommand makes to the cache.
-    pub fn change_of(
-        &self,
-        name: &str,
-        args: Args<'_>,
-    ) -> Result<Option<ScriptNews>, CommandError> {
+    fn change_of(&self, name: &str, args: Args<'_>) -> Result<Option<ScriptNews>, CommandError> {
         let has_mode = args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
         match name {
             "load" => {
@@ -55,7 +53,8 @@ impl Scripts {
     }
 
     fn try_command(
-        &self,
+        &mut self,
+        context: &mut Context,
         inquiries: &mut Inquiries,
         connection: &mut Connection,
         name: &str,
@@ -64,11 +63,12 @@ impl Scripts {
         let find = |word| self.cache.get(&parse_sha(word)?);
         match (self.change_of(name, args)?, name) {
             (Some(news), _) => {
-                let said = write_reply(connection.protocol, |reply| match &news {
+                connection.reply(|reply| match &news {
                     ScriptNews::Cached { script, .. } => reply.bulk(&script.sha),
                     _ => reply.ok(),
                 });
-                inquiries.ask(Question::Scripts(news), Purpose::Said(said));
+                // The other cores hear of it before the reply leaves.
+                self.tell(context, news);
             }
             (_, "kill") => inquiries.ask(Question::KillScripts, Purpose::KillScripts),
             (_, "exists") => connection.reply(|reply| {

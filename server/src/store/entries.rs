@@ -55,8 +55,12 @@ impl Store {
     }
 
     /// Whether an operation that needs one of these shards should find new entries.
+    /// A script may have linked others with them.
     pub(crate) fn holds_large_entry(&self, context: &Context, shards: &[u16]) -> bool {
-        shards.iter().any(|shard| self.is_large_entry(context, *shard))
+        shards
+            .iter()
+            .chain(&self.transactions.linked)
+            .any(|shard| self.is_large_entry(context, *shard))
     }
 
     /// An operation over several shards has run: what it wrote stands or falls with what it wrote

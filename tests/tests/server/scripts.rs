@@ -1,6 +1,7 @@
 //! Scripts over cores, long scripts, and the sandbox. The keys `k` and `x` are in different shards.
 
 use tests::harness::cases::with_cores;
+use tests::harness::client::encode;
 use tests::harness::{Client, Server};
 
 use crate::blocking::{blocked, run_all};
@@ -45,6 +46,21 @@ fn script_that_starts_again_takes_effect_once() {
                 );
             }
         }
+    });
+}
+
+#[test]
+fn pipeline_of_scripts_keeps_its_order_and_shares_trips() {
+    with_cores(&[], |server| {
+        let mut client = server.client().unwrap();
+        let script =
+            encode(&["EVAL", "redis.call('INCR', 'k') return redis.call('INCR', 'x')", "1", "k"]);
+        client.send_raw(&[script, encode(&["INCR", "x"])].concat().repeat(500)).unwrap();
+        (1..=1000).for_each(|count| assert_eq!(client.read().unwrap().flat(), count.to_string()));
+        let info = run_all(&mut client, "INFO stats");
+        let trips =
+            info.lines().find_map(|line| line.strip_prefix("gathered_operations:")).unwrap();
+        assert!(trips.parse::<usize>().unwrap() < 400, "{trips}");
     });
 }
 

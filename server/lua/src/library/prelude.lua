@@ -25,6 +25,22 @@ globals._VERSION = "Lua 5.1"
 globals.os = { clock = base.clock }
 globals.collectgarbage, globals.loadstring = base.collectgarbage, base.loadstring
 
+-- In a replacement, Lua 5.1 takes any character behind a percent sign as itself.
+local plain_gsub, plain_find = string.gsub, string.find
+local function unescape(sign)
+  if sign == "" then return "\0" end
+  return not plain_find(sign, "[%d%%]") and sign
+end
+
+function string.gsub(text, pattern, replacement, most)
+  if type(replacement) == "string" and plain_find(replacement, "%", 1, true) then
+    replacement = plain_gsub(replacement, "%%(.?)", unescape)
+  end
+  local ok, result, count = plain_pcall(plain_gsub, text, pattern, replacement, most)
+  if ok then return result, count end
+  error(result, type(replacement) == "function" and 0 or 2)
+end
+
 function globals.load(next_piece, name)
   local pieces = {}
   for piece in function() return next_piece() end do
