@@ -18,6 +18,7 @@ pub static FUNCTIONS: Functions = &[
     (c"randomseed", randomseed),
     (c"rep", rep),
     (c"reword", reword),
+    (c"sub", sub),
 ];
 
 fn clock(frame: &mut Frame<'_>) -> Results {
@@ -95,6 +96,17 @@ fn rep(frame: &mut Frame<'_>) -> Results {
         frame.append(&mut out, &step[..left.min(step.len())])?;
     }
     frame.give(Value::Bytes(&out))
+}
+
+/// Luau's positions have 32 bits, and scripts give huge ones for the end of a string.
+fn sub(frame: &mut Frame<'_>) -> Results {
+    let text = frame.bytes(1)?;
+    let len = text.len() as i64;
+    let [first, last] = [frame.number(2)? as i64, frame.integer_or(3, -1)?]
+        .map(|at| if at < 0 { at + len + 1 } else { at });
+    frame.give(Value::Bytes(
+        text.get(first.max(1) as usize - 1..last.clamp(0, len) as usize).unwrap_or_default(),
+    ))
 }
 
 fn reword(frame: &mut Frame<'_>) -> Results {

@@ -20,7 +20,7 @@ keep(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp hug
   min modf pi pow rad sin sinh sqrt tan tanh]])
 
 math.mod, math.random, math.randomseed = math.fmod, base.random, base.randomseed
-string.gfind, string.dump, string.rep = string.gmatch, base.dump, base.rep
+string.gfind, string.dump, string.rep, string.sub = string.gmatch, base.dump, base.rep, base.sub
 globals._VERSION = "Lua 5.1"
 globals.os = { clock = base.clock }
 globals.collectgarbage, globals.loadstring = base.collectgarbage, base.loadstring
