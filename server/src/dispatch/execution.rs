@@ -103,7 +103,16 @@ impl Core {
         needed: &[u16],
     ) {
         match spec.run {
-            Run::Server(command) => self.execute_on_server(connection, command, spec, args, false),
+            Run::Server(command) => {
+                self.execute_on_server(connection, spec, args, |core, client| match command {
+                    ServerCommand::Exec => {
+                        core.exec(client, spec, args);
+                        core.pubsub.show_command(&core.context, client, spec, args);
+                    }
+                    ServerCommand::Eval => core.run_job(client, spec, args),
+                    _ => core.run_server_command(client, command, spec, args, false),
+                })
+            }
             _ => {
                 if let Some(block) =
                     self.run_operation(Recipient::Client(connection), spec, args, needed)
@@ -185,14 +194,13 @@ impl Core {
     pub(crate) fn execute_on_server(
         &mut self,
         connection: &mut Connection,
-        command: ServerCommand,
         spec: &'static CommandSpec,
         args: Args<'_>,
-        in_exec: bool,
+        run: impl FnOnce(&mut Core, &mut Connection),
     ) {
         let timing = self.context.start_timing(spec, args);
         connection.replied_error = None;
-        self.run_server_command(connection, command, spec, args, in_exec);
+        run(self, connection);
         if let Some((question, purpose)) = self.inquiries.take_new() {
             self.ask_everywhere(connection, question, purpose);
         }
@@ -483,7 +491,9 @@ impl Core {
         lacks_memory: bool,
     ) {
         if let Run::Server(command) = spec.run {
-            return self.execute_on_server(connection, command, spec, args, true);
+            return self.execute_on_server(connection, spec, args, |core, client| {
+                core.run_server_command(client, command, spec, args, true)
+            });
         }
         if let (_, Some(block)) =
             self.execute(&mut Recipient::Client(connection), spec, args, lacks_memory)

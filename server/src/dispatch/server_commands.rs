@@ -69,11 +69,7 @@ impl Core {
             Command::Reset => self.reset(connection),
             Command::Time => time(context, connection),
             Command::Multi => multi(connection),
-            Command::Exec => {
-                self.exec(connection, spec, args);
-                self.pubsub.show_command(&self.context, connection, spec, args);
-            }
-            Command::Eval => self.run_job(connection, spec, args),
+            Command::Exec | Command::Eval => unreachable!("`run_here` and jobs run these"),
             Command::Script => self.scripts.command(context, inquiries, connection, name, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, args),
