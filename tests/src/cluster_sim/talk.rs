@@ -198,7 +198,11 @@ impl World {
             since,
         });
         let bytes = operation.encode(&mut self.rng);
-        let bytes = crate::sim::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes);
+        let bytes = match operation {
+            // A balance has more digits than a number of Lua.
+            Operation::Transaction(super::transaction::Transaction::Move { .. }) => bytes,
+            _ => crate::sim::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes),
+        };
         self.send_bytes(wire, 0, bytes, 0);
         self.history.note(now_ns, || {
             let reader = if stale { " (reader)" } else { "" };
