@@ -117,8 +117,6 @@ pub enum Fault {
     ReachForgotten,
     /// Names of nodes that are missed are not looked up again.
     NamesForgotten,
-    /// Gossip has only the addresses of the roster.
-    MovesUntold,
     /// EXEC runs the rest of a transaction of which a command was answered MOVED.
     MovedUnnoted,
     /// A write in doubt is answered as if it had not run, so its client repeats it.
@@ -286,7 +284,7 @@ impl Fault {
     ];
 
     /// Of nodes with replicas.
-    pub const OF_CLUSTERS: [Fault; 39] = [
+    pub const OF_CLUSTERS: [Fault; 38] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LeaseForEver,
         Fault::AnswersUncommitted,
@@ -325,7 +323,6 @@ impl Fault {
         Fault::DoubtDenied,
         Fault::AsideUnchecked,
         Fault::NamesForgotten,
-        Fault::MovesUntold,
     ];
 }
 

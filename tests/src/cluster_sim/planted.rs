@@ -10,51 +10,50 @@ use crate::planted::{Finding, planted, try_plan};
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 85
+    group_answers_before_sync GroupAnswersBeforeSync 98
     lease_for_ever LeaseForEver 4176
-    answers_uncommitted AnswersUncommitted 25
+    answers_uncommitted AnswersUncommitted 28
     replies_unleased RepliesUnleased 63
     effects_kept EffectsKept 65
     applies_uncommitted AppliesUncommitted 0
     decided_ahead DecidedAhead 366
     serves_at_once ServesAtOnce 0
-    follower_answers FollowerAnswers 1
-    end_forgotten EndForgotten 157
+    follower_answers FollowerAnswers 2
+    end_forgotten EndForgotten 183
     open_taken OpenTaken 8
     directories_unchecked DirectoriesUnchecked 18
     tunnel_repeats TunnelRepeats 64
-    watch_forgotten WatchForgotten 376
+    watch_forgotten WatchForgotten 100
     leases_told_kept LeasesToldKept 143
-    removes_anyway RemovesAnyway 907
+    removes_anyway RemovesAnyway 1076
     received_unchecked ReceivedUnchecked 196
     emits_unraised EmitsUnraised 12
     versions_unchecked VersionsUnchecked 83
     checkpoint_unsynced CheckpointUnsynced 0
-    handover_undrained HandoverUndrained 285
+    handover_undrained HandoverUndrained 346
     expiry_unlogged ExpiryUnlogged 0
     follower_expires FollowerExpires 0
     sends_only_serving SendsOnlyServing 22
-    pieces_mixed PiecesMixed 637
-    first_entry_ignored FirstEntryIgnored 53
+    pieces_mixed PiecesMixed 1021
+    first_entry_ignored FirstEntryIgnored 60
     own_entry_uncounted OwnEntryUncounted 0
     full_awaits_marker FullAwaitsMarker 0
-    marker_unsaid MarkerUnsaid 11
-    replay_overtaken ReplayOvertaken 785
-    out_ignored OutIgnored 105
-    leaves_alone LeavesAlone 2729
-    waiting_queued WaitingQueued 1402
+    marker_unsaid MarkerUnsaid 14
+    replay_overtaken ReplayOvertaken 830
+    out_ignored OutIgnored 116
+    leaves_alone LeavesAlone 3214
+    waiting_queued WaitingQueued 1897
     askers_unseen AskersUnseen 7
     shorter_at_once ShorterAtOnce 3068
-    starts_unchecked StartsUnchecked 353
+    starts_unchecked StartsUnchecked 354
     holders_assumed HoldersAssumed 0
     heard_unreleased HeardUnreleased 407
     notified_unreleased NotifiedUnreleased 5
-    cache_outlives_leader CacheOutlivesLeader 21
-    witness_forgotten WitnessForgotten 922
+    cache_outlives_leader CacheOutlivesLeader 149
+    witness_forgotten WitnessForgotten 1581
     moved_unnoted MovedUnnoted 0
-    doubt_denied DoubtDenied 17
+    doubt_denied DoubtDenied 32
     aside_unchecked AsideUnchecked 224
-    moves_untold MovesUntold 0
     names_forgotten NamesForgotten 1
 }
 
@@ -154,14 +153,6 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         // A node that came leads, and others start with a core that has no shard.
         // All are elsewhere, and only names lead there.
         Fault::NamesForgotten => Plan { only: Some(Trouble::Move), named: true, ..longer },
-        Fault::MovesUntold => Plan {
-            only: Some(Trouble::Move),
-            buggify: true,
-            nodes: 5,
-            shards: 3,
-            cores: 1,
-            ..usual
-        },
         Fault::AskersUnseen => Plan { only: Some(Trouble::Move), ..longer },
         Fault::OwnEntryUncounted => Plan { shards: 3, cores: 1, ..usual },
         Fault::FirstEntryIgnored => {

@@ -13,13 +13,13 @@ planted! {
     durable_out_of_order DurableOutOfOrder 2
     failed_write_taken FailedWriteTaken 39
     corruption_cut CorruptionCut 19
-    chain_unchecked ChainUnchecked 3029
+    chain_unchecked ChainUnchecked 4097
     link_forgotten LinkForgotten 7
-    witness_forgotten WitnessForgotten 817
+    witness_forgotten WitnessForgotten 879
     decided_early DecidedEarly 30
     predecessor_ignored PredecessorIgnored 167
-    marked_early MarkedEarly 1
-    halves_taken HalvesTaken 1
+    marked_early MarkedEarly 2
+    halves_taken HalvesTaken 2
     cut_once CutOnce 250
     void_forgotten VoidForgotten 19
     checkpoint_unsynced CheckpointUnsynced 0
@@ -32,12 +32,12 @@ planted! {
     notices_left_abroad NoticesLeftAbroad 0
     home_forgets HomeForgets 0
     incarnation_kept IncarnationKept 0
-    waits_after_end WaitsAfterEnd 257
+    waits_after_end WaitsAfterEnd 365
     drops_at_end DropsAtEnd 5
     segments_unmissed SegmentsUnmissed 1
     last_id_unresolved LastIdUnresolved 0
     script_half_seen ScriptHalfSeen 1
-    script_half_logged ScriptHalfLogged 1
+    script_half_logged ScriptHalfLogged 17
     script_waits_holding ScriptWaitsHolding 1
 }
 
@@ -52,5 +52,7 @@ pub fn plan_to_find(seed: u64) -> Plan {
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let streams = fault == Fault::LastIdUnresolved;
     let caches = Fault::OF_CACHES.contains(&fault);
-    try_plan(fault, seed, Plan { caches, streams, ..plan_to_find(seed) }, run)
+    // Only a short slice makes a long job.
+    let buggify = fault == Fault::ScriptWaitsHolding;
+    try_plan(fault, seed, Plan { buggify, caches, streams, ..plan_to_find(seed) }, run)
 }

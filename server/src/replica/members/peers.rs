@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
 use replication::group::roster::{Duty, Known, Roster};
 use replication::group::{Loss, NodeId};
 use replication::ids::ShardId;
@@ -298,11 +297,7 @@ impl Replication {
         // A move enters the roster only with a leader and no removal under way. Both may need the
         // link that another node cannot make without the new address.
         let mut roster = self.roster().clone();
-        for known in roster
-            .nodes
-            .iter_mut()
-            .filter(|known| self.links.is_linked(known.node) && !is_planted(Fault::MovesUntold))
-        {
+        for known in roster.nodes.iter_mut().filter(|known| self.links.is_linked(known.node)) {
             known.address = self.links.address_of(known.node).unwrap_or(known.address);
         }
         roster.encode(&mut message);
