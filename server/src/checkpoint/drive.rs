@@ -243,7 +243,7 @@ impl Checkpoints {
                     false => tracing::error!(
                         core = context.id,
                         shard,
-                        "a checkpoint failed ({why}); the log has everything{next}"
+                        "a checkpoint failed ({why}); the log stays as long as it is{next}"
                     ),
                 }
             }

@@ -73,12 +73,21 @@ impl Checkpoints {
             tracing::info!(core, %directory, "the log's files are back: writes are taken again");
             return;
         }
+        let remedy = match context.config.cluster.is_some() {
+            true => {
+                "replace this node (`quoring-ctl remove-node`) once another one leads; until \
+                     then keep it running, and save its data with `quoring-ctl export FILE.rdb`"
+            }
+            false => {
+                "DO NOT STOP the server: its memory may be the only copy. Save it with \
+                      `quoring-ctl export FILE.rdb`, and import that into a new directory"
+            }
+        };
         tracing::error!(
             core,
             %directory,
             "the log's files were removed or moved away while the server runs: writes are refused. \
-             Bring them back. If they are lost, wait for the checkpoints that are being made \
-             (BGSAVE makes them again), stop the server, and say `quoring-ctl repair`"
+             Bring them back. If they are lost, {remedy}"
         );
         self.ask_checkpoints(context, store, None);
     }

@@ -99,3 +99,25 @@ fn a_directory_that_is_moved_away_and_back_takes_writes_again() {
         assert_eq!(count, Value::Integer(keys as i64));
     }
 }
+
+#[test]
+fn export_saves_the_data_of_a_removed_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    let (directory, file) = (parent.path().join("data"), parent.path().join("saved.rdb"));
+    let transfer = |action: &str, server: &Server| {
+        let at = format!("--at={}", server.address());
+        let (is_done, said) =
+            tests::harness::server::ctl(&[action.as_ref(), file.as_ref(), at.as_ref()]).unwrap();
+        assert!(is_done, "{said}");
+    };
+    let server = Server::start(&directory, &["--cores", "2"]).unwrap();
+    let (mut client, mut keys) = (server.client().unwrap(), 0);
+    await_reply(&mut client, &mut keys, |reply| *reply == Value::ok());
+    std::fs::rename(&directory, parent.path().join("gone")).unwrap();
+    await_reply(&mut client, &mut keys, is_refused);
+    transfer("export", &server);
+    server.kill().unwrap();
+    let server = Server::start(&parent.path().join("new"), &[]).unwrap();
+    transfer("import", &server);
+    assert_eq!(server.client().unwrap().run("DBSIZE").unwrap(), Value::Integer(keys as i64));
+}

@@ -104,7 +104,7 @@ fn refusal(info: &Info) -> Option<&'static str> {
         "disk_full" => Some("REFUSED: the disk is full; deletions are taken as long as possible"),
         "too_many_files" => Some("REFUSED: too many files are open (ulimit -n, maxclients)"),
         "disk_hangs" => Some("WAIT: the disk does not answer (see the server's log)"),
-        "log_removed" => Some("REFUSED: the log's files were removed (see the server's log)"),
+        "log_removed" => Some("REFUSED: the log's files were removed; export before any stop"),
         _ => Some("REFUSED: see the server's log"),
     }
 }
