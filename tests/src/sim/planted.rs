@@ -38,7 +38,7 @@ planted! {
     last_id_unresolved LastIdUnresolved 0
     script_half_seen ScriptHalfSeen 1
     script_half_logged ScriptHalfLogged 17
-    script_waits_holding ScriptWaitsHolding 1
+    script_waits_holding ScriptWaitsHolding 209
 }
 
 /// Some breakages need several crashes, some a log that grows long before one.
