@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use super::resp::Connection;
 use super::run::{Counts, Difference};
 use super::servers::Servers;
-use super::step::{Step, Words, lower, name};
+use super::step::{Kind, Step, Words, lower, name};
 use crate::words;
 
 /// A subscriber and a second connection at each server, Redis first.
@@ -16,7 +16,7 @@ pub struct Events {
     classes: &'static str,
     /// With one shard the order over all keys is compared too.
     is_ordered: bool,
-    /// Redis 7.0 has no event for a consumer that a read or claim creates.
+    /// Redis 7.0 creates consumers later, and without an event.
     skips_consumers: bool,
 }
 
@@ -57,7 +57,7 @@ impl Events {
                     false => payload,
                 };
                 let shown = format!("{} {}", channel.escape_ascii(), payload.escape_ascii());
-                if self.skips_consumers && shown.contains("xgroup-createconsumer") {
+                if self.skips_consumers && shown.contains("consumer") {
                     continue;
                 }
                 by_key.entry(key.to_vec()).or_default()[side].push(shown);
@@ -77,11 +77,21 @@ impl Events {
 /// False for steps whose events differ on purpose: see `docs/compatibility.md`.
 pub fn is_comparable(step: &Step) -> bool {
     let differs = |words: &Words| match name(words).as_str() {
-        "set" => words.windows(2).any(|two| lower(&two[0]).ends_with("xat") && two[1].len() < 10),
+        "set" => {
+            words.windows(2).any(|two| lower(&two[0]).ends_with("xat") && is_past(&two[0], &two[1]))
+        }
+        // Redis deletes at once if the few milliseconds are over before its command is.
+        "pexpire" | "getex" => step.kind == Kind::Wait,
         "bitfield" => words.iter().any(|word| lower(word) == "fail"),
         _ => false,
     };
     !step.commands.iter().any(differs)
+}
+
+/// Whether the time behind EXAT or PXAT is before 2026.
+fn is_past(option: &[u8], time: &[u8]) -> bool {
+    let per_second = if option.eq_ignore_ascii_case(b"pxat") { 1000 } else { 1 };
+    engine::number::parse_i64(time).is_some_and(|time| time / per_second < 1_767_225_600)
 }
 
 fn set_classes(connection: &mut Connection, classes: &str) -> Result<()> {
