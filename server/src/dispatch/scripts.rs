@@ -6,6 +6,7 @@
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::DENYOOM;
 use engine::command::table::find_command;
 use engine::error::CommandError;
 use replication::fault::{Fault, is_planted};
@@ -61,7 +62,11 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let lacks_memory = self.replication.leads() && !self.make_room();
+        // EXEC has asked for such a command already. Another answer would refuse only a part.
+        let mut queued = connection.transaction.iter().flat_map(Transaction::commands);
+        let has_room = queued
+            .any(|command| find_command(command.as_args()).is_ok_and(|spec| spec.has(DENYOOM)));
+        let lacks_memory = !has_room && self.replication.leads() && !self.make_room();
         let mut job = self.scripts.new_job(connection.db, lacks_memory);
         let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
         let slice = Slice { core: self, connection, job: &mut job, held: None, timer, halt: None };

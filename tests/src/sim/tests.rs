@@ -145,3 +145,10 @@ fn without_a_fault_nothing_is_found() {
 fn every_fault_has_its_test() {
     assert_eq!(KEPT.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), Fault::ALL);
 }
+
+/// Eviction gave EXEC its room, and then had no more for the script in it.
+#[test]
+fn transaction_with_a_script_is_refused_whole_at_maxmemory() {
+    let seed = 1_798_179_494_121_109_453;
+    run(Plan { seed, clients: 6, operations: 400, crashes: 1, ..Plan::default() }).unwrap();
+}
