@@ -22,20 +22,24 @@ struct Tally {
 
 fn transfer(address: SocketAddr, account: &str, tally: &Tally) {
     let Ok(mut client) = Client::connect(address) else { return };
+    let mut began = Instant::now();
     for amount in (1..1_000_000).take_while(|_| !tally.is_over.load(Relaxed)) {
         // Each new text is a script of which the cores know nothing yet.
-        let (source, began) = (format!("{TRANSFER} --{}", amount / 3), Instant::now());
+        let source = format!("{TRANSFER} --{}", amount / 3);
         let sent = client.send(&["EVAL", &source, "1", account, &amount.to_string()]);
         let reply = sent.and_then(|()| client.read());
         tally.longest_ms.fetch_max(began.elapsed().as_millis() as u64, Relaxed);
         if let Ok(Value::Integer(sum)) = reply {
             assert_eq!(sum, 0);
+            began = Instant::now();
             tally.acknowledged.fetch_add(1, Relaxed);
             continue;
         }
         tally.in_doubt.fetch_add(1, Relaxed);
         if reply.is_err() {
-            return;
+            // A follower ends the connection of a write in doubt.
+            let Ok(next) = Client::connect(address) else { return };
+            client = next;
         }
     }
 }
@@ -50,9 +54,10 @@ fn transfers_keep_their_sum_through_kills_of_leaders() {
     cluster.ask("HSET x partner k transfers 0").unwrap();
     let await_transfers = || {
         let (goal, began) = (tally.acknowledged.load(Relaxed) + 150, Instant::now());
-        while tally.acknowledged.load(Relaxed) < goal && began.elapsed() < Duration::from_secs(20) {
+        while tally.acknowledged.load(Relaxed) < goal && began.elapsed() < Duration::from_secs(60) {
             std::thread::sleep(Duration::from_millis(1));
         }
+        tally.acknowledged.load(Relaxed) >= goal
     };
     for _ in 0..rounds.unwrap_or(2) {
         let leader = cluster.leader().unwrap();
@@ -65,8 +70,9 @@ fn transfers_keep_their_sum_through_kills_of_leaders() {
             }
             await_transfers();
             cluster.kill(leader).unwrap();
-            await_transfers();
+            let go_on = await_transfers();
             tally.is_over.store(true, Relaxed);
+            assert!(go_on, "transfers go on after the kill");
         });
         cluster.start_node(leader).unwrap();
         cluster.await_equal().unwrap();
