@@ -4,7 +4,7 @@
 /// bounds for a string and for an array lie at this size too.
 pub const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// The compiler cannot pause, and takes some 50 ms for a source of this size.
+/// The compiler cannot pause, and took 0.2 s for 65,000 statements of this size in all.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 
 /// Tables within tables, in replies, JSON and MessagePack: the default of cjson.
