@@ -7,6 +7,7 @@
 //! - [`value`]: how strings and collections lie in memory; [`table`]: the hash table under them.
 //! - [`effect`]: changes as they stand in the log; [`image`]: whole values as bytes;
 //!   [`checkpoint`]: a shard at one index, written while it changes.
+//! - [`system`]: users and libraries, beside the keys.
 //! - [`classes`]: the classes of keyspace notifications.
 //! - [`rdb`]: values and files in Redis's format.
 //! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: the small parts.
@@ -30,5 +31,6 @@ pub mod reply;
 pub mod rng;
 pub mod settings;
 pub mod slot;
+pub mod system;
 pub mod table;
 pub mod value;

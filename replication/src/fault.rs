@@ -213,6 +213,10 @@ pub enum Fault {
     ScriptHalfLogged,
     /// A script keeps its shards while it waits for more.
     ScriptWaitsHolding,
+    /// A change of users is answered before the followers have it.
+    RevokedUnconfirmed,
+    /// Only the first core hears of a change of users.
+    RevokedOnOneCore,
 }
 
 impl Fault {

@@ -466,6 +466,12 @@ pub const SCRIPT_GRACE_NS: u64 = 50_000_000;
 /// The default of `script-stall-limit`: below the default election timeout.
 pub const SCRIPT_STALL_MS: u64 = 200;
 
+/// A follower's lease on its users, in election timeouts. A change waits so long for a dead node.
+pub const SYSTEM_LEASE_TIMEOUTS: u64 = 2;
+
+/// System records in one message to a follower that lacks them.
+pub const SYSTEM_PIECE_BYTES: usize = 256 << 10;
+
 /// Messages that one script may publish, and its notices in one shard. All wait for its end.
 pub const SCRIPT_PUBLISHED_BYTES_MAX: usize = 256 << 20;
 

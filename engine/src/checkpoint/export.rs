@@ -50,7 +50,7 @@ impl Shard {
         self.observe_all();
         let export = Export { id: Some(id), used_at_ms: now_ms, ..Export::default() };
         self.export = Some(Box::new(export));
-        let walker = Walker::begin(self.open_index(), &mut self.databases);
+        let walker = Walker::begin(self.open_index(), &mut self.databases, &self.system.records);
         self.walker.insert(Box::new(walker)).contents().clone()
     }
 

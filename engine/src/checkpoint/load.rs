@@ -141,6 +141,10 @@ impl Loader {
                     added.map_err(|error| self.wrong_parts(offset, error))?;
                 }
                 Record::End { id } => self.end(id, offset)?,
+                Record::System { .. } | Record::Revision(_) => {
+                    let loaded = self.shard.system.records.load(record);
+                    loaded.ok_or(self.wrong(offset, "a system record is out of place"))?;
+                }
             }
         }
         self.put_arrived(&mut arrived)?;
@@ -157,6 +161,9 @@ impl Loader {
             if database.len() as u64 != keys {
                 return Err(LoadError::Incomplete { what: "keys are missing, or there are more" });
             }
+        }
+        if self.shard.system.records.revision() < self.shard.system.records.count() as u64 {
+            return Err(LoadError::Incomplete { what: "the system records lack their revision" });
         }
         self.shard.count_data();
         self.shard.resume_after(index);

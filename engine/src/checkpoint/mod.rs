@@ -45,7 +45,8 @@ impl Shard {
     pub fn begin_checkpoint(&mut self) -> (u64, Contents) {
         assert!(self.walker.is_none(), "one checkpoint of a shard is under way at a time");
         assert!(self.effects.is_empty(), "a checkpoint begins between two entries");
-        let walker = Walker::begin(self.open_index() - 1, &mut self.databases);
+        let walker =
+            Walker::begin(self.open_index() - 1, &mut self.databases, &self.system.records);
         let begun = (walker.index(), walker.contents().clone());
         self.walker = Some(Box::new(walker));
         begun

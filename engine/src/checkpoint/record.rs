@@ -2,11 +2,14 @@
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::{put_bytes, put_varint};
+use crate::system::Section;
 use crate::value::walk::Piece;
 
 pub const BEGIN: u8 = 8;
 pub const PIECE: u8 = 9;
 pub const END: u8 = 10;
+const SYSTEM: u8 = 11;
+const REVISION: u8 = 12;
 const EXPIRES: u8 = 0x80;
 
 /// What every record of a key begins with.
@@ -23,6 +26,8 @@ pub enum Record<'a> {
     Begin { head: Head<'a>, id: u64, kind: u8, total: u64 },
     Piece { id: u64, ordinal: u64, elements: u64, content: &'a [u8] },
     End { id: u64 },
+    System { section: Section, name: &'a [u8], value: &'a [u8] },
+    Revision(u64),
 }
 
 fn put_head(out: &mut Vec<u8>, kind: u8, head: Head<'_>) {
@@ -59,6 +64,15 @@ pub fn put_end(out: &mut Vec<u8>, id: u64) {
     put_varint(out, id);
 }
 
+pub fn put_system(out: &mut Vec<u8>, section: Section, name: &[u8], value: &[u8]) {
+    put_whole(out, SYSTEM, Head { db: section as u16, expires_at_ms: None, key: name }, value);
+}
+
+pub fn put_revision(out: &mut Vec<u8>, revision: u64) {
+    out.push(REVISION);
+    put_varint(out, revision);
+}
+
 /// Reads the next record.
 pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeError> {
     let offset = reader.offset();
@@ -81,6 +95,12 @@ pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeErro
             content: reader.bytes()?,
         }),
         END if !expires => Ok(Record::End { id: reader.varint()? }),
+        SYSTEM if !expires => {
+            let Head { db, key: name, .. } = read_head(reader, false)?;
+            let section = Section::from_number(db).ok_or(DecodeError::Malformed { offset })?;
+            Ok(Record::System { section, name, value: reader.bytes()? })
+        }
+        REVISION if !expires => Ok(Record::Revision(reader.varint()?)),
         _ => Err(DecodeError::UnknownKind { kind: byte, offset }),
     }
 }

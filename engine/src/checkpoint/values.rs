@@ -9,17 +9,19 @@ use crate::effect::decode::Reader;
 use crate::hash::Hasher64;
 use crate::image::{self, STRING};
 use crate::keyspace::ValueRef;
+use crate::system::Records;
 use crate::value::limits::EncodingLimits;
 
 /// A reader of the blocks of one shard.
 pub struct Values {
+    pub system: Records,
     hasher: Hasher64,
     unfinished: BTreeMap<u64, Unfinished>,
 }
 
 impl Values {
     pub fn new(hasher: Hasher64) -> Values {
-        Values { hasher, unfinished: BTreeMap::new() }
+        Values { system: Records::default(), hasher, unfinished: BTreeMap::new() }
     }
 
     /// Visits each key that is complete with this block. `None` if the block is malformed.
@@ -48,6 +50,9 @@ impl Values {
                 Record::Piece { id, ordinal, elements, content } => {
                     let parts = &mut self.unfinished.get_mut(&id)?.parts;
                     parts.add(ordinal, elements, content, limits, hasher).ok()?;
+                }
+                record @ (Record::System { .. } | Record::Revision(_)) => {
+                    self.system.load(record)?
                 }
                 Record::End { id } => {
                     let Unfinished { db, key, expires_at_ms, parts } =

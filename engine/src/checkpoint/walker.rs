@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use crate::image;
 use crate::keyspace::entry::{Entry, Value, ValueMut, ValueRef};
 use crate::keyspace::shard::Database;
-use crate::limits::{CHECKPOINT_WHOLE_BYTES_MAX, DATABASE_COUNT};
+use crate::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_WHOLE_BYTES_MAX, DATABASE_COUNT};
+use crate::system::Records;
 use crate::value::limits::EncodingLimits;
 use crate::value::walk::Piece;
 
@@ -55,6 +56,8 @@ pub struct Walker {
     /// Keys taken so far, by database.
     taken: [u64; DATABASE_COUNT],
     output: Output,
+    /// The system records, and the position of the next, until all are written.
+    system: Option<(Records, usize)>,
     /// The database that the walk has come to, and where in it.
     database: u16,
     cursor: u64,
@@ -82,7 +85,7 @@ pub enum Left {
 
 impl Walker {
     /// Begins a walk over databases as they are after this index.
-    pub fn begin(index: u64, databases: &mut [Database]) -> Walker {
+    pub fn begin(index: u64, databases: &mut [Database], system: &Records) -> Walker {
         let mut contents = Contents::default();
         for (db, database) in databases.iter_mut().enumerate() {
             contents.keys[db] = database.len() as u64;
@@ -94,6 +97,7 @@ impl Walker {
             contents,
             taken: [0; DATABASE_COUNT],
             output: Output::default(),
+            system: (system.revision() > 0).then(|| (system.clone(), 0)),
             database: 0,
             cursor: 0,
             walks: (0..DATABASE_COUNT).map(|_| BTreeMap::new()).collect(),
@@ -158,7 +162,8 @@ impl Walker {
             if self.output.is_full() {
                 break Progress::Full;
             }
-            let stepped = self.step_orphan(limits, left)
+            let stepped = self.step_system()
+                || self.step_orphan(limits, left)
                 || self.step_value(databases, limits)
                 || self.step_table(databases, budget_bytes, left);
             if !stepped {
@@ -168,6 +173,15 @@ impl Walker {
         };
         self.work = forced;
         progress
+    }
+
+    fn step_system(&mut self) -> bool {
+        let Some((records, first)) = self.system.take() else { return false };
+        let mut next = None;
+        self.work +=
+            self.output.put(|out| next = records.write_from(first, CHECKPOINT_BLOCK_BYTES, out));
+        self.system = next.map(|next| (records, next));
+        true
     }
 
     fn step_orphan(&mut self, limits: &EncodingLimits, left: &mut Vec<Left>) -> bool {

@@ -28,6 +28,8 @@ pub mod flag {
     pub const ALLOW_BUSY: u32 = 1 << 19;
 
     // The following flags are not Redis's, and clients do not see them.
+    /// Edits the system keyspace, so it runs with the first shard in hand.
+    pub const SYSTEM: u32 = 1 << 22;
     /// The reply is a status, a number or an id, whatever the keys hold.
     pub const BRIEF: u32 = 1 << 23;
     /// As `BRIEF`, unless GET is among the options behind key and value.

@@ -8,6 +8,7 @@ use crate::keyspace::key::{flush, swap};
 use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update};
 use crate::limits::{DATABASE_COUNT, PREFETCHED_KEYS_MAX};
 use crate::settings::Settings;
+use crate::system::{SYSTEM_SHARD, Section};
 use crate::value::stream::Edit;
 use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
 
@@ -121,8 +122,10 @@ fn apply_effect(
     if usize::from(effect.db) >= DATABASE_COUNT {
         return Err(mismatch("no such database"));
     }
-    let whole_database =
-        matches!(effect.change, Change::FlushDatabase | Change::SwapDatabases { .. });
+    let whole_database = matches!(
+        effect.change,
+        Change::FlushDatabase | Change::SwapDatabases { .. } | Change::System(_)
+    );
     if !whole_database && shards.shard_of(key) != place {
         return Err(mismatch("the key belongs to another shard"));
     }
@@ -139,6 +142,11 @@ fn apply_to_database(shard: &mut Shard, effect: &Effect<'_>) -> Option<()> {
         Change::SwapDatabases { other } => {
             let other = u16::try_from(other).ok().filter(|o| usize::from(*o) < DATABASE_COUNT)?;
             swap(shard, effect.db, other);
+        }
+        Change::System(value) => {
+            let section = Section::from_number(effect.db).filter(|_| shard.id() == SYSTEM_SHARD)?;
+            shard.system.records.edit(section, effect.key.into(), value.map(Into::into));
+            shard.stats.changes += 1;
         }
         _ => flush(shard, effect.db),
     }

@@ -51,32 +51,67 @@ pub struct Effect<'a> {
 pub enum Change<'a> {
     Delete,
     SetString(&'a [u8]),
-    SetStringExpiring { at_ms: i64, value: &'a [u8] },
+    SetStringExpiring {
+        at_ms: i64,
+        value: &'a [u8],
+    },
     SetStringKeep(&'a [u8]),
     Append(&'a [u8]),
-    Patch { offset: u64, bytes: &'a [u8] },
-    Expire { at_ms: i64 },
+    Patch {
+        offset: u64,
+        bytes: &'a [u8],
+    },
+    Expire {
+        at_ms: i64,
+    },
     Persist,
-    Put { at_ms: i64, image: &'a [u8] },
+    Put {
+        at_ms: i64,
+        image: &'a [u8],
+    },
     FlushDatabase,
-    SwapDatabases { other: u64 },
-    Rename { to: &'a [u8] },
-    HashSet { field: &'a [u8], value: &'a [u8] },
+    SwapDatabases {
+        other: u64,
+    },
+    Rename {
+        to: &'a [u8],
+    },
+    HashSet {
+        field: &'a [u8],
+        value: &'a [u8],
+    },
     HashDelete(&'a [u8]),
-    HashExpire { at_ms: i64, field: &'a [u8] },
+    HashExpire {
+        at_ms: i64,
+        field: &'a [u8],
+    },
     HashPersist(&'a [u8]),
     ListPushFront(&'a [u8]),
     ListPushBack(&'a [u8]),
     ListPopFront(u64),
     ListPopBack(u64),
-    ListSet { index: u64, element: &'a [u8] },
-    ListInsert { index: u64, element: &'a [u8] },
-    ListRemove { index: u64, count: u64 },
+    ListSet {
+        index: u64,
+        element: &'a [u8],
+    },
+    ListInsert {
+        index: u64,
+        element: &'a [u8],
+    },
+    ListRemove {
+        index: u64,
+        count: u64,
+    },
     SetAdd(&'a [u8]),
     SetRemove(&'a [u8]),
-    SortedSetAdd { score: f64, member: &'a [u8] },
+    SortedSetAdd {
+        score: f64,
+        member: &'a [u8],
+    },
     SortedSetRemove(&'a [u8]),
     Stream(PackedEdit<'a>),
+    /// The effect's database is a section of the system keyspace. `None` removes the record.
+    System(Option<&'a [u8]>),
 }
 
 /// The checked bytes of an edit. The edit itself would make every [`Change`] twice as large.
@@ -173,6 +208,8 @@ impl<'a> Decoder<'a> {
             }
             k if is(k, Kind::SortedSetRemove) => Change::SortedSetRemove(r.bytes()?),
             k if is(k, Kind::Stream) => Change::Stream(r.edit()?),
+            k if is(k, Kind::SystemPut) => Change::System(Some(r.bytes()?)),
+            k if is(k, Kind::SystemDelete) => Change::System(None),
             kind => return Err(DecodeError::UnknownKind { kind, offset }),
         })
     }

@@ -49,6 +49,8 @@ pub enum Kind {
     SortedSetAdd = 40,
     SortedSetRemove = 41,
     Stream = 48,
+    SystemPut = 56,
+    SystemDelete = 57,
 }
 
 /// What the effect of a small change takes beside the bytes that it names.

@@ -11,6 +11,7 @@ use crate::effect::Kind as EffectKind;
 use crate::hash::Hasher64;
 use crate::limits::{DATABASE_COUNT, ENTRY_CLOSED_BYTES};
 use crate::rng::Rng;
+use crate::system::System;
 use crate::table::Table;
 use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
@@ -107,6 +108,7 @@ pub struct Shard {
     id: u16,
     pub(crate) databases: Vec<Database>,
     pub effects: EffectLog,
+    pub system: System,
     pub notices: Notices,
     pub waiters: Waiters,
     pub watched: Watched,
@@ -148,6 +150,7 @@ impl Shard {
             data_bytes: databases.iter().map(Database::memory_bytes).sum(),
             databases,
             effects: EffectLog::default(),
+            system: System::default(),
             notices: Notices::default(),
             waiters: Waiters::default(),
             watched: Watched::default(),

@@ -91,6 +91,7 @@ fn restore(space: &mut Space<'_>, place: usize, key: &[u8], was: Was) {
             shard.change_database(db, |empty| *empty = *database);
         }
         Was::SwappedWith(other) => shard.swap_databases(db, other),
+        Was::System(system) => shard.system = *system,
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use crate::limits::UNDO_STEPS_SEARCHED_MAX;
+use crate::system::System;
 
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::{Database, Shard, ShardStats};
@@ -42,6 +43,7 @@ pub(super) enum Was {
     Named(Box<[u8]>),
     Database(Box<Database>),
     SwappedWith(u16),
+    System(Box<System>),
 }
 
 /// A part of a collection before its change.
@@ -136,6 +138,12 @@ impl Shard {
         let entry = self.unsaved(|shard| shard.remove_entry(db, hash, key));
         self.undo.push(db, hash, key, Was::Whole(entry));
         true
+    }
+
+    pub(crate) fn save_system(&mut self) {
+        if self.undo.is_on {
+            self.undo.push(0, 0, b"", Was::System(Box::new(self.system.clone())));
+        }
     }
 
     /// Makes a change that needs no steps.

@@ -26,7 +26,7 @@ mod changes;
 pub mod entry;
 pub mod fetch;
 mod handover;
-mod lease;
+pub mod lease;
 mod outgoing;
 pub mod payload;
 mod promise;

@@ -183,6 +183,7 @@ pub struct Config {
     pub scripts_may_debug: bool,
     pub busy_reply_threshold_ms: u64,
     pub script_stall_limit_ms: u64,
+    pub serves_stale_data: bool,
     /// 40 digits that no two starts share.
     pub run_id: String,
     /// The address that this node takes while it is the only one of its cluster.
@@ -252,6 +253,7 @@ impl Default for Config {
             scripts_may_debug: false,
             busy_reply_threshold_ms: 5000,
             script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
+            serves_stale_data: true,
             lone_address: None,
             run_id: "0".repeat(40),
             keys_loaded: 0,

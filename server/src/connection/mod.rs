@@ -56,6 +56,7 @@ pub struct Transaction {
     /// One of them asks which nodes have what was written before.
     pub waits: bool,
     pub has_script: bool,
+    pub edits_system: bool,
 }
 
 impl Transaction {

@@ -1,10 +1,12 @@
 //! The context of a core's parts: ids, settings, clock, outbox and counters.
 //!
 //! - [`budget`]: the work of a turn. [`counting`]: commands and turns. [`pause`]: CLIENT PAUSE.
+//! - [`system`]: the copy of users and libraries.
 
 pub mod budget;
 pub mod counting;
 pub mod pause;
+pub mod system;
 
 use engine::rng::Rng;
 use engine::settings::Settings;
@@ -27,6 +29,7 @@ use crate::placement::home_of;
 use crate::storage::orders::{StorageOperation, VerifyOrder};
 use budget::Budget;
 use pause::Pause;
+use system::SystemCopy;
 
 /// Everything that any part may need.
 pub struct Context {
@@ -53,6 +56,7 @@ pub struct Context {
 
     pub budget: Budget,
     pub pause: Pause,
+    pub system: SystemCopy,
     /// Another core takes our messages too slowly: clients wait.
     pub mesh_pressed: bool,
     /// Some client was stopped because too much waits for the log or for another core.
@@ -97,6 +101,7 @@ impl Context {
             turn_meter: TurnMeter::default(),
             budget: Budget::default(),
             pause: Pause::default(),
+            system: SystemCopy::default(),
             mesh_pressed: false,
             was_pressed: false,
             next_housekeeping_ns: 0,

@@ -4,7 +4,7 @@ use replication::fault::{Fault, is_planted};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 
-use super::Core;
+use super::{Core, system};
 use crate::admin::sentinel::publish_switch;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
@@ -49,6 +49,10 @@ impl Core {
             self.end_period(true);
             self.replication.say_stand(&mut self.context, &self.store);
             return true;
+        }
+        if !self.replication.replicas.is_open {
+            // The cores of a new leader have all its users before they serve.
+            system::drive(self);
         }
         let sought = self.replication.say_stand(&mut self.context, &self.store);
         self.context.is_coordinator()
@@ -133,6 +137,7 @@ impl Core {
 
     /// What clients may do here has changed.
     pub(crate) fn on_serving_changed(&mut self) {
+        self.replication.system.due_ns = 0;
         if let Some(leaders) = self.replication.note_leader(&self.context) {
             publish_switch(&self.context, &self.replication, &mut self.clients, leaders);
         }

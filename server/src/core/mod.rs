@@ -5,17 +5,19 @@
 //! # Layout
 //! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
-//! - [`seen`]: the view of a simulation.
+//! - [`system`]: users and libraries. [`seen`]: the view of a simulation.
 //!
 //! The flows of commands are in `dispatch`.
 
 pub mod lead;
 pub mod seen;
 pub mod storage;
+pub mod system;
 pub mod turn;
 
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
+use engine::system::Records;
 use replication::group::{GroupStart, NodeId};
 use replication::ids::{Incarnation, Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
@@ -68,6 +70,7 @@ pub struct CoreStart {
     pub config: Config,
     pub shard_count: usize,
     pub shards: Vec<Box<Shard>>,
+    pub system: Records,
     pub hasher: Hasher64,
     pub log: Option<LogWriter>,
     /// This node and start, for the names of transactions.
@@ -114,10 +117,12 @@ impl Core {
             scripts: Scripts::default(),
             inquiries: Inquiries::default(),
         }
-        .begun()
+        .begun(start.system)
     }
 
-    fn begun(mut self) -> Core {
+    fn begun(mut self, records: Records) -> Core {
+        self.context.system.released = records;
+        system::on_records(&mut self, false);
         self.replication.begin_membership(&mut self.context);
         self.refresh_serving();
         self.pubsub.configure(&self.context, &mut self.store.shards);

@@ -3,7 +3,7 @@
 
 use replication::buggify::{Point, is_taken};
 
-use super::Core;
+use super::{Core, system};
 use crate::admin::migrate::on_exchanged;
 use crate::admin::transaction::on_unwatch;
 use crate::limits::MESH_WAITING_MAX;
@@ -117,6 +117,7 @@ impl Core {
     fn commit_stage(&mut self) {
         self.close_entries();
         self.drive_groups();
+        system::drive(self);
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
         self.pubsub.announce(&mut self.context, &mut self.store, &mut self.clients);
@@ -205,6 +206,7 @@ impl Core {
                 pubsub.on_news(context, &mut store.shards, clients, (from, *news))
             }
             Message::Scripts(news) => self.scripts.on_news(context, *news),
+            Message::System(news) => system::on_news(self, *news),
             Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
     }

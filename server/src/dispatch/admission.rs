@@ -6,7 +6,7 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR};
+use engine::command::spec::flag::{BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, SYSTEM};
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
 use engine::reply::Protocol;
@@ -304,6 +304,7 @@ impl Core {
         if let Some(transaction) = &mut connection.transaction {
             transaction.waits |= spec.waits_for_nodes();
             transaction.has_script |= spec.is_script();
+            transaction.edits_system |= spec.has(SYSTEM);
             transaction.add(command);
         }
         connection.reply(|reply| reply.simple("QUEUED"));

@@ -8,7 +8,7 @@
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Block, Call, Run, ServerCommand, reply_too_long};
 use engine::command::events::{Observation, Observed};
-use engine::command::spec::flag::{DENYOOM, TOUCHES, WRITE};
+use engine::command::spec::flag::{DENYOOM, SYSTEM, TOUCHES, WRITE};
 use engine::command::spec::{CommandSpec, Frees};
 use engine::command::table::find_command;
 use engine::effect::bytes_of_words;
@@ -23,7 +23,7 @@ use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_ho
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::connection::replies::{Hold, Part};
-use crate::core::Core;
+use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
 use crate::limits::FORWARDED_BYTES_MAX;
 use crate::machine::io::ConnId;
@@ -110,6 +110,7 @@ impl Core {
                         core.pubsub.show_command(&core.context, client, spec, args);
                     }
                     ServerCommand::Eval => core.run_job(client, spec, args),
+                    _ if spec.has(SYSTEM) => system::run_alone(core, client, command, spec, args),
                     _ => core.run_server_command(client, command, spec, args, false),
                 })
             }
@@ -405,7 +406,8 @@ impl Core {
             return Some(CommandError::new(why));
         }
         // They were queued while this node led.
-        if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) && any(WRITE) {
+        if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) && any(WRITE | SYSTEM)
+        {
             return Some(CommandError::new(READ_ONLY));
         }
         let bytes = commands.iter().map(|command| bytes_of_words(command.as_args())).sum();
@@ -416,7 +418,7 @@ impl Core {
     /// longer: it makes room.
     pub(crate) fn refuse_logging(&mut self, spec: &CommandSpec) -> Option<&'static str> {
         let Core { context, store, checkpoints, replication, .. } = self;
-        if !spec.has(WRITE) {
+        if !spec.has(WRITE | SYSTEM) {
             return None;
         }
         checkpoints.look_for_log(context, store, true);
@@ -424,6 +426,8 @@ impl Core {
         match spec.frees {
             Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(refusal),
             Some(Frees::Something) => store.refuse_entries(),
+            // A right can be taken away on a full disk.
+            None if !spec.has(WRITE) => store.refuse_entries(),
             Some(Frees::Nothing) | None => Some(store.say_lack(lack)),
         }
     }
@@ -454,6 +458,7 @@ impl Core {
             return self.run_job(connection, spec, args);
         }
         self.begin_operation(&needed);
+        let edits = transaction.edits_system.then(|| system::begin_edits(self, connection));
         let part = connection.replies.begin_part();
         if watched_keys_hold(&self.context, &mut self.store, connection) {
             connection.reply(|reply| reply.array(transaction.commands().len()));
@@ -464,6 +469,7 @@ impl Core {
             connection.reply(|reply| reply.null_array());
         }
         self.hold_part(connection, part, &needed);
+        edits.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
         self.end_operation(&needed);
         self.pubsub.publish_behind(&mut self.context, &self.store, &mut self.waiting, connection);
     }

@@ -442,6 +442,9 @@ impl Core {
         let place = usize::from(shard);
         let mut taken = self.store.shards.take(place)?;
         self.collect_notices(&mut taken);
+        if taken.system.records().revision() > self.context.system.released.revision() {
+            self.replication.system.offer(taken.released_records());
+        }
         if self.store.away.figures.len() <= place {
             self.store.away.figures.resize_with(place + 1, Figures::default);
         }

@@ -15,7 +15,7 @@ use super::slice::{Halt, Slice};
 use crate::clients::waiting_room::Parked;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
-use crate::core::Core;
+use crate::core::{Core, system};
 use crate::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use crate::machine::io::ConnId;
 use crate::mesh::message::Gather;
@@ -180,6 +180,7 @@ impl Core {
     ) {
         self.unwatch_all(connection);
         (connection.db, connection.watch_lost) = (job.db, false);
+        let edits = transaction.edits_system.then(|| system::begin_edits(self, connection));
         let part = connection.replies.begin_part();
         connection.reply(|reply| match job.watches {
             Watches::Changed => reply.null_array(),
@@ -194,6 +195,7 @@ impl Core {
             start = end;
         }
         self.hold_part(connection, part, &job.touched);
+        edits.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
     }
 
     /// The turn of the long jobs: one of them gets a slice.

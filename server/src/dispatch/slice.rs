@@ -10,13 +10,14 @@ use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Space;
 use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::reply::{Protocol, Reply};
+use engine::system::SYSTEM_SHARD;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
 use crate::admin::debug::check_protected;
-use crate::connection::{Connection, ReplyMode};
+use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
-use crate::core::Core;
+use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
 use crate::limits::SCRIPT_PUBLISHED_BYTES_MAX;
 use crate::mesh::scripts::Flags;
@@ -62,7 +63,11 @@ impl Slice<'_> {
         self.core.context.now.unix_ms = self.job.unix_ms;
         let transaction = self.connection.transaction.take();
         let result = match &transaction {
-            Some(transaction) => self.run_transaction(transaction.commands()),
+            Some(transaction) => {
+                let result = self.run_transaction(transaction);
+                self.core.context.system.draft = None;
+                result
+            }
             None => self.run_script(spec, args),
         };
         self.connection.transaction = transaction;
@@ -71,7 +76,12 @@ impl Slice<'_> {
         result
     }
 
-    fn run_transaction(&mut self, commands: &[OwnedArgs]) -> Result<(), Halt> {
+    fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), Halt> {
+        let commands = transaction.commands();
+        if transaction.edits_system {
+            self.touch(&[SYSTEM_SHARD], true)?;
+            system::open_draft(self.core);
+        }
         if self.job.watches == Watches::Unchecked {
             self.job.watches = self.check_watches()?;
         }

@@ -104,6 +104,10 @@ impl Core {
         if connection.is_tunnel_busy() {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
         }
+        if let Some(text) = self.replication.refuse_as_stale(&self.context, spec) {
+            self.context.measures.calls.reject(spec);
+            return self.refuse(connection, args, text.as_bytes().into());
+        }
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.session_stale = true;
         }

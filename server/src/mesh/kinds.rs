@@ -15,6 +15,9 @@
 //! | 8 | where clients reach the sender | see `Entrance` |
 //! | 9 | what cluster and Sentinel clients are told of the sender | see `Announcement` |
 //! | 10 | the leader is asked to hand over | u8: 1 to the sender, 0 to any node |
+//! | 11 | a follower's system records | revision, time, partly fetched revision, count: u64 each |
+//! | 12 | a lease on them | the report's time u64 |
+//! | 13 | the leader's system records | revision, position: u64 each; records of a checkpoint |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;
@@ -27,5 +30,8 @@ pub(crate) const MOVED: u8 = 7;
 pub(crate) const CLIENTS: u8 = 8;
 pub(crate) const ANNOUNCEMENT: u8 = 9;
 pub(crate) const HAND_OVER: u8 = 10;
+pub(crate) const SYSTEM_REPORT: u8 = 11;
+pub(crate) const SYSTEM_LEASE: u8 = 12;
+pub(crate) const SYSTEM_PIECE: u8 = 13;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

@@ -16,6 +16,7 @@ use super::members::{Followed, GroupsHave};
 use super::news::News;
 use super::question::{Answer, Asker, Question};
 use super::scripts::ScriptNews;
+use super::system::SystemNews;
 use crate::connection::publication::Publication;
 use crate::machine::io::ConnId;
 use crate::metrics::slowlog::SlowCommand;
@@ -116,6 +117,7 @@ pub enum Message {
     /// Who asked which nodes have something waits for no more of them.
     WaitEnded(Asker),
     Scripts(Box<ScriptNews>),
+    System(Box<SystemNews>),
 }
 
 impl Message {

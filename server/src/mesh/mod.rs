@@ -12,3 +12,4 @@ pub mod news;
 pub mod outbox;
 pub mod question;
 pub mod scripts;
+pub mod system;

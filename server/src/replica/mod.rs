@@ -10,6 +10,7 @@
 //!   `telling`. [`work`]: writes, messages and entries to apply.
 //! - [`release`]: committed entries become released. [`holders`]: the nodes that have them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: followers that lag.
+//! - [`system`]: followers' leases on users and libraries.
 
 pub mod catchup;
 mod clock;
@@ -20,6 +21,7 @@ pub mod members;
 pub mod release;
 pub mod replicas;
 pub mod shard;
+pub mod system;
 mod telling;
 pub mod work;
 
@@ -32,6 +34,7 @@ use lead::Handover;
 use members::Membership;
 use replicas::Replicas;
 use shard::Replica;
+use system::SystemLeases;
 
 /// The part of a core that deals with other nodes. A lone server's has no replicas.
 pub struct Replication {
@@ -41,6 +44,7 @@ pub struct Replication {
     pub handover: Handover,
     pub membership: Membership,
     pub holders: Holders,
+    pub system: SystemLeases,
 }
 
 impl Replication {
@@ -52,6 +56,7 @@ impl Replication {
             handover: Handover::default(),
             membership: Membership::default(),
             holders: Holders::default(),
+            system: SystemLeases::default(),
         }
     }
 

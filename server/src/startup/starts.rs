@@ -42,6 +42,7 @@ pub fn deal_out(
     let hasher = shards.hasher();
     let incarnation = next_incarnation(&tails);
     let votes = votes_of(&tails);
+    let system = shards.get(0).map(|first| first.system.records().clone()).unwrap_or_default();
     (0..config.cores as u16)
         .map(|id| {
             let owned: Vec<_> = (0..shard_count)
@@ -83,6 +84,7 @@ pub fn deal_out(
                 config: config.clone(),
                 shard_count,
                 shards: owned,
+                system: system.clone(),
                 hasher: hasher.clone(),
                 log,
                 node: log_identity.unwrap_or(LogIdentity { cluster: 0, node: 0, core: 0 }),

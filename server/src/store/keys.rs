@@ -6,11 +6,12 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
 use engine::command::keys::{key_positions, needs_all_shards};
 use engine::command::scan;
-use engine::command::spec::flag::{PUBSUB, SHARD_CURSOR};
+use engine::command::spec::flag::{PUBSUB, SHARD_CURSOR, SYSTEM};
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
 use engine::keyspace::{Shard, ValueRef};
+use engine::system::SYSTEM_SHARD;
 
 use super::Store;
 use crate::connection::waiting::{BlockedCommand, Waiting};
@@ -28,6 +29,9 @@ impl Store {
         if let Some(at) = single_key_at(spec).filter(|at| *at < args.len()) {
             needed.push(self.shards.shard_of(args.at(at)) as u16);
             return needed;
+        }
+        if spec.has(SYSTEM) {
+            return ShardSet::from_slice(&[SYSTEM_SHARD]);
         }
         if spec.has(SHARD_CURSOR) {
             let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);

@@ -70,6 +70,12 @@ impl Words {
         match effect.change {
             Change::FlushDatabase => return format!("db{db} FLUSHDB"),
             Change::SwapDatabases { other } => return format!("db{db} SWAPDB with db{other}"),
+            Change::System(_) => {
+                return format!(
+                    "system{db} {}",
+                    self.change(&self.text(effect.key), &effect.change)
+                );
+            }
             _ => {}
         }
         let key = self.text(effect.key);
@@ -95,6 +101,9 @@ impl Words {
             }
             Change::FlushDatabase => "FLUSHDB".to_owned(),
             Change::SwapDatabases { other } => format!("SWAPDB with db{other}"),
+            // A user's rules have the hashes of its passwords.
+            Change::System(Some(value)) => format!("PUT {key} ({} bytes)", value.len()),
+            Change::System(None) => format!("DEL {key}"),
             Change::Rename { to } => format!("RENAME {key} {}", text(to)),
             Change::HashSet { field, value } => {
                 format!("HSET {key} {} {}", text(field), text(value))

@@ -326,6 +326,8 @@ static TIMES: &[Setting] = &[
         Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
     )
     .changes(Always),
+    stale_data("replica-serve-stale-data"),
+    stale_data("slave-serve-stale-data").second_name_of("replica-serve-stale-data"),
     busy_threshold("busy-reply-threshold"),
     busy_threshold("lua-time-limit").second_name_of("busy-reply-threshold"),
     Setting::new(
@@ -467,6 +469,17 @@ const fn busy_threshold(name: &'static str) -> Setting {
         "Once a script has held shards for so long, commands on them get BUSY; 0: never",
         |c| c.busy_reply_threshold_ms.to_string(),
         Text(|c, v| put(&mut c.busy_reply_threshold_ms, number(v, 0, i64::MAX))),
+    )
+    .changes(Always)
+}
+
+const fn stale_data(name: &'static str) -> Setting {
+    Setting::new(
+        name,
+        "yes|no",
+        "A follower without a leader answers reads, by the users that it knows",
+        |c| yes_no(c.serves_stale_data),
+        Text(|c, v| put(&mut c.serves_stale_data, switch(v))),
     )
     .changes(Always)
 }

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
     ANNOUNCEMENT, CLIENTS, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP, PIECE, PROGRESS,
-    REMOVED, ROSTER,
+    REMOVED, ROSTER, SYSTEM_PIECE, SYSTEM_REPORT,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -66,6 +66,9 @@ impl Replication {
         }
         if *kind == ANNOUNCEMENT {
             return self.on_announcement(context, from, body);
+        }
+        if (SYSTEM_REPORT..=SYSTEM_PIECE).contains(kind) {
+            return self.on_system_message(context, from, *kind, body);
         }
         if *kind == HAND_OVER {
             return self.on_hand_over_asked(context, (body == [1]).then_some(from));

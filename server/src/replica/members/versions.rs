@@ -90,9 +90,10 @@ pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
     }
 }
 
-/// Tells a shard that is in hand whether its commands may make the types of version 3.
+/// Tells a shard that is in hand what its commands may not make yet.
 pub(crate) fn follow_version(context: &Context, store: &mut Store, shard: u16, replica: &Replica) {
     if let Some(held) = store.shards.get_mut(usize::from(shard)) {
         held.awaits_version = emitted_version(context, replica) < Version::STREAMS;
+        held.system.awaits_version = emitted_version(context, replica) < Version::SYSTEM;
     }
 }

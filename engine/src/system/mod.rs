@@ -1,0 +1,103 @@
+//! The system keyspace: what the nodes agree on beside the keys (ADR 42).
+//!
+//! It lies in the first shard, and so in its log and checkpoints. No command on keys reaches it.
+
+mod records;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use crate::effect::{EFFECT_BYTES, Kind};
+use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Shard;
+use crate::limits::{SYSTEM_BYTES_MAX, SYSTEM_RECORD_BYTES_MAX, SYSTEM_RECORDS_MAX};
+use crate::settings::Settings;
+pub use records::{Bytes, Records, Section, Table};
+
+pub const SYSTEM_SHARD: u16 = 0;
+
+/// A name with its new value, or `None` to remove it.
+pub type Edit = (Bytes, Option<Bytes>);
+
+const AWAITS_VERSION: CommandError = CommandError::new(
+    "ERR Users and functions need version 4 of the cluster. Upgrade all nodes, then run \
+     quoring-ctl raise-version",
+);
+
+#[derive(Clone, Default)]
+pub struct System {
+    pub(crate) records: Records,
+    /// For each unreleased entry that changes them, its index and the records before it.
+    earlier: VecDeque<(u64, Records)>,
+    /// Set by the server while older programs may have to read this shard.
+    pub awaits_version: bool,
+}
+
+impl System {
+    /// The newest state, released or not.
+    pub fn records(&self) -> &Records {
+        &self.records
+    }
+}
+
+impl Shard {
+    /// The records as of the last released entry.
+    pub fn released_records(&mut self) -> &Records {
+        let released = self.released();
+        let System { records, earlier, .. } = &mut self.system;
+        earlier.retain(|(index, _)| *index > released);
+        earlier.front().map_or(records, |(_, before)| before)
+    }
+
+    /// Makes all edits or none. One that changes nothing is not logged.
+    pub fn edit_system(
+        &mut self,
+        settings: &Settings,
+        section: Section,
+        mut edits: Vec<Edit>,
+    ) -> CommandResult {
+        assert_eq!(self.id(), SYSTEM_SHARD);
+        let mut records = self.system.records.clone();
+        edits.retain(|(name, value)| records.edit(section, name.clone(), value.clone()));
+        if edits.is_empty() {
+            return Ok(());
+        }
+        if self.system.awaits_version {
+            return Err(AWAITS_VERSION);
+        }
+        let sizes =
+            edits.iter().map(|(name, value)| name.len() + value.as_deref().map_or(0, <[u8]>::len));
+        check_bound("bytes each", sizes.clone().max().unwrap_or(0), SYSTEM_RECORD_BYTES_MAX)?;
+        check_bound("bytes in all", records.bytes(), SYSTEM_BYTES_MAX)?;
+        check_bound("names", records.table(section).len(), SYSTEM_RECORDS_MAX)?;
+        let effect_bytes = sizes.sum::<usize>() + edits.len() * EFFECT_BYTES;
+        settings.entry.check_copied(self.effects.len(), effect_bytes)?;
+
+        self.save_system();
+        for (name, value) in &edits {
+            match value {
+                Some(value) => {
+                    self.effects.begin(Kind::SystemPut, section as u16, name).bytes(value)
+                }
+                None => self.effects.begin(Kind::SystemDelete, section as u16, name),
+            };
+        }
+        let (index, before) =
+            (self.open_index(), std::mem::replace(&mut self.system.records, records));
+        if self.system.earlier.back().is_none_or(|(last, _)| *last != index) {
+            self.system.earlier.push_back((index, before));
+        }
+        self.stats.changes += 1;
+        Ok(())
+    }
+}
+
+fn check_bound(unit: &str, wanted: usize, most: usize) -> CommandResult {
+    match wanted <= most {
+        true => Ok(()),
+        false => Err(CommandError::from_text(format!(
+            "ERR Users and libraries are limited to {most} {unit}, and this needs {wanted}"
+        ))),
+    }
+}
