@@ -127,8 +127,8 @@ pub const EXPORT_WAITING_BYTES_MAX: usize = 256 << 20;
 /// Users, and libraries. A change copies the table of its section: about 0.3 ms at this size.
 pub const SYSTEM_RECORDS_MAX: usize = 16_384;
 
-/// One record: the longest source that is compiled, and its name.
-pub const SYSTEM_RECORD_BYTES_MAX: usize = (1 << 20) + (4 << 10);
+/// One record: the longest source that is compiled, and as much for its declarations.
+pub const SYSTEM_RECORD_BYTES_MAX: usize = 2 << 20;
 
 /// All records. FUNCTION DUMP copies them in one turn.
 pub const SYSTEM_BYTES_MAX: usize = 16 << 20;

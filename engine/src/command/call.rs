@@ -63,6 +63,7 @@ pub enum ServerCommand {
     Role,
     Save,
     Script,
+    Function,
     Select,
     Shutdown,
     Slowlog,

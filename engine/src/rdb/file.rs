@@ -6,7 +6,7 @@ use super::input::Input;
 use super::{Encoding, RdbError, Result, is_known, kind};
 
 const SLOT_SIZES: u8 = 244;
-const FUNCTIONS: u8 = 245;
+pub(super) const FUNCTIONS: u8 = 245;
 const MODULE_STATE: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
@@ -27,8 +27,8 @@ pub enum Record<'a> {
     Key { name: Cow<'a, [u8]>, expires_at_ms: Option<i64>, encoding: Encoding },
     /// A key whose value only a module can read. The value is skipped.
     ModuleKey(Cow<'a, [u8]>),
-    /// A library of functions.
-    Functions,
+    /// The source of a library.
+    Functions(Cow<'a, [u8]>),
     /// The checksum, if the writer made one, covers all bytes before its own eight.
     End { checksum: Option<u64> },
 }
@@ -58,7 +58,7 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
             PROPERTY => drop((input.string()?, input.string()?)),
             MODULE_STATE => skip_module_data(input)?,
             DATABASE => return input.length().map(Record::Database),
-            FUNCTIONS => return input.string().map(|_| Record::Functions),
+            FUNCTIONS => return input.string().map(Record::Functions),
             END if version < FIRST_VERSION_WITH_CHECKSUM => {
                 return Ok(Record::End { checksum: None });
             }

@@ -4,12 +4,14 @@
 //! - [`walk`], with `stream`: a value of any encoding as a sequence of items.
 //! - `build`: items into a value; `write`: a value into plain encodings.
 //! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
+//! - [`libraries`]: the payload of FUNCTION DUMP.
 //!
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
 
 mod build;
 pub mod file;
 pub mod input;
+pub mod libraries;
 mod packed;
 mod stream;
 pub mod walk;
@@ -119,11 +121,16 @@ pub fn seal(bytes: &mut Vec<u8>, version: u16) {
 
 /// The encoding and the value of a payload; `None` if its version or checksum is wrong.
 pub fn unseal(payload: &[u8]) -> Option<(Encoding, &[u8])> {
+    let (version, content) = checked_content(payload)?;
+    content.split_first().map(|(&kind, value)| (Encoding { kind, version }, value))
+}
+
+fn checked_content(payload: &[u8]) -> Option<(u16, &[u8])> {
     let (summed, checksum) = payload.split_last_chunk()?;
-    let (bytes, version) = summed.split_last_chunk()?;
-    let ((&kind, value), version) = (bytes.split_first()?, u16::from_le_bytes(*version));
+    let (content, version) = summed.split_last_chunk()?;
+    let version = u16::from_le_bytes(*version);
     (is_known(version) && CHECKSUM.checksum(summed) == u64::from_le_bytes(*checksum))
-        .then_some((Encoding { kind, version }, value))
+        .then_some((version, content))
 }
 
 fn is_known(version: u16) -> bool {

@@ -8,6 +8,7 @@ use super::{CHECKSUM, VALKEY_9};
 use crate::checkpoint::Contents;
 use crate::checkpoint::record::Head;
 use crate::keyspace::ValueRef;
+use crate::system::Records;
 
 pub struct FileWriter {
     out: Output,
@@ -73,6 +74,10 @@ impl FileWriter {
             out.kind(EXPIRY_MS).time(at_ms);
         }
         out.value(Some(head.key), value);
+    }
+
+    pub fn add_libraries(&mut self, records: &Records) {
+        super::libraries::write(&mut self.out, records);
     }
 
     /// The bytes since the last call.

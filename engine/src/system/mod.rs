@@ -2,6 +2,7 @@
 //!
 //! It lies in the first shard, and so in its log and checkpoints. No command on keys reaches it.
 
+pub mod library;
 mod records;
 #[cfg(test)]
 mod tests;

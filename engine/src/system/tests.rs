@@ -66,7 +66,7 @@ fn refused_and_undone_edits_leave_nothing() {
 #[test]
 fn checkpoint_has_the_records_of_its_begin() {
     let (mut shard, limits) = (new_shard(), Settings::default().encoding);
-    (0..100).for_each(|n| edit(&mut shard, &n.to_string(), Some(&[n; 9000])).unwrap());
+    (0..100).for_each(|n| edit(&mut shard, &n.to_string(), Some(&[n; 900])).unwrap());
     shard.close_entry();
     let (expected, (index, contents)) = (shard.system.records().clone(), shard.begin_checkpoint());
     let mut loader = Loader::new(0, 4, Hasher64::new([1; 4]), limits.clone(), contents, 1 << 20);
@@ -79,4 +79,17 @@ fn checkpoint_has_the_records_of_its_begin() {
     }
     assert!(shard.finish_checkpoint(&limits));
     assert_eq!(*loader.finish(index).unwrap().system.records(), expected);
+}
+
+#[test]
+fn library_has_the_documented_bytes() {
+    let declare =
+        |flags, description| library::Declaration { name: b"f".into(), flags, description };
+    let library = library::Library {
+        source: b"s",
+        functions: vec![declare(9, Some(b"d".into())), declare(0, None)],
+    };
+    assert_eq!(library.encode(), b"\x01s\x02\x01f\x89\x01d\x01f\x00");
+    assert!(library.functions[0].flag_names().eq(["no-writes", "no-cluster"]));
+    assert_eq!(library::Library::decode(&library.encode()), Some(library));
 }

@@ -4,7 +4,7 @@
 //!
 //! # Layout
 //! - `host`: the questions of a script to the server.
-//! - `sandbox`: scripts are compiled, started and resumed.
+//! - `sandbox`: scripts are compiled, started and resumed. `registration`: functions of a library.
 //! - `library`: `redis`, `cjson`, `cmsgpack`, `struct`, `bit`, and what Luau lacks of Lua 5.1.
 //! - `replies`: RESP to values and back. `wording`: errors and numbers as Lua 5.1 prints them.
 //! - `state`, `stack`: the safe side of Luau's C interface.
@@ -13,6 +13,7 @@
 mod host;
 mod library;
 pub mod limits;
+mod registration;
 mod replies;
 mod sandbox;
 mod stack;
@@ -23,6 +24,7 @@ mod wording;
 
 pub use host::{Host, Pace};
 pub use library::redis::{Sha, sha_of};
-pub use sandbox::{Run, Sandbox};
+pub use registration::Registered;
+pub use sandbox::{Callee, Run, Sandbox};
 pub use stack::Bytecode;
 pub use state::Function;

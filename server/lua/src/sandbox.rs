@@ -4,11 +4,13 @@ use std::sync::LazyLock;
 
 use engine::args::Args;
 use engine::reply::Reply;
+use engine::system::Bytes;
 
 use crate::host::{Host, Pace, Session};
 use crate::library::redis::Sha;
 use crate::library::{LIBRARIES, PRELUDE};
 use crate::limits::{BUFFER_KEPT_BYTES_MAX, IDLE_GARBAGE_BYTES_MAX, MEMORY_BYTES_MAX};
+use crate::registration::{self, Registered};
 use crate::replies::write_value;
 use crate::stack::{Bytecode, Value};
 use crate::state::{Ending, Exit, Frame, Function, Resumed, State, Thread};
@@ -27,7 +29,27 @@ pub struct Sandbox {
 pub struct Run {
     thread: Thread,
     session: Session,
-    sha: Sha,
+    callee: Callee,
+}
+
+/// The name of what runs.
+#[derive(Clone)]
+pub enum Callee {
+    Script(Sha),
+    Function(Bytes),
+}
+
+impl Callee {
+    pub fn name(&self) -> &[u8] {
+        match self {
+            Callee::Script(sha) => sha,
+            Callee::Function(name) => name,
+        }
+    }
+
+    pub fn is_function(&self) -> bool {
+        matches!(self, Callee::Function(_))
+    }
 }
 
 impl Default for Sandbox {
@@ -48,6 +70,22 @@ impl Sandbox {
         self.state.load(code)
     }
 
+    /// Runs the top level of a library. `None` if the host has not let it run to its end.
+    pub fn open_library(
+        &mut self,
+        code: &Bytecode,
+        host: &mut dyn Host,
+    ) -> Option<Result<Registered, Vec<u8>>> {
+        let (mut thread, mut session) = (self.state.prepare_library(code), Session::default());
+        let resumed =
+            self.state.resume(&mut thread, &mut session, host, |frame, ending| match ending {
+                Ending::Returned => registration::read(frame),
+                Ending::Failed { .. } => Err(error_text(frame)),
+            });
+        self.state.drop_thread(thread);
+        if let Resumed::Ended(result) = resumed { Some(result) } else { None }
+    }
+
     pub fn unload(&mut self, function: Function) {
         self.state.unload(function);
     }
@@ -57,7 +95,7 @@ impl Sandbox {
     pub fn start(
         &mut self,
         function: &Function,
-        sha: &Sha,
+        callee: &Callee,
         words: Args<'_>,
         key_count: usize,
     ) -> Option<Box<Run>> {
@@ -69,11 +107,11 @@ impl Sandbox {
             Box::new(Run {
                 thread: self.state.new_thread(),
                 session: Session::default(),
-                sha: *sha,
+                callee: callee.clone(),
             })
         });
-        run.sha = *sha;
-        self.state.prepare(&run.thread, function, |stack| {
+        run.callee = callee.clone();
+        self.state.prepare(&mut run.thread, function, callee.is_function(), |stack| {
             for range in [0..key_count, key_count..words.len()] {
                 let table = stack.push_table(range.len(), 0);
                 for (nth, at) in range.enumerate() {
@@ -94,11 +132,10 @@ impl Sandbox {
         reply: &mut Reply<'_>,
     ) -> Pace {
         let Some(mut run) = place.take() else { return Pace::Stop };
-        let Run { thread, session, sha } = &mut *run;
-        match self
-            .state
-            .resume(thread, session, host, |frame, ending| write_ending(frame, ending, sha, reply))
-        {
+        let Run { thread, session, callee } = &mut *run;
+        match self.state.resume(thread, session, host, |frame, ending| {
+            write_ending(frame, ending, callee, reply)
+        }) {
             Resumed::Ended(pace) => {
                 self.keep(run);
                 pace
@@ -149,7 +186,12 @@ impl Sandbox {
     }
 }
 
-fn write_ending(frame: &mut Frame<'_>, ending: Ending, sha: &Sha, reply: &mut Reply<'_>) -> Pace {
+fn write_ending(
+    frame: &mut Frame<'_>,
+    ending: Ending,
+    callee: &Callee,
+    reply: &mut Reply<'_>,
+) -> Pace {
     let start = reply.position();
     match ending {
         Ending::Returned if frame.stack.arguments() == 0 => reply.null(),
@@ -164,9 +206,9 @@ fn write_ending(frame: &mut Frame<'_>, ending: Ending, sha: &Sha, reply: &mut Re
         Ending::Failed { line } => {
             let mut text = error_text(frame);
             if let Some(line) = line {
-                text.extend(
-                    format!(" script: {}, on @user_script:{line}.", sha.escape_ascii()).bytes(),
-                );
+                let chunk = if callee.is_function() { "user_function" } else { "user_script" };
+                let name = callee.name().escape_ascii();
+                text.extend(format!(" script: {name}, on @{chunk}:{line}.").bytes());
             }
             reply.error(text);
         }

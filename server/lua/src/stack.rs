@@ -212,6 +212,19 @@ impl<'a> Stack<'a> {
         has_one.then_some(at)
     }
 
+    /// Lets code with this environment use the globals that were bound when it was loaded.
+    pub fn trust_environment(&mut self, table: At) {
+        // SAFETY: it is a table.
+        unsafe { ffi::lua_setsafeenv(self.lua, self.table(table), 1) };
+    }
+
+    /// A new reference to the top value, in the registry.
+    pub fn refer_to_top(&mut self) -> c_int {
+        assert!(self.top > 0);
+        // SAFETY: the value is there.
+        unsafe { ffi::lua_ref(self.lua, -1) }
+    }
+
     /// Moves the top value into a table.
     pub fn set_element(&mut self, table: At, nth: usize) {
         let table = self.writable(table, 1);

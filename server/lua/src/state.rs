@@ -115,11 +115,19 @@ struct Running<'a> {
 /// A loaded script. It takes memory until it is given back.
 pub struct Function(c_int);
 
+impl Function {
+    pub(crate) fn of_top(stack: &mut Stack<'_>) -> Function {
+        Function(stack.refer_to_top())
+    }
+}
+
 /// A coroutine for one script at a time.
 pub struct Thread {
     coroutine: c_int,
     /// KEYS and ARGV while it pauses.
     words: Option<[c_int; 2]>,
+    /// Of the function, until it begins.
+    arguments: c_int,
 }
 
 pub enum Resumed<R> {
@@ -136,10 +144,13 @@ pub enum Ending {
 
 const WORDS: [&CStr; 2] = [c"KEYS", c"ARGV"];
 const SCRIPT_NAME: &CStr = c"@user_script";
+const LIBRARY_NAME: &CStr = c"@user_function";
 
 pub struct State {
     lua: *mut ffi::lua_State,
     shared: NonNull<Shared>,
+    /// The result of the prelude: it runs the top level of a library.
+    opener: Function,
 }
 
 // SAFETY: all that the pointers reach belongs to this value, and Luau keeps nothing by thread.
@@ -168,9 +179,11 @@ impl State {
                 ffi::lua_rawsetfield(lua, -2, library.as_ptr());
             }
             Stack::new(lua).push(Value::Null);
-            assert!(ffi::lua_pcall(lua, 2, 0, 0) == 0, "{:?}", Stack::new(lua).argument(1));
+            assert!(ffi::lua_pcall(lua, 2, 1, 0) == 0, "{:?}", Stack::new(lua).argument(1));
             ffi::lua_setsafeenv(lua, ffi::LUA_GLOBALSINDEX, 1);
-            State { lua, shared }
+            let opener = Function::of_top(&mut Stack::new(lua));
+            ffi::lua_settop(lua, 0);
+            State { lua, shared, opener }
         }
     }
 
@@ -208,20 +221,21 @@ impl State {
         // SAFETY: as in `load`.
         unsafe {
             ffi::lua_newthread(self.lua);
-            Thread { coroutine: self.keep_top(), words: None }
+            Thread { coroutine: self.keep_top(), words: None, arguments: 0 }
         }
     }
 
-    pub fn drop_thread(&mut self, Thread { coroutine, words }: Thread) {
+    pub fn drop_thread(&mut self, Thread { coroutine, words, .. }: Thread) {
         words.into_iter().flatten().chain([coroutine]).for_each(|kept| self.release(kept));
     }
 
-    /// Makes a thread ready for a function. `words` pushes KEYS and ARGV. No other thread may run
-    /// before this one is resumed.
+    /// Makes a thread ready for a function. `words` pushes KEYS and ARGV, for globals or as
+    /// arguments. No other thread may run before this one is resumed.
     pub fn prepare(
         &mut self,
-        thread: &Thread,
+        thread: &mut Thread,
         function: &Function,
+        as_arguments: bool,
         words: impl FnOnce(&mut Stack<'_>),
     ) {
         let coroutine = self.coroutine(thread);
@@ -232,8 +246,28 @@ impl State {
             let mut stack = Stack::new(self.lua);
             words(&mut stack);
             assert!(stack.top() == 2);
+            if as_arguments {
+                ffi::lua_xmove(self.lua, coroutine, 2);
+                ffi::lua_settop(self.lua, 2);
+                thread.arguments = 2;
+            }
             self.set_words();
         }
+    }
+
+    /// A new thread that is ready for the top level of a library.
+    pub fn prepare_library(&mut self, code: &Bytecode) -> Thread {
+        let thread = Thread { arguments: 1, ..self.new_thread() };
+        let coroutine = self.coroutine(&thread);
+        // SAFETY: no script runs, and a new thread has room for two values.
+        unsafe {
+            ffi::lua_settop(self.lua, 2);
+            self.set_words();
+            ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, self.opener.0);
+            Stack::new(self.lua).push_function(LIBRARY_NAME, code);
+            ffi::lua_xmove(self.lua, coroutine, 1);
+        }
+        thread
     }
 
     /// Runs a thread until it pauses or ends. After its end it can be prepared again.
@@ -259,8 +293,9 @@ impl State {
         shared.ticks.set(TICKS_PER_QUESTION);
         shared.owes_pause.set(false);
         shared.in_lua.set(true);
+        let arguments = std::mem::take(&mut thread.arguments);
         // SAFETY: `running` outlives the call, which catches all Lua errors.
-        let status = unsafe { ffi::lua_resume_(coroutine, ptr::null_mut(), 0) };
+        let status = unsafe { ffi::lua_resume_(coroutine, ptr::null_mut(), arguments) };
         shared.in_lua.set(false);
         shared.running.set(None);
         if shared.is_stopped.take() {
@@ -350,7 +385,7 @@ unsafe fn failed_line(coroutine: *mut ffi::lua_State) -> Option<u32> {
     unsafe {
         let (mut frame, mut level) = (std::mem::zeroed::<ffi::lua_Debug>(), 0);
         while ffi::lua_getinfo(coroutine, level, c"sl".as_ptr(), &mut frame) != 0 {
-            if CStr::from_ptr(frame.source) == SCRIPT_NAME {
+            if [SCRIPT_NAME, LIBRARY_NAME].contains(&CStr::from_ptr(frame.source)) {
                 return u32::try_from(frame.currentline).ok();
             }
             level += 1;

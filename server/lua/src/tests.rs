@@ -3,7 +3,7 @@
 use engine::args::{Args, OwnedArgs};
 use engine::reply::{Protocol, Reply};
 
-use crate::{Bytecode, Host, Pace, Run, Sandbox, sha_of};
+use crate::{Bytecode, Callee, Host, Pace, Run, Sandbox, sha_of};
 
 /// Pauses wherever it can, echoes commands, and stops after a number of questions.
 struct Impatient {
@@ -46,7 +46,7 @@ impl Host for Impatient {
 fn start(sandbox: &mut Sandbox, source: &str, word: &str) -> Option<Box<Run>> {
     let function = sandbox.load(&Bytecode::compile(source.as_bytes()).unwrap());
     let words = OwnedArgs::from_words([word.as_bytes()]);
-    let run = sandbox.start(&function, &sha_of(b""), words.as_args(), 0);
+    let run = sandbox.start(&function, &Callee::Script(sha_of(b"")), words.as_args(), 0);
     sandbox.unload(function);
     run
 }

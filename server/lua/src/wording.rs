@@ -34,7 +34,7 @@ pub fn reword(error: &[u8]) -> Option<String> {
     let error =
         std::str::from_utf8(Some(error).filter(|error| error.len() < ERROR_BYTES_MAX)?).ok()?;
     let (position, text) = match error.split_once(": ") {
-        Some((position, text)) if position.starts_with("user_script:") => {
+        Some((position, text)) if position.starts_with("user_") => {
             (&error[..position.len() + 2], text)
         }
         _ => ("", error),

@@ -182,6 +182,7 @@ pub struct Config {
     /// DEBUG SET-DISABLE-DENY-SCRIPTS.
     pub scripts_may_debug: bool,
     pub busy_reply_threshold_ms: u64,
+    pub busy_blocks_node: bool,
     pub script_stall_limit_ms: u64,
     pub serves_stale_data: bool,
     /// 40 digits that no two starts share.
@@ -252,6 +253,7 @@ impl Default for Config {
             active_expire: true,
             scripts_may_debug: false,
             busy_reply_threshold_ms: 5000,
+            busy_blocks_node: false,
             script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
             serves_stale_data: true,
             lone_address: None,

@@ -122,6 +122,7 @@ impl Core {
 
     fn begun(mut self, records: Records) -> Core {
         self.context.system.released = records;
+        self.scripts.follow(&self.context);
         system::on_records(&mut self, false);
         self.replication.begin_membership(&mut self.context);
         self.refresh_serving();

@@ -122,6 +122,7 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
     system.currency = currency;
     if records.revision() > system.released.revision() && !is_deaf {
         system.released = records;
+        core.scripts.follow(&core.context);
         on_records(core, is_late);
     }
     let unconfirmed = &mut core.context.system.unconfirmed;

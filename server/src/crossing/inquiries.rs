@@ -29,6 +29,7 @@ pub enum Purpose {
     /// CLIENT KILL addr:port: OK if one was killed.
     KillOne,
     KillScripts,
+    FunctionStats,
     /// CLIENT TRACKING ON, until the client with this id is found.
     Redirect {
         tracking: Tracking,

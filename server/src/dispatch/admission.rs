@@ -6,7 +6,9 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, SYSTEM};
+use engine::command::spec::flag::{
+    ALLOW_BUSY, BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, SYSTEM,
+};
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
 use engine::reply::Protocol;
@@ -235,6 +237,9 @@ impl Core {
         }
         if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe()) {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
+        }
+        if !self.scripts.blocking.is_empty() && !spec.has(ALLOW_BUSY) && !connection.is_sentinel {
+            return Err(CommandError::new(super::scripts::BUSY));
         }
         Ok(spec)
     }

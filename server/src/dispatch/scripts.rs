@@ -9,9 +9,13 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::DENYOOM;
 use engine::command::table::find_command;
 use engine::error::CommandError;
+use engine::reply::Reply;
+use engine::system::Section;
+use lua::Callee;
 use replication::fault::{Fault, is_planted};
 
 use super::slice::{Halt, Slice};
+use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::Parked;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
@@ -26,12 +30,32 @@ use crate::resp::write_reply;
 use crate::script::job::{Hand, Job, LongJob, Watches};
 use crate::script::timer::Timer;
 
-const BUSY: &str =
+pub(super) const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL...";
 const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops, or the cluster changes";
 
 impl Core {
+    pub(super) fn function(&mut self, connection: &mut Connection, name: &str, args: Args<'_>) {
+        let mut said = Vec::new();
+        let reply = &mut Reply::new(&mut said, connection.protocol);
+        let result = match self.scripts.function_command(
+            &self.context,
+            &mut self.inquiries,
+            name,
+            args,
+            reply,
+        ) {
+            Ok(edits) if !edits.is_empty() => system::edit(self, Section::Libraries, edits),
+            other => other.map(drop),
+        };
+        connection.reply(|reply| match result {
+            Ok(()) => reply.raw(&said),
+            Err(CommandError(text)) => reply.error(text),
+        });
+    }
+
     /// The shards with which a job starts.
     pub(super) fn shards_of_job(
         &self,
@@ -40,7 +64,8 @@ impl Core {
         args: Args<'_>,
     ) -> ShardSet {
         let roams = |spec: &CommandSpec, args| {
-            spec.is_script() && self.scripts.find(spec, args).is_some_and(|cached| cached.roams)
+            spec.is_script()
+                && self.scripts.find(spec, args).is_some_and(|(_, habits)| habits.roams)
         };
         let scripted = connection.transaction.iter().filter(|transaction| transaction.has_script);
         let mut queued = scripted.flat_map(Transaction::commands).map(OwnedArgs::as_args);
@@ -78,7 +103,7 @@ impl Core {
                 return connection.reply(|reply| reply.error(text));
             }
             Err(Halt::Lacks { shards, .. }) if !self.store.holds_all(&shards) => {
-                self.scripts.learn(&job, |cached| cached.roams = true);
+                self.scripts.learn(&job, |habits| habits.roams = true);
                 self.undo(&mut job, connection.db);
                 self.context.uncount(spec);
                 return self.gather(connection, self.store.all_shards(), args);
@@ -223,6 +248,7 @@ impl Core {
             self.waiting.set_aside(|needed| self.scripts.long.is_occupied(needed));
         }
         self.refuse_busy();
+        self.scripts.note_blocking(&mut self.context);
         self.scripts.end_turn();
         self.scripts.is_active |= !self.waiting.for_script.is_empty();
     }
@@ -239,6 +265,17 @@ impl Core {
         let Some(mut connection) = self.clients.connections.take(long.conn) else {
             return self.fail_long_job(long, CommandError::new(INTERRUPTED));
         };
+        if self.context.pause.is_on()
+            && is_paused(
+                &self.context,
+                &self.scripts,
+                &connection,
+                long.spec,
+                long.command.as_args(),
+            )
+        {
+            return self.postpone_long_job(connection, long);
+        }
         long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
         let (held, timer) = (long.held(), Timer::new(slice_ns));
         let slice = Slice {
@@ -265,7 +302,7 @@ impl Core {
                 self.want_shards(&connection, &mut long, shards, can_go_on)
             }
             Err(Halt::Lacks { can_go_on, .. }) => {
-                self.scripts.learn(&long.job, |cached| cached.roams = true);
+                self.scripts.learn(&long.job, |habits| habits.roams = true);
                 self.want_shards(&connection, &mut long, self.store.all_shards(), can_go_on);
             }
         }
@@ -293,7 +330,7 @@ impl Core {
     /// A long job ends as an operation of a trip does.
     fn end_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
         let (held, is_long) = (long.held(), long.ran_ns > SCRIPT_SLICE_NS_MAX);
-        self.scripts.learn(&long.job, |cached| cached.is_long = is_long);
+        self.scripts.learn(&long.job, |habits| habits.is_long = is_long);
         long.note_time(&mut self.context, &connection);
         self.take_back(&mut long);
         for shard in long.shards.iter_mut().filter(|shard| self.context.is_home(shard.id().into()))
@@ -314,11 +351,23 @@ impl Core {
         self.send_home(trip, &held);
     }
 
-    fn fail_long_job(&mut self, mut long: LongJob, CommandError(text): CommandError) {
+    fn undo_long_job(&mut self, long: &mut LongJob) {
         long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
         self.undo(&mut long.job, 0);
-        self.take_back(&mut long);
-        self.vacate(&mut long);
+        self.take_back(long);
+        self.vacate(long);
+    }
+
+    /// Nothing changes during CLIENT PAUSE: the job starts again after it.
+    fn postpone_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
+        self.undo_long_job(&mut long);
+        self.waiting.leave(&mut connection);
+        self.postpone(&mut connection, long.command.as_args());
+        self.settle(connection);
+    }
+
+    fn fail_long_job(&mut self, mut long: LongJob, CommandError(text): CommandError) {
+        self.undo_long_job(&mut long);
         self.context.measures.calls.fail(long.spec);
         if let Some(mut connection) = self.clients.connections.take(long.conn) {
             self.waiting.leave(&mut connection);
@@ -344,6 +393,11 @@ impl Core {
             let is_stale = (long.period, long.was_leader) != now
                 || !long.shards.iter().all(|shard| self.replication.is_of_this_period(shard));
             let why = match &long.hand {
+                _ if long.is_killed
+                    && long.job.callee.as_ref().is_some_and(Callee::is_function) =>
+                {
+                    FUNCTION_KILLED
+                }
                 _ if long.is_killed => KILLED,
                 _ if is_stale
                     || (is_ending || long.is_recalled)

@@ -71,6 +71,7 @@ impl Core {
             Command::Multi => multi(connection),
             Command::Exec | Command::Eval => unreachable!("`run_here` and jobs run these"),
             Command::Script => self.scripts.command(context, inquiries, connection, name, args),
+            Command::Function => self.function(connection, name, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, args),
             Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
@@ -300,6 +301,7 @@ impl Core {
             }
             Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
             Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
+            Question::RunningFunction => self.scripts.long.running_function(context),
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
@@ -437,6 +439,7 @@ impl Core {
             Purpose::CountUpTo(most) => reply.integer(count.min(*most) as i64),
             Purpose::KillOne | Purpose::KillScripts if count > 0 => reply.ok(),
             Purpose::KillScripts => reply.error("NOTBUSY No scripts in execution right now."),
+            Purpose::FunctionStats => self.scripts.write_stats(reply, answers),
             Purpose::KillOne => reply.error("ERR No such client"),
             Purpose::Redirect { .. } => reply.error(NO_TARGET),
             Purpose::ClientList => reply.verbatim(&client_lines(answers)),

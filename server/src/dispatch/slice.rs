@@ -3,7 +3,7 @@
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{DENYOOM, MAY_REPLICATE, NOSCRIPT, PROTECTED, WRITE};
+use engine::command::spec::flag::{ALLOW_BUSY, DENYOOM, MAY_REPLICATE, NOSCRIPT, PROTECTED, WRITE};
 use engine::command::table::{self, find_command};
 use engine::effect::bytes_of_words;
 use engine::error::{CommandError, CommandResult};
@@ -116,7 +116,7 @@ impl Slice<'_> {
     }
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        use ServerCommand::{Eval, Publish, Script, Select};
+        use ServerCommand::{Eval, Function, Publish, Script, Select};
         let Core { context, pubsub, .. } = &mut *self.core;
         match spec.run {
             Run::Server(Eval) => {
@@ -126,8 +126,8 @@ impl Slice<'_> {
                 }
                 return self.run_script(spec, args);
             }
-            Run::Server(Script) if spec.name == "kill" => {}
-            Run::Engine(_) | Run::Server(Publish | Script | Select) => {
+            Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
+            Run::Engine(_) | Run::Server(Function | Publish | Script | Select) => {
                 self.prepare(spec, args, true)?;
                 self.core.pubsub.show_command(&self.core.context, self.connection, spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
@@ -349,7 +349,7 @@ impl Host for Slice<'_> {
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {
-        self.core.scripts.log(&self.core.context, level, text);
+        self.core.scripts.log.write(&self.core.context, level, text);
     }
 }
 

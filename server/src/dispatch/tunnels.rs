@@ -53,7 +53,8 @@ impl Core {
                 false => self.queue_command(connection, spec, args),
             });
         }
-        let is_for_own_scripts = matches!(spec.run, Run::Server(ServerCommand::Script))
+        let is_for_own_scripts = (matches!(spec.run, Run::Server(ServerCommand::Script))
+            || spec.full_name == "function|kill")
             && self.scripts.obey_at_follower(&mut self.context, spec.name, args);
         let place = match place_of(connection, spec) {
             _ if is_for_own_scripts => Place::Node,

@@ -7,6 +7,7 @@ use replication::group::NodeId;
 
 use super::lead::FailoverOrder;
 use super::members::MembersOrder;
+use super::scripts::RunningFunction;
 use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::metrics::events::Event;
@@ -55,6 +56,7 @@ pub enum Question {
     /// The client of the export with this id has disconnected.
     AbandonExport(i64),
     KillScripts,
+    RunningFunction,
     /// What another core's clients listen to has changed.
     Subscriptions(Change),
     /// Which nodes have on stable storage what is released here now.
@@ -73,6 +75,7 @@ pub enum Answer {
     Clients(Vec<(u64, String)>),
     Client(Client),
     Count(u64),
+    Function(Box<RunningFunction>),
     Slowlog(Vec<SlowEntry>),
     Events(Vec<(&'static str, Event)>),
     Histograms(Vec<(String, Histogram)>),

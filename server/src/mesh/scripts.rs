@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engine::args::OwnedArgs;
 use lua::{Bytecode, Sha};
 
 use crate::placement::ShardSet;
@@ -14,6 +15,10 @@ pub enum ScriptNews {
         is_pinned: bool,
     },
     Flushed,
+    Blocking {
+        core: u16,
+        blocks: bool,
+    },
     Occupied(Occupation),
     /// The home of an occupied shard needs it back.
     Recalled(u16),
@@ -53,4 +58,27 @@ pub struct Flags {
     pub no_writes: bool,
     pub allow_oom: bool,
     pub no_cluster: bool,
+}
+
+impl Flags {
+    /// False for an unknown name.
+    pub fn set(&mut self, name: &[u8]) -> bool {
+        match name {
+            b"no-writes" => self.no_writes = true,
+            b"allow-oom" => self.allow_oom = true,
+            b"no-cluster" => self.no_cluster = true,
+            // Every script may do both.
+            b"allow-stale" | b"allow-cross-slot-keys" => {}
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// A call that has outlasted its turn.
+#[derive(Clone, Debug)]
+pub struct RunningFunction {
+    pub name: Vec<u8>,
+    pub command: OwnedArgs,
+    pub duration_ms: u64,
 }

@@ -6,6 +6,8 @@ use super::memory_figures::human;
 pub struct ScriptFigures {
     pub cached: usize,
     pub cached_bytes: usize,
+    /// Their count, their functions and their bytes.
+    pub libraries: [usize; 3],
     pub evicted: u64,
     pub sandbox_bytes: usize,
     pub long: usize,
@@ -18,6 +20,7 @@ impl ScriptFigures {
     pub fn add(&mut self, other: &ScriptFigures) {
         self.cached = self.cached.max(other.cached);
         self.cached_bytes = self.cached_bytes.max(other.cached_bytes);
+        self.libraries = self.libraries.max(other.libraries);
         self.evicted = self.evicted.max(other.evicted);
         self.busy_shards = self.busy_shards.max(other.busy_shards);
         self.sandbox_bytes += other.sandbox_bytes;
@@ -27,14 +30,16 @@ impl ScriptFigures {
 
     pub fn info_memory(&self) -> String {
         let ScriptFigures { cached, cached_bytes, sandbox_bytes, .. } = *self;
-        let (cache, sandbox) = (human(cached_bytes as u64), human(sandbox_bytes as u64));
+        let [libraries, functions, library_bytes] = self.libraries;
+        let all_bytes = cached_bytes + library_bytes;
+        let (cache, sandbox) = (human(all_bytes as u64), human(sandbox_bytes as u64));
         format!(
             "used_memory_lua:{sandbox_bytes}\r\nused_memory_vm_eval:{sandbox_bytes}\r\n\
              used_memory_lua_human:{sandbox}\r\nused_memory_scripts_eval:{cached_bytes}\r\n\
-             number_of_cached_scripts:{cached}\r\nnumber_of_functions:0\r\n\
-             number_of_libraries:0\r\nused_memory_vm_functions:0\r\n\
+             number_of_cached_scripts:{cached}\r\nnumber_of_functions:{functions}\r\n\
+             number_of_libraries:{libraries}\r\nused_memory_vm_functions:0\r\n\
              used_memory_vm_total:{sandbox_bytes}\r\nused_memory_vm_total_human:{sandbox}\r\n\
-             used_memory_functions:0\r\nused_memory_scripts:{cached_bytes}\r\n\
+             used_memory_functions:{library_bytes}\r\nused_memory_scripts:{all_bytes}\r\n\
              used_memory_scripts_human:{cache}\r\n"
         )
     }

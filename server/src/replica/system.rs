@@ -64,7 +64,9 @@ struct Report {
 impl Replication {
     /// Whether this follower's users may be older than a change that was answered.
     pub(crate) fn lacks_lease(&self, context: &Context) -> bool {
-        context.now.mono_ns >= context.system.currency.leased_until_ns
+        // The turn may have stood still since it read the clock.
+        context.now.mono_ns.max(context.host.monotonic_ns())
+            >= context.system.currency.leased_until_ns
             && !self.leader(context).is_some_and(|leader| self.is_too_old(context, leader))
     }
 

@@ -25,6 +25,12 @@ pub struct Cached {
     pub(super) function: Option<Function>,
     /// It has run again since eviction last looked at it.
     pub(super) was_used: bool,
+    pub habits: Habits,
+}
+
+/// What a core has learnt from the runs of a script or function.
+#[derive(Clone, Copy, Default)]
+pub struct Habits {
     /// It has needed a shard that none of its keys names: it starts with all.
     pub roams: bool,
     /// Its last run took more than one slice: it starts as a long job.
@@ -56,7 +62,7 @@ impl Cache {
         self.bytes += bytes_of(&script);
         self.scripts.insert(
             sha,
-            Cached { script, function: None, was_used: false, roams: false, is_long: false },
+            Cached { script, function: None, was_used: false, habits: Habits::default() },
         );
     }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
 use engine::keyspace::Shard;
-use lua::{Run, Sha};
+use lua::{Callee, Run};
 
 use crate::connection::Connection;
 use crate::connection::publication::Publication;
@@ -39,6 +39,7 @@ pub struct Job {
 
     /// The script that runs, or ran last.
     pub script: Option<Running>,
+    pub callee: Option<Callee>,
     pub run: Option<Box<Run>>,
     /// The last error of a command, which is not counted again if the script ends with it.
     pub last_error: Vec<u8>,
@@ -54,7 +55,6 @@ pub enum Watches {
 
 #[derive(Clone, Copy)]
 pub struct Running {
-    pub sha: Sha,
     pub flags: Flags,
     pub db: u16,
 }
@@ -93,12 +93,12 @@ impl LongJob {
 
     pub fn report_if_slow(&mut self, context: &Context, client: SocketAddr) {
         let ms = context.now.mono_ns.saturating_sub(self.began_ns) / 1_000_000;
-        if let Some(Running { sha, .. }) = self.job.script
+        if let Some(callee) = &self.job.callee
             && (1..=ms).contains(&context.config.busy_reply_threshold_ms)
             && !std::mem::replace(&mut self.is_reported, true)
         {
-            let (sha, shards) = (sha.escape_ascii(), self.held());
-            tracing::warn!(%sha, %client, ?shards, ms, "a script still runs; SCRIPT KILL ends it");
+            let (name, shards) = (callee.name().escape_ascii(), self.held());
+            tracing::warn!(%name, %client, ?shards, ms, "a script still runs; SCRIPT KILL ends it");
         }
     }
 

@@ -10,7 +10,8 @@ use crate::limits::{
     SCRIPT_GRACE_NS, SCRIPT_HURRIED_NS, SCRIPT_SLICE_NS_MAX, SCRIPT_SLICE_NS_MIN, SCRIPT_YIELD_NS,
 };
 use crate::mesh::message::Gather;
-use crate::mesh::scripts::Occupation;
+use crate::mesh::question::Answer;
+use crate::mesh::scripts::{Occupation, RunningFunction};
 use crate::placement::ShardSet;
 
 #[derive(Default)]
@@ -155,6 +156,19 @@ impl LongJobs {
             long.is_killed = true;
             count + 1
         })
+    }
+
+    /// The oldest call of a function.
+    pub fn running_function(&self, context: &Context) -> Answer {
+        let calls = self.jobs.iter().filter_map(|long| Some((long, long.job.callee.as_ref()?)));
+        let oldest =
+            calls.filter(|(_, callee)| callee.is_function()).min_by_key(|(long, _)| long.began_ns);
+        let Some((long, callee)) = oldest else { return Answer::Done };
+        Answer::Function(Box::new(RunningFunction {
+            name: callee.name().into(),
+            command: long.command.clone(),
+            duration_ms: context.now.mono_ns.saturating_sub(long.began_ns) / 1_000_000,
+        }))
     }
 
     pub(super) fn next_wake_ns(&self, context: &Context) -> Option<u64> {

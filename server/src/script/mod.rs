@@ -3,62 +3,84 @@
 //! Invariant: nobody sees or logs half of a job. A job that cannot end is undone (ADR 37).
 //!
 //! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
+//! - `libraries`: known functions. `top_level`: their registration. `function_command`: FUNCTION.
 //! - [`job`]: the state of one job. [`timer`]: its slices. [`long_jobs`]: jobs between slices.
 //!
 //! The flows are in `dispatch/scripts.rs` and `dispatch/slice.rs`.
 
 pub mod cache;
 pub mod command;
+mod function_command;
 pub mod job;
+mod libraries;
+pub mod log;
 pub mod long_jobs;
 pub mod source;
 pub mod timer;
+pub mod top_level;
 
 use std::sync::Arc;
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::READONLY;
-use engine::error::{CommandError, CommandResult};
-use lua::{Sandbox, Sha, sha_of};
+use engine::error::{CommandError, CommandResult, NOT_AN_INTEGER};
+use lua::{Callee, Sandbox, Sha, sha_of};
 
 use crate::context::Context;
-use crate::limits::{IDLE_BUFFER_BYTES_MAX, SCRIPT_LOG_LINES_PER_S_MAX};
+use crate::limits::IDLE_BUFFER_BYTES_MAX;
 use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Script, ScriptNews};
 use crate::metrics::scripts::ScriptFigures;
-use cache::{Cache, Cached};
+use cache::{Cache, Habits};
 use job::{Job, Running};
+use libraries::{Libraries, NOT_FOUND};
+use log::Log;
 use long_jobs::LongJobs;
-use source::{key_count, parse_sha, split_shebang};
+use source::{count_keys, parse_sha, split_shebang};
+use top_level::TopLevel;
 
 const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
 
 #[derive(Default)]
 pub struct Scripts {
     pub cache: Cache,
+    libraries: Libraries,
     pub long: LongJobs,
     /// Made for the first script. A slice takes it out.
     pub sandbox: Option<Box<Sandbox>>,
     /// A turn has something to do here.
     pub is_active: bool,
+    /// With `busy-blocks-node`: the cores that have a script over the threshold.
+    pub blocking: Vec<u16>,
     spare: Option<Box<Job>>,
     undone: u64,
-    /// The second of the last line of `redis.log`, and the lines in it.
-    logged: (u64, u32),
+    pub log: Log,
 }
 
 impl Scripts {
-    /// The cached script of an EVAL or its kin.
-    pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<&Cached> {
-        self.cache.get(&name_of(spec, args)?)
+    /// The script of an EVAL or its kin if it is cached, or the function of an FCALL.
+    pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, Habits)> {
+        match calls_function(spec) {
+            true => self.libraries.get(args.at(1)).map(|known| (known.flags, known.habits)),
+            false => self
+                .cache
+                .get(&name_of(spec, args)?)
+                .map(|known| (known.script.flags, known.habits)),
+        }
+    }
+
+    /// The libraries may have changed.
+    pub fn follow(&mut self, context: &Context) {
+        self.libraries.follow(context.system.records());
+        self.is_active |= self.sandbox.is_some();
     }
 
     /// Whether a command is a script that has promised not to write.
     pub fn only_reads(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.is_script()
             && match self.find(spec, args) {
-                Some(cached) => cached.script.flags.no_writes,
+                Some((flags, _)) => flags.no_writes,
                 None => split_shebang(args.at(1)).is_ok_and(|(flags, _)| flags.no_writes),
             }
     }
@@ -78,13 +100,32 @@ impl Scripts {
         (spec, args): (&CommandSpec, Args<'_>),
         admit: impl FnOnce(&Context, Flags) -> CommandResult,
     ) -> Result<bool, CommandError> {
-        let (sha, key_count) = (name_of(spec, args).ok_or(NO_SCRIPT)?, key_count(args)?);
-        if has_source(spec) && self.cache.get(&sha).is_none() {
-            let script = Arc::new(source::compile(sha, args.at(1))?);
-            self.tell(context, ScriptNews::Cached { script, is_pinned: false });
+        let (callee, function, mut flags, habits, key_count);
+        if calls_function(spec) {
+            self.libraries.follow(context.system.records());
+            let mut known = self.libraries.get(args.at(1)).ok_or(NOT_FOUND)?;
+            key_count = count_keys(args, CommandError::new("ERR Bad number of keys provided"))?;
+            if known.function.is_none() {
+                let host = TopLevel::new(context, &mut self.log);
+                known =
+                    self.libraries.open(args.at(1), self.sandbox.get_or_insert_default(), host)?;
+            }
+            (callee, flags, habits) =
+                (Callee::Function(known.name.clone()), known.flags, known.habits);
+            function = known.function.as_ref().ok_or(NOT_FOUND)?;
+        } else {
+            let sha = name_of(spec, args).ok_or(NO_SCRIPT)?;
+            key_count = count_keys(args, NOT_AN_INTEGER)?;
+            if has_source(spec) && self.cache.get(&sha).is_none() {
+                let script = Arc::new(source::compile(sha, args.at(1))?);
+                self.tell(context, ScriptNews::Cached { script, is_pinned: false });
+            }
+            let known = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
+            (callee, flags, habits) = (Callee::Script(sha), known.script.flags, known.habits);
+            known.was_used = known.function.is_some();
+            let load = || self.sandbox.get_or_insert_default().load(&known.script.code);
+            function = known.function.get_or_insert_with(load);
         }
-        let cached = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
-        let mut flags = cached.script.flags;
         if spec.has(READONLY) && flags.has_shebang && !flags.no_writes {
             return Err(CommandError::new(
                 "ERR Can not execute a script with write flag using *_ro command.",
@@ -93,18 +134,21 @@ impl Scripts {
         flags.no_writes |= spec.has(READONLY);
         admit(context, flags)?;
         let sandbox = self.sandbox.get_or_insert_default();
-        cached.was_used = cached.function.is_some();
-        let function = cached.function.get_or_insert_with(|| sandbox.load(&cached.script.code));
-        let run = sandbox.start(function, &sha, args.tail(3), key_count);
+        let run = sandbox.start(function, &callee, args.tail(3), key_count);
         job.run = Some(run.ok_or(CommandError::new("ERR not enough memory"))?);
-        job.script = Some(Running { sha, flags, db: job.db });
-        Ok(cached.is_long)
+        job.script = Some(Running { flags, db: job.db });
+        job.callee = Some(callee);
+        Ok(habits.is_long)
     }
 
     /// Notes something about the script that a job ran last.
-    pub fn learn(&mut self, job: &Job, note: impl FnOnce(&mut Cached)) {
-        if let Some(cached) = job.script.and_then(|script| self.cache.get_mut(&script.sha)) {
-            note(cached);
+    pub fn learn(&mut self, job: &Job, note: impl FnOnce(&mut Habits)) {
+        let habits = job.callee.as_ref().and_then(|callee| match callee {
+            Callee::Script(sha) => Some(&mut self.cache.get_mut(sha)?.habits),
+            Callee::Function(name) => Some(&mut self.libraries.get_mut(name)?.habits),
+        });
+        if let Some(habits) = habits {
+            note(habits);
         }
     }
 
@@ -141,6 +185,8 @@ impl Scripts {
         self.is_active = true;
         match news {
             ScriptNews::Cached { script, is_pinned } => self.cache.insert(script, is_pinned),
+            ScriptNews::Blocking { core, blocks: true } => self.blocking.push(core),
+            ScriptNews::Blocking { core, .. } => self.blocking.retain(|other| *other != core),
             ScriptNews::Flushed => self.cache.clear(),
             ScriptNews::Occupied(occupation) => self.long.on_occupied(occupation),
             ScriptNews::Recalled(shard) => self.long.on_recalled(shard),
@@ -148,11 +194,20 @@ impl Scripts {
         }
     }
 
+    pub fn note_blocking(&mut self, context: &mut Context) {
+        let blocks =
+            context.config.busy_blocks_node && self.long.jobs.iter().any(|long| long.is_reported);
+        if blocks != self.blocking.contains(&context.id) {
+            self.tell(context, ScriptNews::Blocking { core: context.id, blocks });
+        }
+    }
+
     /// Frees a slice of what scripts have left.
     pub fn end_turn(&mut self) {
         let collects = self.long.is_idle() && self.has_garbage();
         if let Some(sandbox) = &mut self.sandbox {
-            self.cache.retired.drain(..).for_each(|function| sandbox.unload(function));
+            let retired = self.cache.retired.drain(..).chain(self.libraries.retired.drain(..));
+            retired.for_each(|function| sandbox.unload(function));
             if collects {
                 sandbox.collect_slice();
             }
@@ -169,26 +224,15 @@ impl Scripts {
         }
     }
 
-    pub fn log(&mut self, context: &Context, level: u8, text: &[u8]) {
-        let second = context.now.mono_ns / 1_000_000_000;
-        let lines = if self.logged.0 == second { self.logged.1 } else { 0 };
-        self.logged = (second, lines.saturating_add(u32::from(level >= 2)));
-        let text = String::from_utf8_lossy(text);
-        match level {
-            0 | 1 => tracing::debug!("script: {text:?}"),
-            _ if lines > SCRIPT_LOG_LINES_PER_S_MAX => {}
-            _ if lines == SCRIPT_LOG_LINES_PER_S_MAX => {
-                tracing::warn!("further lines of scripts are left out in this second")
-            }
-            2 => tracing::info!("script: {text:?}"),
-            _ => tracing::warn!("script: {text:?}"),
-        }
-    }
-
     pub fn figures(&self, context: &Context) -> ScriptFigures {
         ScriptFigures {
             cached: self.cache.count(),
             cached_bytes: self.cache.bytes,
+            libraries: [
+                self.libraries.records.len(),
+                self.libraries.function_count(),
+                self.libraries.records.values().map(|record| record.len()).sum(),
+            ],
             evicted: self.cache.evicted,
             sandbox_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.used_bytes()),
             long: self.long.jobs.len(),
@@ -212,6 +256,10 @@ impl Scripts {
             None => source::compile(sha, source).map(Arc::new),
         }
     }
+}
+
+fn calls_function(spec: &CommandSpec) -> bool {
+    spec.name.starts_with("fcall")
 }
 
 fn has_source(spec: &CommandSpec) -> bool {

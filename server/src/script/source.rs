@@ -1,14 +1,14 @@
 //! The text of a script and the words of EVAL.
 
 use engine::args::Args;
-use engine::error::{CommandError, NOT_AN_INTEGER};
+use engine::error::CommandError;
 use engine::number::parse_i64;
 use lua::{Bytecode, Sha};
 
 use crate::mesh::scripts::{Flags, Script};
 
-pub fn key_count(args: Args<'_>) -> Result<usize, CommandError> {
-    match usize::try_from(parse_i64(args.at(2)).ok_or(NOT_AN_INTEGER)?) {
+pub fn count_keys(args: Args<'_>, no_number: CommandError) -> Result<usize, CommandError> {
+    match usize::try_from(parse_i64(args.at(2)).ok_or(no_number)?) {
         Ok(count) if count <= args.len() - 3 => Ok(count),
         Ok(_) => Err(CommandError::new("ERR Number of keys can't be greater than number of args")),
         Err(_) => Err(CommandError::new("ERR Number of keys can't be negative")),
@@ -46,19 +46,14 @@ pub fn split_shebang(source: &[u8]) -> Result<(Flags, &[u8]), CommandError> {
             .strip_prefix(b"flags=")
             .ok_or_else(|| refusal("Unknown lua shebang option: ", word))?;
         for name in names.split(|byte| *byte == b',').filter(|_| !names.is_empty()) {
-            match name {
-                b"no-writes" => flags.no_writes = true,
-                b"allow-oom" => flags.allow_oom = true,
-                b"no-cluster" => flags.no_cluster = true,
-                // Every script may do both.
-                b"allow-stale" | b"allow-cross-slot-keys" => {}
-                _ => return Err(refusal("Unexpected flag in script shebang: ", name)),
+            if !flags.set(name) {
+                return Err(refusal("Unexpected flag in script shebang: ", name));
             }
         }
     }
     Ok((flags, &source[end..]))
 }
 
-fn refusal(text: &str, detail: &[u8]) -> CommandError {
+pub(super) fn refusal(text: &str, detail: &[u8]) -> CommandError {
     CommandError([b"ERR ", text.as_bytes(), detail].concat().into())
 }

@@ -117,6 +117,7 @@ fn main() -> Result<ExitCode> {
                     ending_keys: Plan::ending_keys_of(seed),
                     tells: Plan::tells_of(seed),
                     caches: seed % 11 > 2,
+                    rights: seed % 13 < 4,
                     tallies: Plan::tallies_of(seed),
                     ends: Plan::ends_of(seed),
                     proves: Plan::proves_of(seed),

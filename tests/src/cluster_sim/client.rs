@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::holders::Since;
 use super::operation::Operation;
+use super::rights::Actor;
 use crate::sim::cache::Cache;
 use crate::sim::client::{Reply, parse};
 
@@ -54,6 +55,7 @@ pub struct Client {
     heard: BTreeSet<u64>,
     /// A listener that has this runs it.
     pub cache: Option<Cache>,
+    pub actor: Option<Actor>,
     received: Vec<u8>,
     /// Answers so far: silence is when there is none more.
     pub answers: u64,
@@ -115,6 +117,7 @@ impl Client {
         self.moved_to = None;
         self.received.clear();
         self.cache.iter_mut().for_each(Cache::on_disconnect);
+        self.actor.iter_mut().for_each(Actor::on_disconnect);
         std::mem::take(&mut self.asked)
     }
 }

@@ -155,6 +155,7 @@ impl Machine {
             ..Config::default()
         };
         let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
+        config.serves_stale_data = !plan.rights;
         if plan.caches {
             crate::sim::cache::configure(&mut config, plan.seed);
         }

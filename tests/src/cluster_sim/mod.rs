@@ -13,6 +13,7 @@
 //! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
+//!   [`rights`]: those that change and try users and libraries.
 //! - [`holders`]: whether nodes have on their disks what a client was told that they have.
 //! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
 //!   [`graph`].
@@ -37,6 +38,7 @@ pub mod outcome;
 pub mod plan;
 pub mod planted;
 pub mod register;
+pub mod rights;
 pub mod rot;
 pub mod spoiling;
 pub mod talk;

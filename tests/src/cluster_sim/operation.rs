@@ -295,6 +295,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "UNBLOCKED ",
         "MOVED ",
         "TRYAGAIN ",
+        "MASTERDOWN ",
     ]
     .iter()
     .any(|word| first.starts_with(word));

@@ -51,6 +51,7 @@ counts! {
     /// Messages that listeners heard.
     heard: usize = "messages heard",
     compared: usize = "cached values and events compared",
+    revoked_tried: usize = "revoked rights tried",
     kills: usize = "kills",
     power_cuts: usize = "power cuts",
     /// Ended in good order by SIGTERM.

@@ -33,6 +33,8 @@ pub struct Plan {
     pub tells: bool,
     /// Further clients cache values and subscribe to notifications.
     pub caches: bool,
+    /// Further clients change and try users and libraries.
+    pub rights: bool,
     /// Clients count in the newer types, unless older programs take part.
     pub tallies: bool,
     /// Clients say now and then that they ask no more, and wait for their answers.

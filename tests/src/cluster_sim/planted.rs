@@ -54,6 +54,8 @@ planted! {
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 32
     aside_unchecked AsideUnchecked 224
+    revoked_unconfirmed RevokedUnconfirmed 0
+    revoked_on_one_core RevokedOnOneCore 0
     names_forgotten NamesForgotten 1
 }
 
@@ -82,6 +84,7 @@ pub fn plan(seed: u64) -> Plan {
         ending_keys: false,
         tells: false,
         caches: false,
+        rights: false,
         tallies: false,
         ends: false,
         transactions_percent: 0,
@@ -177,6 +180,9 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
             // Memory is read again only where it cannot be kept.
             let only = Some(Trouble::PauseInTurn);
             Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..usual }
+        }
+        Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore => {
+            Plan { rights: true, only: Some(Trouble::Partition), shards: 1, cores: 2, ..killed }
         }
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },

@@ -26,6 +26,9 @@ const READS_MAX: u64 = 30;
 impl World {
     pub fn client_step(&mut self, client: usize) {
         let own = &self.clients[client];
+        if own.actor.is_some() {
+            return self.actor_step(client);
+        }
         if own.cache.is_some() {
             return self.cache_step(client);
         }
@@ -327,6 +330,9 @@ impl World {
         for byte in bytes.iter().chain(&self.now_ns.to_le_bytes()) {
             self.outcome.digest =
                 (self.outcome.digest ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        }
+        if self.clients[client].actor.is_some() {
+            return self.on_actor_bytes(client, bytes);
         }
         if self.clients[client].cache.is_some() {
             return self.on_cache_bytes(client, bytes);

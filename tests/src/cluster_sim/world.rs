@@ -13,6 +13,7 @@ use super::history::History;
 use super::machine::Machine;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
+use super::rights::Rights;
 use super::timeouts::Timeouts;
 use super::transaction::Transactions;
 use super::upgrades::Upgrades;
@@ -130,6 +131,7 @@ pub struct World {
     pub clients: Vec<Client>,
     pub history: History,
     pub mood: Mood,
+    pub rights: Rights,
     pub timeouts: Timeouts,
     pub upgrades: Upgrades,
     pub transactions: Transactions,
@@ -200,6 +202,7 @@ impl World {
             clients,
             history: History::begin(),
             mood,
+            rights: Rights::default(),
             timeouts: Timeouts::new(&plan),
             upgrades: Upgrades::new(&plan),
             transactions: Transactions::new(plan.seed, plan.transactions_percent),
@@ -219,6 +222,9 @@ impl World {
             outcome: Outcome::default(),
             rare_ways: Vec::new(),
         };
+        if plan.rights {
+            world.add_actors();
+        }
         if plan.caches {
             world.add_caches();
         }

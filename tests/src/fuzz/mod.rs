@@ -3,7 +3,7 @@
 //!
 //! - [`resp`]: the parser of what clients send. [`recovery`]: the recovery of a core's log.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
-//! - [`script`]: sources of scripts, and input of their codecs.
+//! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 
 pub mod rdb;
 pub mod recovery;
@@ -29,6 +29,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "recovery", case: recovery::case },
     Fuzzer { name: "script", case: script::source_case },
     Fuzzer { name: "script-codecs", case: script::codec_case },
+    Fuzzer { name: "functions", case: script::library_case },
     Fuzzer { name: "restore", case: rdb::restore_case },
     Fuzzer { name: "rdb-file", case: rdb::file_case },
     Fuzzer { name: "streams", case: streams::case },

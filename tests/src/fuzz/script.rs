@@ -6,9 +6,12 @@
 use std::sync::LazyLock;
 
 use engine::args::{Args, OwnedArgs};
+use engine::rdb::{libraries, seal};
 use engine::reply::{Protocol, Reply};
+use engine::system::library::Library;
 use lua::limits::MEMORY_BYTES_MAX;
-use lua::{Bytecode, Host, Pace, Sandbox, sha_of};
+use lua::{Bytecode, Callee, Function, Host, Pace, Sandbox, sha_of};
+use server::script::top_level::split_head;
 
 use crate::differential::random::Random;
 use crate::sim::client::parse;
@@ -50,6 +53,11 @@ const ROUND_TRIP: &str = "
     pcall(struct.pack, ARGV[2], select(2, pcall(struct.unpack, ARGV[2], ARGV[1])))
     return 1";
 
+const LIBRARY: &str = "#!lua name=\"a\"
+    server.register_function{function_name = 'g', description = ('d'):rep(3),
+      flags = {'no-writes', 'allow-oom'}, callback = redis.register_function}
+    redis.register_function('f', function(KEYS, ARGV) ";
+
 const ENCODED: &[&[u8]] = &[
     br#"{"a":[1,-2.5e3,true,null,{"b":"\u00e9\ud83d\ude00\n"}],"c":{},"d":[[],0x1f,inf]}"#,
     br#"[0,"x",1e-7]"#,
@@ -76,6 +84,45 @@ pub fn source_case(seed: u64) {
             assert_eq!(parse(&reply).map(|whole| Some(whole?.1)), Ok(Some(reply.len())));
         }
     }
+}
+
+/// A damaged payload of FUNCTION RESTORE, with a right checksum, is loaded and called.
+pub fn library_case(seed: u64) {
+    let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
+    for _ in 0..SCRIPTS {
+        let payload = payload(&mut random);
+        for source in libraries::sources(&payload).unwrap_or_default() {
+            let Ok(Ok(code)) = split_head(&source).map(|(_, body)| Bytecode::compile(body)) else {
+                continue;
+            };
+            let host = &mut Whimsical { random: &mut random, questions_left: 200 };
+            let Some(Ok(registered)) = sandbox.open_library(&code, host) else { continue };
+            let (functions, loaded): (_, Vec<_>) = registered.into_iter().unzip();
+            let library = Library { source: &source, functions };
+            Library::decode(&damaged(&library.encode(), &mut random));
+            assert_eq!(Library::decode(&library.encode()), Some(library));
+            for function in loaded {
+                let callee = Callee::Function(b"f"[..].into());
+                let Some(reply) = call(&mut sandbox, function, &callee, &mut random) else {
+                    continue;
+                };
+                assert_eq!(parse(&reply).map(|whole| Some(whole?.1)), Ok(Some(reply.len())));
+            }
+        }
+    }
+}
+
+fn payload(random: &mut Random) -> Vec<u8> {
+    let mut source = [LIBRARY.as_bytes(), random.pick(&SOURCES).as_slice(), b" end)"].concat();
+    (0..random.below(3)).for_each(|_| replace_token(&mut source, random));
+    let mut payload = [&[245, 0x80], &(source.len() as u32).to_be_bytes()[..], &source].concat();
+    if random.percent(40) {
+        let head_bytes = *random.pick(&[8, 24, payload.len()]);
+        let head = damaged(&payload[..head_bytes], random);
+        payload.splice(..head_bytes, head);
+    }
+    seal(&mut payload, 10);
+    payload
 }
 
 pub fn codec_case(seed: u64) {
@@ -118,15 +165,23 @@ fn damaged(bytes: &[u8], random: &mut Random) -> Vec<u8> {
 
 /// The reply, unless the script had to be stopped.
 fn run(sandbox: &mut Sandbox, code: &Bytecode, random: &mut Random) -> Option<Vec<u8>> {
+    let function = sandbox.load(code);
+    call(sandbox, function, &Callee::Script(sha_of(b"")), random)
+}
+
+fn call(
+    sandbox: &mut Sandbox,
+    function: Function,
+    callee: &Callee,
+    random: &mut Random,
+) -> Option<Vec<u8>> {
     let words = [
         b"key".to_vec(),
         damaged(ENCODED[random.below(ENCODED.len())], random),
         damaged(b">!4bi3Hc2<dBc0xs", random),
     ];
-    let (words, function) =
-        (OwnedArgs::from_words(words.iter().map(Vec::as_slice)), sandbox.load(code));
-    let (mut place, mut out) =
-        (sandbox.start(&function, &sha_of(b""), words.as_args(), 1), Vec::new());
+    let words = OwnedArgs::from_words(words.iter().map(Vec::as_slice));
+    let (mut place, mut out) = (sandbox.start(&function, callee, words.as_args(), 1), Vec::new());
     sandbox.unload(function);
     let mut host = Whimsical { random, questions_left: 200 };
     loop {

@@ -11,6 +11,7 @@ mod crash;
 mod crowds;
 mod descriptors;
 mod faults;
+mod functions;
 mod limits;
 mod memory;
 mod migrate;

@@ -38,7 +38,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("clients", "config connection context mesh metrics resp storage::orders store"),
     ("crossing", "clients connection context mesh"),
     ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
-    ("script", "connection context crossing mesh metrics"),
+    ("script", "connection context crossing mesh metrics resp"),
     ("tunnel", "clients connection context replica"),
     (
         "admin",

@@ -107,6 +107,9 @@ fn write(options: &Options, server: &Server, file: &mut File) -> Result<Counts> 
     fetch(&mut session, &begun, options.rate, |values, block| {
         let read = values.read(block, |head, value| writer.add(head, value));
         read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
+        if values.system.revision() > 0 {
+            writer.add_libraries(&std::mem::take(&mut values.system));
+        }
         bar.set_position(writer.counts.written);
         Ok(file.write_all(&writer.take())?)
     })?;

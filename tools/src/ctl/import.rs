@@ -43,7 +43,7 @@ pub struct Options {
     /// Go on where an interrupted import of this file stopped
     #[arg(long)]
     resume: bool,
-    /// Leave out functions, values of modules and databases above 15
+    /// Leave out values of modules and databases above 15
     #[arg(long)]
     skip_unsupported: bool,
     /// Send at most so many megabytes a second
@@ -144,8 +144,7 @@ fn check(source: &mut Source) -> Result<Contents> {
                 Record::ModuleKey(name) => {
                     format!("the key \"{}\" of a module", name.escape_ascii())
                 }
-                Record::Functions => "a library of functions".into(),
-                Record::Database(_) | Record::End { .. } => return Ok(()),
+                Record::Functions(_) | Record::Database(_) | Record::End { .. } => return Ok(()),
             };
             contents.unsupported_count += 1;
             contents.first_unsupported.get_or_insert(unsupported);
@@ -190,6 +189,13 @@ impl Transfer {
                     let arrival = key.send(entry.expanded_bytes, pipeline)?;
                     self.on_arrival(arrival, name, pipeline)?;
                 }
+            }
+            if let Record::Functions(source) = &entry.record
+                && entry.offset >= done_offset
+            {
+                pipeline.begin_key(entry.offset, 0, source)?;
+                pipeline.send(&[b"FUNCTION", b"LOAD", b"REPLACE", source])?;
+                pipeline.finish()?;
             }
             self.progress.advance(pipeline.done_offset())
         })?;

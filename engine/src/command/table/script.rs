@@ -1,7 +1,7 @@
-//! Rows of the command table: scripts.
+//! Rows of the command table: scripts and functions.
 
 use super::row::commands;
-use crate::command::call::ServerCommand::{Eval, Help, Script};
+use crate::command::call::ServerCommand::{Eval, Function, Help, Script};
 
 commands! {
     "eval" "script numkeys:int [key...] [arg...]" {
@@ -31,6 +31,100 @@ commands! {
         arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS READONLY],
         acl: [SCRIPTING], keys: [counted(2, 1) [RO ACCESS]],
         run: Server(Eval), place: Read,
+    }
+    "fcall" "function numkeys:int [key...] [arg...]" {
+        summary: "Runs a function.",
+        group: "scripting", since: "7.0.0", cost: "The sum of what the function does",
+        arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MAY_REPLICATE],
+        acl: [SCRIPTING], keys: [counted(2, 1) [RW ACCESS UPDATE]],
+        run: Server(Eval), place: Primary,
+    }
+    "fcall_ro" "function numkeys:int [key...] [arg...]" {
+        summary: "Runs a function that only reads.",
+        group: "scripting", since: "7.0.0", cost: "The sum of what the function does",
+        arity: -3, flags: [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS READONLY],
+        acl: [SCRIPTING], keys: [counted(2, 1) [RO ACCESS]],
+        run: Server(Eval), place: Read,
+    }
+    "function" "" {
+        summary: "Manages the libraries of functions.",
+        group: "scripting", since: "7.0.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Primary,
+        subcommands: {
+            "delete" "library-name" {
+                summary: "Removes a library.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the number of libraries",
+                arity: 3, flags: [WRITE NOSCRIPT SYSTEM], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Primary, frees: Something,
+                tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+                help: ["DELETE <library>", "    Removes a library and its functions."],
+            }
+            "dump" "" {
+                summary: "Returns all libraries as one payload.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the length of the sources",
+                arity: 2, flags: [NOSCRIPT], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Read,
+                help: ["DUMP", "    A payload for FUNCTION RESTORE."],
+            }
+            "flush" "[ASYNC|SYNC]" {
+                summary: "Removes all libraries.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the number of functions",
+                arity: -2, flags: [WRITE NOSCRIPT SYSTEM], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Primary, frees: Something,
+                tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+                help: ["FLUSH [ASYNC|SYNC]", "    Removes all libraries."],
+            }
+            "help" "" {
+                summary: "Shows the forms of FUNCTION.",
+                group: "scripting", since: "7.0.0", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [SCRIPTING], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "kill" "" {
+                summary: "Ends and undoes long functions.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the changes of the functions",
+                arity: 2, flags: [NOSCRIPT ALLOW_BUSY], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Read,
+                tips: ["request_policy:all_shards", "response_policy:one_succeeded"],
+                help: ["KILL", "    Ends the calls that have run for long, and undoes them."],
+            }
+            "list" "[LIBRARYNAME library-name-pattern] [WITHCODE]" {
+                summary: "Describes the libraries.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the number of functions",
+                arity: -2, flags: [NOSCRIPT], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Read,
+                tips: ["nondeterministic_output_order"],
+                help: ["LIST [LIBRARYNAME <pattern>] [WITHCODE]", "    Libraries and functions."],
+            }
+            "load" "[REPLACE] function-code" {
+                summary: "Adds or replaces a library.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the length of the source",
+                arity: -3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Primary,
+                tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+                help: ["LOAD [REPLACE] <source>", "    Stores a library and returns its name."],
+            }
+            "restore" "serialized-value [FLUSH|APPEND|REPLACE]" {
+                summary: "Loads the libraries of a payload.",
+                group: "scripting", since: "7.0.0", cost: "O(N), N the length of the sources",
+                arity: -3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Primary,
+                tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
+                help: ["RESTORE <payload> [FLUSH|APPEND|REPLACE]", "    Loads all or nothing."],
+            }
+            "stats" "" {
+                summary: "Tells of the function that has run longest.",
+                group: "scripting", since: "7.0.0", cost: "O(1)",
+                arity: 2, flags: [NOSCRIPT ALLOW_BUSY], acl: [SCRIPTING], keys: [],
+                run: Server(Function), place: Read,
+                tips: [
+                    "nondeterministic_output", "request_policy:all_shards",
+                    "response_policy:special",
+                ],
+                help: ["STATS", "    A call that runs, and the counts of libraries and functions."],
+            }
+        },
     }
     "script" "" {
         summary: "Manages the cache of scripts, and scripts that run.",

@@ -11,7 +11,7 @@ mod structs;
 
 use std::ffi::CStr;
 
-pub const PRELUDE: &str = include_str!("prelude.lua");
+pub const PRELUDE: &str = concat!(include_str!("prelude.lua"), include_str!("opener.lua"));
 
 pub static LIBRARIES: &[(&CStr, arguments::Functions)] = &[
     (c"base", base::FUNCTIONS),

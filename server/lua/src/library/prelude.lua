@@ -1,7 +1,7 @@
 -- Turns the globals of Luau into those of a script in Redis, and locks them.
 local natives, null = ...
 local globals, base, freeze = _G, natives.base, table.freeze
-local plain_pcall, plain_xpcall = pcall, xpcall
+local plain_pcall, plain_xpcall, set_environment = pcall, xpcall, setfenv
 
 local function keep(library, names)
   local kept = {}

@@ -328,6 +328,14 @@ static TIMES: &[Setting] = &[
     .changes(Always),
     stale_data("replica-serve-stale-data"),
     stale_data("slave-serve-stale-data").second_name_of("replica-serve-stale-data"),
+    Setting::new(
+        "busy-blocks-node",
+        "yes|no",
+        "Past `busy-reply-threshold` all commands get BUSY, PING too, as in Redis",
+        |c| yes_no(c.busy_blocks_node),
+        Text(|c, v| put(&mut c.busy_blocks_node, switch(v))),
+    )
+    .changes(Always),
     busy_threshold("busy-reply-threshold"),
     busy_threshold("lua-time-limit").second_name_of("busy-reply-threshold"),
     Setting::new(

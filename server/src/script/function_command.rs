@@ -1,0 +1,215 @@
+//! FUNCTION and its subcommands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::args::Args;
+use engine::command::glob::matches;
+use engine::command::table::unknown_or_arity;
+use engine::error::{CommandError, CommandResult};
+use engine::rdb::libraries;
+use engine::reply::Reply;
+use engine::system::library::Library;
+use engine::system::{Bytes, Edit};
+
+use super::Scripts;
+use super::source::refusal;
+use super::top_level::{TopLevel, check, split_head};
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::{Answer, Question};
+
+/// The fate of the libraries that are there.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Policy {
+    Append,
+    Replace,
+    Flush,
+}
+
+impl Scripts {
+    /// Returns the edits of the system keyspace. The reply holds only if they are made.
+    pub fn function_command(
+        &mut self,
+        context: &Context,
+        inquiries: &mut Inquiries,
+        name: &str,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Vec<Edit>, CommandError> {
+        self.follow(context);
+        match name {
+            "load" => return self.load(context, args, reply),
+            "restore" => return self.restore(context, args).inspect(|_| reply.ok()),
+            "flush" => return self.flush(context, args).inspect(|_| reply.ok()),
+            "delete" => {
+                check(self.libraries.records.contains_key(args.at(2)), "ERR Library not found")?;
+                reply.ok();
+                return Ok(vec![(args.at(2).into(), None)]);
+            }
+            "list" => self.list(args, reply)?,
+            "dump" => reply.bulk(&libraries::dump(context.system.records())),
+            "kill" => inquiries.ask(Question::KillScripts, Purpose::KillScripts),
+            _ => inquiries.ask(Question::RunningFunction, Purpose::FunctionStats),
+        }
+        Ok(Vec::new())
+    }
+
+    /// FUNCTION STATS names the call that has run longest.
+    pub fn write_stats(&self, reply: &mut Reply<'_>, answers: &[Answer]) {
+        let running = answers.iter().filter_map(|answer| match answer {
+            Answer::Function(running) => Some(running),
+            _ => None,
+        });
+        reply.map(2);
+        reply.bulk(b"running_script");
+        match running.max_by_key(|running| running.duration_ms) {
+            None => reply.null(),
+            Some(running) => {
+                reply.map(3);
+                [b"name", &running.name[..], b"command"].iter().for_each(|word| reply.bulk(word));
+                reply.array(running.command.as_args().len());
+                running.command.as_args().iter_from(0).for_each(|word| reply.bulk(word));
+                reply.bulk(b"duration_ms");
+                reply.integer(running.duration_ms as i64);
+            }
+        }
+        reply.bulk(b"engines");
+        reply.map(1);
+        reply.bulk(b"LUA");
+        reply.map(2);
+        reply.bulk(b"libraries_count");
+        reply.count(self.libraries.records.len());
+        reply.bulk(b"functions_count");
+        reply.count(self.libraries.function_count());
+    }
+
+    fn load(
+        &mut self,
+        context: &Context,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Vec<Edit>, CommandError> {
+        let last = args.len() - 1;
+        if let Some(at) = (2..last).find(|at| !args.is(*at, "replace")) {
+            return Err(refusal("Unknown option given: ", args.at(at)));
+        }
+        let (name, _) = split_head(args.at(last))?;
+        if last == 2 && self.libraries.records.contains_key(&name) {
+            return Err(exists("Library ", &[b"'", &name[..], b"'"].concat()));
+        }
+        reply.bulk(&name);
+        self.plan(context, [args.at(last)], Policy::Replace)
+    }
+
+    fn restore(&mut self, context: &Context, args: Args<'_>) -> Result<Vec<Edit>, CommandError> {
+        let policy = match args.len() {
+            3 => Policy::Append,
+            4 if args.is(3, "append") => Policy::Append,
+            4 if args.is(3, "replace") => Policy::Replace,
+            4 if args.is(3, "flush") => Policy::Flush,
+            4 => {
+                return Err(CommandError::new(
+                    "ERR Wrong restore policy given, value should be either FLUSH, APPEND or \
+                     REPLACE.",
+                ));
+            }
+            _ => return Err(unknown_or_arity(args)),
+        };
+        self.plan(context, libraries::sources(args.at(2))?.iter().map(|source| &source[..]), policy)
+    }
+
+    fn flush(&mut self, context: &Context, args: Args<'_>) -> Result<Vec<Edit>, CommandError> {
+        match args.len() {
+            4.. => Err(unknown_or_arity(args)),
+            3 if !args.is(2, "sync") && !args.is(2, "async") => {
+                Err(CommandError::new("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"))
+            }
+            _ => self.plan(context, [], Policy::Flush),
+        }
+    }
+
+    /// Runs each top level for its declarations, and checks all names.
+    fn plan<'a>(
+        &mut self,
+        context: &Context,
+        sources: impl IntoIterator<Item = &'a [u8]>,
+        policy: Policy,
+    ) -> Result<Vec<Edit>, CommandError> {
+        let mut host = TopLevel::new(context, &mut self.log);
+        let (mut edits, mut declared) = (BTreeMap::<Bytes, Option<Bytes>>::new(), Vec::new());
+        for source in sources {
+            let (name, _) = split_head(source)?;
+            if edits.contains_key(&name)
+                || policy == Policy::Append && self.libraries.records.contains_key(&name)
+            {
+                return Err(exists("Library ", &name));
+            }
+            let sandbox = self.sandbox.get_or_insert_default();
+            let (functions, loaded): (Vec<_>, Vec<_>) =
+                host.run(sandbox, source)?.into_iter().unzip();
+            loaded.into_iter().for_each(|function| sandbox.unload(function));
+            check(!functions.is_empty(), "ERR No functions registered")?;
+            let library = Library { source, functions };
+            edits.insert(name, Some(library.encode().into()));
+            declared.extend(library.functions.into_iter().map(|function| function.name));
+        }
+        for name in self.libraries.records.keys().filter(|_| policy == Policy::Flush) {
+            edits.entry(name.clone()).or_default();
+        }
+        let mut seen = BTreeSet::new();
+        for name in declared {
+            let stays =
+                self.libraries.get(&name).is_some_and(|old| !edits.contains_key(&old.library));
+            if stays || !seen.insert(name.to_ascii_lowercase()) {
+                return Err(exists("Function ", &name));
+            }
+        }
+        Ok(edits.into_iter().collect())
+    }
+
+    fn list(&self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+        let (mut words, mut with_code, mut pattern) = (args.iter_from(2), false, None);
+        while let Some(word) = words.next() {
+            if !with_code && word.eq_ignore_ascii_case(b"withcode") {
+                with_code = true;
+            } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
+                pattern = words.next().map(<[u8]>::to_ascii_lowercase);
+                check(pattern.is_some(), "ERR library name argument was not given")?;
+            } else {
+                return Err(refusal("Unknown argument ", word));
+            }
+        }
+        let fits =
+            |name: &[u8]| pattern.as_ref().is_none_or(|it| matches(it, &name.to_ascii_lowercase()));
+        let listed: Vec<_> = (self.libraries.records.iter().filter(|(name, _)| fits(name)))
+            .filter_map(|(name, record)| Some((name, Library::decode(record)?)))
+            .collect();
+        reply.array(listed.len());
+        listed.iter().for_each(|(name, library)| write_library(reply, name, library, with_code));
+        Ok(())
+    }
+}
+
+fn write_library(reply: &mut Reply<'_>, name: &[u8], library: &Library<'_>, with_code: bool) {
+    reply.map(3 + usize::from(with_code));
+    [b"library_name", name, b"engine", b"LUA", b"functions"]
+        .iter()
+        .for_each(|word| reply.bulk(word));
+    reply.array(library.functions.len());
+    for function in &library.functions {
+        reply.map(3);
+        [b"name", &function.name[..], b"description"].iter().for_each(|word| reply.bulk(word));
+        reply.bulk_or_null(function.description.as_deref());
+        reply.bulk(b"flags");
+        reply.set(function.flag_names().count());
+        function.flag_names().for_each(|name| reply.simple(name));
+    }
+    if with_code {
+        reply.bulk(b"library_code");
+        reply.bulk(library.source);
+    }
+}
+
+fn exists(kind: &str, name: &[u8]) -> CommandError {
+    refusal(kind, &[name, b" already exists"].concat())
+}

@@ -1,0 +1,107 @@
+//! The functions of a core. They follow the system keyspace.
+//!
+//! A library's top level runs on a core at the first call of one of its functions there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use engine::error::CommandError;
+use engine::system::library::Library;
+use engine::system::{Bytes, Records, Section, Table};
+use lua::{Function, Sandbox};
+use smallvec::SmallVec;
+
+use super::cache::Habits;
+use super::top_level::TopLevel;
+use crate::mesh::scripts::Flags;
+
+pub(super) const NOT_FOUND: CommandError = CommandError::new("ERR Function not found");
+
+#[derive(Default)]
+pub struct Libraries {
+    pub(super) records: Table,
+    /// By their names in lower case.
+    functions: BTreeMap<Vec<u8>, Callable>,
+    /// For the sandbox to free.
+    pub(super) retired: Vec<Function>,
+}
+
+pub struct Callable {
+    pub name: Bytes,
+    pub library: Bytes,
+    pub flags: Flags,
+    pub habits: Habits,
+    pub(super) function: Option<Function>,
+}
+
+impl Libraries {
+    pub fn function_count(&self) -> usize {
+        self.functions.len()
+    }
+
+    pub fn get(&self, name: &[u8]) -> Option<&Callable> {
+        self.functions.get(&lower_case(name)[..])
+    }
+
+    pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Callable> {
+        self.functions.get_mut(&lower_case(name)[..])
+    }
+
+    /// Libraries that have not changed keep their state.
+    pub fn follow(&mut self, records: &Records) {
+        let new = records.table(Section::Libraries);
+        if Arc::ptr_eq(new, &self.records) {
+            return;
+        }
+        let old = std::mem::replace(&mut self.records, Arc::clone(new));
+        for declared in only_in(&old, new).flat_map(|(_, library)| library.functions) {
+            let gone = self.functions.remove(&declared.name.to_ascii_lowercase());
+            self.retired.extend(gone.and_then(|callable| callable.function));
+        }
+        for (library, Library { functions, .. }) in only_in(new, &old) {
+            for declared in functions {
+                let mut flags = Flags { has_shebang: true, ..Flags::default() };
+                declared.flag_names().for_each(|name| _ = flags.set(name.as_bytes()));
+                let (name, library) = (declared.name[..].into(), Arc::clone(library));
+                let callable =
+                    Callable { name, library, flags, habits: Habits::default(), function: None };
+                self.functions.insert(declared.name.to_ascii_lowercase(), callable);
+            }
+        }
+    }
+
+    /// Runs the top level of a function's library.
+    #[cold]
+    pub(super) fn open(
+        &mut self,
+        name: &[u8],
+        sandbox: &mut Sandbox,
+        mut host: TopLevel<'_>,
+    ) -> Result<&Callable, CommandError> {
+        let library = Arc::clone(&self.get(name).ok_or(NOT_FOUND)?.library);
+        let record = self.records.get(&library).and_then(|record| Library::decode(record));
+        for (declared, function) in host.run(sandbox, record.ok_or(NOT_FOUND)?.source)? {
+            match self.get_mut(&declared.name) {
+                Some(own) if own.library == library && own.function.is_none() => {
+                    own.function = Some(function)
+                }
+                _ => sandbox.unload(function),
+            }
+        }
+        self.get(name).ok_or(NOT_FOUND)
+    }
+}
+
+fn only_in<'a>(one: &'a Table, other: &Table) -> impl Iterator<Item = (&'a Bytes, Library<'a>)> {
+    let is_shared = |name, record| {
+        other.get::<Bytes>(name).is_some_and(|it| Arc::ptr_eq(it, record) || it == record)
+    };
+    let own = one.iter().filter(move |(name, record)| !is_shared(name, record));
+    own.filter_map(|(name, record)| Some((name, Library::decode(record)?)))
+}
+
+fn lower_case(name: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut name = SmallVec::from_slice(name);
+    name.make_ascii_lowercase();
+    name
+}

@@ -1,0 +1,104 @@
+//! The first line of a library, and the run of its top level. That run cannot pause.
+
+use engine::args::Args;
+use engine::error::{CommandError, CommandResult};
+use engine::reply::Protocol;
+use engine::system::Bytes;
+use lua::{Bytecode, Host, Pace, Registered, Sandbox};
+
+use super::log::Log;
+use super::source::refusal;
+use super::timer::Timer;
+use crate::context::Context;
+use crate::limits::INLINE_BYTES_MAX;
+use crate::resp::inline::split_words;
+
+const TIMEOUT: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
+
+/// The host of the top levels that one command runs. Together they get `script-stall-limit`.
+pub(super) struct TopLevel<'a> {
+    context: &'a Context,
+    log: &'a mut Log,
+    timer: Timer,
+}
+
+impl<'a> TopLevel<'a> {
+    pub fn new(context: &'a Context, log: &'a mut Log) -> TopLevel<'a> {
+        TopLevel { context, log, timer: Timer::new(0) }
+    }
+
+    pub fn run(
+        &mut self,
+        sandbox: &mut Sandbox,
+        source: &[u8],
+    ) -> Result<Registered, CommandError> {
+        let code = Bytecode::compile(split_head(source)?.1)
+            .map_err(|why| refusal("Error compiling function: user_function", &why))?;
+        check(self.pace(false) == Pace::Go, TIMEOUT)?;
+        let ended = sandbox.open_library(&code, self).ok_or(CommandError::new(TIMEOUT))?;
+        ended.map_err(|why| refusal("Error registering functions: ", &why))
+    }
+}
+
+impl Host for TopLevel<'_> {
+    /// A top level has no way to a command.
+    fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Vec<u8>, _: bool) -> Pace {
+        Pace::Stop
+    }
+
+    fn pace(&mut self, _: bool) -> Pace {
+        match self.timer.pace(self.context, false) {
+            Pace::Stop => Pace::Stop,
+            Pace::Go | Pace::Pause => Pace::Go,
+        }
+    }
+
+    /// This and the seed are fixed, so that every core gets the same functions.
+    fn clock_s(&mut self) -> f64 {
+        0.0
+    }
+
+    fn seed(&mut self) -> u32 {
+        0
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        self.log.write(self.context, level, text);
+    }
+}
+
+/// The library's name, and its body from the end of the first line on.
+pub fn split_head(source: &[u8]) -> Result<(Bytes, &[u8]), CommandError> {
+    const INVALID: &str = "ERR Invalid library metadata";
+    let has_mark = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"]
+        .iter()
+        .any(|mark| source.starts_with(mark));
+    check(!has_mark, "ERR Missing library metadata: save the file as UTF-8 without a BOM")?;
+    check(source.starts_with(b"#!"), "ERR Missing library metadata")?;
+    let end = memchr::memchr(b'\n', source).ok_or(CommandError::new(INVALID))?;
+    let (mut bytes, mut ranges, mut name) = (Vec::new(), Vec::new(), None);
+    check(end < INLINE_BYTES_MAX && split_words(&source[..end], &mut bytes, &mut ranges), INVALID)?;
+    let words = Args::new(&bytes, &ranges);
+    for word in words.iter_from(1) {
+        let named = word.split_at_checked(5).filter(|(key, _)| key.eq_ignore_ascii_case(b"name="));
+        let (_, value) = named.ok_or_else(|| refusal("Invalid metadata value given: ", word))?;
+        check(
+            name.replace(value).is_none(),
+            "ERR Invalid metadata value, name argument was given multiple times",
+        )?;
+    }
+    let name = name.ok_or(CommandError::new("ERR Library name was not given"))?;
+    check(
+        !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_'),
+        "ERR Library names can only contain letters, numbers, or underscores(_) and must be at \
+         least one character long",
+    )?;
+    match words.is(0, "#!lua") {
+        true => Ok((name.into(), &source[end..])),
+        false => Err(refusal("Engine '", &[&words.at(0)[2..], b"' not found"].concat())),
+    }
+}
+
+pub(super) fn check(holds: bool, error: &'static str) -> CommandResult {
+    if holds { Ok(()) } else { Err(CommandError::new(error)) }
+}
