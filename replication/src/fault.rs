@@ -121,6 +121,10 @@ pub enum Fault {
     MovedUnnoted,
     /// A write in doubt is answered as if it had not run, so its client repeats it.
     DoubtDenied,
+    /// A lone server becomes a node as soon as its first core is idle.
+    GrowsUndrained,
+    /// A lone server becomes a node before its logs say that all their effects are decided.
+    GrowsUndecided,
     /// A follower applies what is not committed.
     AppliesUncommitted,
     /// Records call the entries before them decided, committed or not.
@@ -288,7 +292,7 @@ impl Fault {
     ];
 
     /// Of nodes with replicas.
-    pub const OF_CLUSTERS: [Fault; 38] = [
+    pub const OF_CLUSTERS: [Fault; 40] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LeaseForEver,
         Fault::AnswersUncommitted,
@@ -325,6 +329,8 @@ impl Fault {
         Fault::AskersUnseen,
         Fault::MovedUnnoted,
         Fault::DoubtDenied,
+        Fault::GrowsUndrained,
+        Fault::GrowsUndecided,
         Fault::AsideUnchecked,
         Fault::NamesForgotten,
     ];

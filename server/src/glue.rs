@@ -12,6 +12,7 @@ use crate::runtime::exchange::carry_out;
 use crate::runtime::file::call::LogBuffer;
 use crate::runtime::file::prepare::PrepareSegment;
 use crate::runtime::file::{Done, Operation, SideOperation, Write};
+use crate::runtime::growth::prepare_growth;
 use crate::runtime::names::look_up;
 use crate::storage::checkpoint_files::{read_piece, verify_checkpoint};
 use crate::storage::orders::{LogDone, StorageOperation};
@@ -58,6 +59,9 @@ impl Drives for Core {
             StorageOperation::Exchange(mut exchange) => Operation::Job(Box::new(move || {
                 carry_out(&mut exchange);
                 Box::new(LogDone::Exchanged(exchange))
+            })),
+            StorageOperation::PrepareGrowth(order) => Operation::Job(Box::new(move || {
+                Box::new(LogDone::GrowthPrepared(Box::new(prepare_growth(&order))))
             })),
             StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
                 let (found, unknown) = look_up(&order.names, &order.own);

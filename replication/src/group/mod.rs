@@ -11,7 +11,7 @@
 //! - [`entry`]: entries, votes, members.
 //! - [`lease`]: until when a leader may answer reads alone. `promise`: why nobody else leads then.
 //! - [`payload`]: what an entry's bytes say, and how it stands in the core's log.
-//! - [`restart`]: what a node's logs have of its groups.
+//! - [`restart`]: what a node's logs have of its groups. `lone`: those that a lone server began.
 //! - `ticks`: what happens as time passes. `handover`: the lead goes to another node.
 //! - `chance`: election timeouts. `changes`: of members. [`roster`]: who they are.
 //! - `admission`: what others may say.
@@ -27,6 +27,7 @@ pub mod entry;
 pub mod fetch;
 mod handover;
 pub mod lease;
+mod lone;
 mod outgoing;
 pub mod payload;
 mod promise;

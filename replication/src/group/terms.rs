@@ -48,6 +48,11 @@ impl TermRuns {
         self.first().map(|_| self.last)
     }
 
+    /// The first entry of a later term.
+    pub fn first_above(&self, term: Term) -> Option<Index> {
+        self.runs.iter().find(|(_, own)| *own > term).map(|(first, _)| *first)
+    }
+
     pub fn get(&self, index: Index) -> Option<Term> {
         if self.last().is_none_or(|last| index > last) {
             return None;

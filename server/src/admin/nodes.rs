@@ -10,16 +10,18 @@ use replication::group::roster::Duty;
 use replication::version::Version;
 
 use super::replication::text_of_range;
+use crate::config::cluster::id_of_token;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::machine::founding::GrowthOrder;
 use crate::mesh::members::MembersOrder;
 use crate::mesh::question::{Answer, Question};
 use crate::metrics::groups::GroupsSeen;
 use crate::replica::Replication;
 use crate::store::Store;
 
-/// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version]]
+/// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …]
 pub(crate) fn nodes_command(
     inquiries: &mut Inquiries,
     connection: &mut Connection,
@@ -28,6 +30,12 @@ pub(crate) fn nodes_command(
     if args.len() == 1 {
         return inquiries.ask(Question::Snapshot, Purpose::Nodes);
     }
+    if args.is(1, "grow") {
+        return match growth_order_of(args) {
+            Ok(order) => inquiries.ask(Question::Grow(Box::new(order)), Purpose::Members),
+            Err(why) => connection.reply(|reply| reply.error(format!("ERR {why}"))),
+        };
+    }
     if let Some(order) = order_of(args) {
         return inquiries.ask(Question::Members(order), Purpose::Members);
     }
@@ -35,7 +43,7 @@ pub(crate) fn nodes_command(
         true => "ERR this node is of a cluster, or alone",
         false => {
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
-             RAISE-VERSION and the version"
+             RAISE-VERSION and the version, or GROW and the token"
         }
     };
     connection.reply(|reply| reply.error(why));
@@ -135,4 +143,26 @@ fn order_of(args: Args<'_>) -> Option<MembersOrder> {
         ("undrain", MembersOrder::Undrain),
     ];
     order.iter().find(|(name, _)| args.is(1, name)).map(|(_, make)| make(NodeId(node)))
+}
+
+/// No error repeats a word: any may be the token.
+fn growth_order_of(args: Args<'_>) -> Result<GrowthOrder, String> {
+    const SYNTAX: &str = "NODES GROW takes the token, then ADVERTISE host and PEER-PORT port";
+    if args.len().is_multiple_of(2) {
+        return Err(SYNTAX.into());
+    }
+    let text = |at| std::str::from_utf8(args.at(at)).map_err(|_| SYNTAX);
+    let mut order = GrowthOrder { token: text(2)?.into(), advertise: None, peer_port: None };
+    id_of_token(&order.token)?;
+    for at in (3..args.len()).step_by(2) {
+        let value = text(at + 1)?;
+        if args.is(at, "advertise") {
+            order.advertise = Some(value.into());
+        } else if args.is(at, "peer-port") {
+            order.peer_port = Some(value.parse().map_err(|_| SYNTAX)?);
+        } else {
+            return Err(SYNTAX.into());
+        }
+    }
+    Ok(order)
 }

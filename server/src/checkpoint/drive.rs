@@ -167,7 +167,7 @@ impl Checkpoints {
         }
         let released = store.release.point(ShardId(round.shard())) >= round.index();
         let members = groups.group.map(Group::members);
-        if released && members != round.group.as_ref().map(|group| &group.members) {
+        if released && round.group.as_ref().is_some_and(|group| members != Some(&group.members)) {
             round.writer.abandon(MEMBERS_CHANGED);
         } else if is_taken(Point::CheckpointGivenUp) {
             round.writer.abandon("the simulation wants it so");

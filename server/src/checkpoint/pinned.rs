@@ -73,9 +73,14 @@ impl Checkpoints {
     fn advance(&mut self, store: &mut Store, shard: u16) {
         let rests = store.shards.get(usize::from(shard)).is_some_and(|held| held.open_index() > 1);
         if rests && store.refuse_entries().is_none() {
-            self.growth.advancing.push(shard);
-            store.touch(shard);
+            self.add_empty_entry(store, shard);
         }
+    }
+
+    /// The shard gets an entry when entries are closed next, even without effects.
+    pub(crate) fn add_empty_entry(&mut self, store: &mut Store, shard: u16) {
+        self.growth.advancing.push(shard);
+        store.touch(shard);
     }
 }
 

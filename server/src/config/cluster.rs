@@ -39,6 +39,8 @@ pub struct Cluster {
     pub lost: Vec<NodeId>,
     /// This node was taken out of it with a copy of its directory: it has no others, nor ever will.
     pub detached: bool,
+    /// This node began it as a lone server.
+    pub grown: bool,
 }
 
 impl Cluster {
@@ -73,7 +75,20 @@ impl Cluster {
         let (founded, lost) = (Version::NEWEST, Vec::new());
         let (told, epoch, detached, keys) = (Vec::new(), 0, false, None);
         let names = Vec::new();
-        Cluster { id, keys, node, nodes, names, told, founders, founded, epoch, lost, detached }
+        Cluster {
+            id,
+            keys,
+            node,
+            nodes,
+            names,
+            told,
+            founders,
+            founded,
+            epoch,
+            lost,
+            detached,
+            grown: false,
+        }
     }
 
     /// Nodes whose names had no address when they were looked up last.
@@ -117,8 +132,8 @@ impl Cluster {
 
     /// For the hash of keys: the same on all nodes, whatever token they have, and known to nobody
     /// who reads neither their files nor what is said between them.
-    pub fn hash_seeds(&self) -> [u64; 4] {
-        let mut rng = Rng::new(self.id as u64 ^ (self.id >> 64) as u64);
+    pub fn hash_seeds(id: u128) -> [u64; 4] {
+        let mut rng = Rng::new(id as u64 ^ (id >> 64) as u64);
         std::array::from_fn(|_| rng.next_u64())
     }
 

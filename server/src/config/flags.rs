@@ -321,6 +321,7 @@ impl Config {
     /// The data directory is that of a node of this cluster, or of none.
     pub fn take_part(&mut self, cluster: Option<Cluster>) -> Result<(), ConfigError> {
         self.set_cluster(cluster);
+        self.fit_to_growth();
         if self.is_member() { check_member(self) } else { Ok(()) }
     }
 

@@ -2,7 +2,7 @@
 //! names.
 //!
 //! - [`flags`]: the command line and the file.
-//! - [`cluster`]: the nodes that this one is one of.
+//! - [`cluster`]: the nodes that this one is one of. `growth`: a lone server becomes the first.
 //! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
 //! - [`settings`]: a row for each setting, of which all else is made.
 //! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod discovery;
 pub mod fixed;
 pub mod flags;
+mod growth;
 pub mod join;
 pub mod log_filter;
 pub mod memory_text;

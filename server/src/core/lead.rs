@@ -217,6 +217,9 @@ impl Core {
         if self.replication.handover.is_idle() {
             return;
         }
+        if self.replication.handover.is_growing() {
+            return super::growth::end_turn(self);
+        }
         let drains = self.replication.handover.holds_commands();
         // Replies of this turn may rest on a lease that is over.
         let is_drained = drains && self.clients.dirty.is_empty() && self.is_drained();
@@ -228,7 +231,7 @@ impl Core {
 
     /// Everything that was executed here is committed, and its replies are out.
     fn is_drained(&self) -> bool {
-        let Core { store, replication, clients, waiting, gatherings, scripts, .. } = self;
+        let Core { store, replication, clients, .. } = self;
         // What is with the kernel is out, be it read or not.
         let waits = |replies: &crate::connection::replies::Replies| {
             replies.awaits_answer_soon() || replies.has_ready() && !replies.is_sending()
@@ -236,13 +239,19 @@ impl Core {
         let settled =
             |shard, replica: &Replica| !replica.is_out && is_settled(store, shard, replica);
         replication.replicas.iter().all(|(shard, replica)| settled(shard, replica))
-            && store.touched.is_empty()
-            && store.gate.is_idle()
-            && gatherings.is_idle()
-            && scripts.long.is_idle()
-            && waiting.forwards.has_run_all()
-            && !waiting.awaits_shards()
+            && !self.has_operations()
             && !clients.connections.iter().any(|connection| waits(&connection.replies))
+    }
+
+    /// Whether an operation has begun here that is not released yet.
+    pub(super) fn has_operations(&self) -> bool {
+        let Core { store, waiting, gatherings, scripts, .. } = self;
+        !store.touched.is_empty()
+            || !store.gate.is_idle()
+            || !gatherings.is_idle()
+            || !scripts.long.is_idle()
+            || !waiting.forwards.has_run_all()
+            || waiting.awaits_shards()
     }
 
     /// Whoever leaves its replies unread does not keep the server from stopping. Looked at a few

@@ -6,9 +6,11 @@
 //! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
 //! - [`system`]: users and libraries. [`seen`]: the view of a simulation.
+//! - `growth`: a lone server becomes a node.
 //!
 //! The flows of commands are in `dispatch`.
 
+mod growth;
 pub mod lead;
 pub mod seen;
 pub mod storage;
@@ -35,9 +37,11 @@ use crate::eviction::Memory;
 use crate::eviction::account::Account;
 use crate::links::Links;
 use crate::links::place::Place;
+use crate::machine::founding::GrowthOrder;
 use crate::machine::host::Host;
 use crate::mesh::lead::FailoverOrder;
 use crate::mesh::members::MembersOrder;
+use crate::mesh::question::Asker;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
@@ -139,6 +143,12 @@ impl Core {
     /// As NODES with a change, without a client.
     pub fn order_members(&mut self, order: MembersOrder) -> Result<NodeId, String> {
         self.replication.obey_members(&self.context, &mut self.store, order)
+    }
+
+    /// As NODES GROW, without a client.
+    pub fn order_growth(&mut self, order: &GrowthOrder) {
+        let asker = Asker { core: self.context.id, ticket: self.context.next_ticket() };
+        self.replication.order_growth(&mut self.context, order, asker);
     }
 
     /// For simulations.

@@ -44,6 +44,11 @@ pub struct HandoverSeen {
 pub struct Inspection<'a>(pub(super) &'a Core);
 
 impl<'a> Inspection<'a> {
+    /// Whether a lone server holds its commands to become a node.
+    pub fn is_growing(&self) -> bool {
+        self.0.replication.handover.is_growing()
+    }
+
     /// The nodes of the cluster, as this core knows them.
     pub fn roster(self) -> &'a Roster {
         self.0.replication.roster()

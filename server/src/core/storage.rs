@@ -187,7 +187,9 @@ impl Core {
             LogDone::LogPiece { order, bytes } => {
                 return replication.on_log_read(context, store, &order, bytes);
             }
-            LogDone::Exchanged(_) => unreachable!("it concerns no log"),
+            LogDone::Exchanged(_) | LogDone::GrowthPrepared(_) => {
+                unreachable!("it concerns no log")
+            }
             LogDone::LookedUp { found, unknown } => {
                 return replication.on_looked_up(context, found, unknown);
             }

@@ -78,6 +78,7 @@ impl Machine for Core {
             Input::Log(LogDone::Exchanged(exchange)) => {
                 on_exchanged(&mut self.context, &mut self.clients, &mut self.waiting, *exchange);
             }
+            Input::Log(LogDone::GrowthPrepared(done)) => super::growth::on_prepared(self, *done),
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }
@@ -183,6 +184,7 @@ impl Core {
                 replication.on_group_messages(context, store, checkpoints, &messages)
             }
             Message::Started => checkpoints.on_core_started(),
+            Message::Growth(step) => super::growth::on_step(self, *step),
             Message::Stand(stand) => replication.on_stand(*stand),
             Message::Word(word) => self.on_word_of_core(*word),
             Message::GroupsHave(have) => replication.on_groups_have(context, *have),
@@ -284,6 +286,7 @@ impl Core {
                     .log
                     .as_ref()
                     .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
+                && !replication.handover.is_growing()
                 && !context.draining;
         let housekeeping = (!idle).then_some(context.next_housekeeping_ns);
         let (pause, checkpoint) = (

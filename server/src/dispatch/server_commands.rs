@@ -307,6 +307,7 @@ impl Core {
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
             Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
             Question::Members(order) => answer_members(context, store, replication, *order),
+            Question::Grow(order) => replication.order_growth(context, order, asker),
             Question::Checkpoint { wait } => {
                 answer_checkpoint(context, store, checkpoints, *wait, asker)
             }

@@ -170,7 +170,7 @@ impl Core {
 
     /// False if whoever is next cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
-        if self.replication.has_left_lead() {
+        if self.replication.has_left_lead() || self.replication.handover.is_growing() {
             return false;
         }
         let mut woken = HashSet::new();

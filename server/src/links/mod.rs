@@ -50,6 +50,7 @@ use replication::version::Version;
 
 use crate::limits::{LINK_HELLOS_MAX, LINK_SILENCE_NS_MAX};
 use crate::machine::acquaintances::Acquaintances;
+use crate::machine::founding::Founding;
 use crate::machine::io::{ConnId, Output};
 use crate::mesh::members::Out;
 use connection::{Connection, Flush, Stage, Table};
@@ -168,6 +169,11 @@ impl Links {
             arrival: None,
             stats: LinkStats::default(),
         }
+    }
+
+    /// A lone server has become a node. It has had no links.
+    pub fn found_cluster(&mut self, founding: &Founding) {
+        (self.place.keys, self.place.founded) = (Some(founding.key.into()), founding.version);
     }
 
     /// Who is no peer and has a number up to this is no more.

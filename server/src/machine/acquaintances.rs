@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use replication::link::hello::DirectoryId;
 use replication::link::start::{KnownStart, Start, Starts};
+
+use super::founding::{Founding, FoundingError};
 
 /// What this node's directory knows, on every core the same. Asked once a connection.
 pub trait Acquaintances: Send + Sync {
@@ -44,6 +46,9 @@ pub trait Acquaintances: Send + Sync {
 
     /// All nodes have the newest token: durably, the one before holds no more.
     fn end_token_before(&self) -> io::Result<()>;
+
+    /// Durably, the directory of a lone server is that of a cluster's only node.
+    fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError>;
 }
 
 /// Starts that nodes came with and that do not count yet: by its first message a node has seen that
@@ -88,6 +93,7 @@ pub struct Remembered {
     met: Arc<Mutex<BTreeMap<u64, Acquaintance>>>,
     outdated: Arc<AtomicBool>,
     announced: Arc<Announced>,
+    founding: Arc<OnceLock<Founding>>,
 }
 
 impl Remembered {
@@ -99,6 +105,7 @@ impl Remembered {
             met: Arc::default(),
             outdated: Arc::default(),
             announced: Arc::default(),
+            founding: Arc::default(),
         }
     }
 
@@ -116,6 +123,11 @@ impl Remembered {
         let met = Arc::new(Mutex::new(self.met().clone()));
         let outdated = Arc::new(AtomicBool::new(self.is_outdated()));
         Remembered { met, outdated, ..self.clone() }
+    }
+
+    /// Set once the lone server of this directory has grown.
+    pub fn founding(&self) -> Option<&Founding> {
+        self.founding.get()
     }
 
     fn met(&self) -> MutexGuard<'_, BTreeMap<u64, Acquaintance>> {
@@ -164,6 +176,11 @@ impl Acquaintances for Remembered {
 
     fn is_outdated(&self) -> bool {
         self.outdated.load(Ordering::Relaxed)
+    }
+
+    fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError> {
+        self.founding.get_or_init(|| *founding);
+        Ok(())
     }
 
     fn end_token_before(&self) -> io::Result<()> {

@@ -97,6 +97,10 @@ pub enum Output<M, L> {
     Keepalive {
         seconds: u32,
     },
+    /// Accept other nodes at these addresses from now on, unless this core does already.
+    ListenToNodes {
+        addresses: Vec<SocketAddr>,
+    },
     /// Connect to another node; [`Input::Connected`] names the attempt.
     Connect {
         attempt: u64,

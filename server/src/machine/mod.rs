@@ -2,10 +2,11 @@
 //!
 //! - [`io`]: inputs and outputs. [`host`]: questions within a turn. [`acquaintances`]: known nodes.
 //! - [`line_rate`]: the bound on log lines that outsiders cause.
-//! - [`exchange`]: commands for another server.
+//! - [`exchange`]: commands for another server. [`founding`]: a lone server becomes a node.
 
 pub mod acquaintances;
 pub mod exchange;
+pub mod founding;
 pub mod host;
 pub mod io;
 pub mod line_rate;

@@ -11,6 +11,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::release::{Report, Transaction};
 
+use super::growth::GrowthStep;
 use super::lead::{Drained, Period, Stand, Word};
 use super::members::{Followed, GroupsHave};
 use super::news::News;
@@ -45,6 +46,8 @@ pub enum Message {
     /// How the sender stands, for the first core; what that one says is next.
     Stand(Box<Stand>),
     Word(Box<Word>),
+    /// A lone server becomes a node.
+    Growth(Box<GrowthStep>),
     /// Whom the sender's groups have, and how far they are with what is planned for them.
     GroupsHave(Box<GroupsHave>),
     Followed(Box<Followed>),

@@ -1,9 +1,10 @@
 //! Messages between the cores of a node, as plain data, and their way out.
 //!
-//! - [`message`]: all of them, with [`question`], [`lead`], [`members`] and [`news`].
+//! - [`message`]: all of them, with [`question`], [`lead`], [`members`], [`growth`] and [`news`].
 //! - [`outbox`]: their order.
 //! - [`kinds`]: the kinds of those that come from other nodes.
 
+pub mod growth;
 pub mod kinds;
 pub mod lead;
 pub mod members;

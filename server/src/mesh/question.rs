@@ -10,6 +10,7 @@ use super::members::MembersOrder;
 use super::scripts::RunningFunction;
 use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
+use crate::machine::founding::GrowthOrder;
 use crate::metrics::events::Event;
 use crate::metrics::histogram::Histogram;
 use crate::metrics::slowlog::SlowEntry;
@@ -36,6 +37,8 @@ pub enum Question {
     Failover(FailoverOrder),
     /// Who is in the cluster is to change; the first core answers.
     Members(MembersOrder),
+    /// NODES GROW; the first core answers.
+    Grow(Box<GrowthOrder>),
     /// CLIENT PAUSE, until this monotonic time.
     Pause {
         until_ns: u64,

@@ -128,9 +128,18 @@ impl Watch {
 impl Replication {
     /// Tells who asks which nodes have what is released now: at the end of the turn, and later.
     pub(crate) fn watch_holders(&mut self, store: &Store, asker: Asker, watching: Watching) {
-        let own = self.replicas.iter();
-        let released = own.map(|(shard, _)| store.released[usize::from(shard)]).collect();
+        let released = self.released_of_groups(store);
         self.holders.add(Watch { asker, watching, released, written: None });
+    }
+
+    /// A lone server has got groups. Its watches named none, so any node would do for them.
+    pub(crate) fn renew_watches(&mut self, store: &Store) {
+        let released = self.released_of_groups(store);
+        self.holders.watches.values_mut().for_each(|watch| watch.released.clone_from(&released));
+    }
+
+    fn released_of_groups(&self, store: &Store) -> Box<[u64]> {
+        self.replicas.iter().map(|(shard, _)| store.released[usize::from(shard)]).collect()
     }
 
     /// Ends the turn for those that wait: what other nodes have confirmed in it is known.

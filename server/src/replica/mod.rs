@@ -30,7 +30,7 @@ use replication::ids::ShardId;
 use crate::links::Links;
 use catchup::CatchUp;
 use holders::Holders;
-use lead::Handover;
+use lead::{Growth, Handover};
 use members::Membership;
 use replicas::Replicas;
 use shard::Replica;
@@ -45,6 +45,7 @@ pub struct Replication {
     pub membership: Membership,
     pub holders: Holders,
     pub system: SystemLeases,
+    pub growth: Growth,
 }
 
 impl Replication {
@@ -57,6 +58,7 @@ impl Replication {
             membership: Membership::default(),
             holders: Holders::default(),
             system: SystemLeases::default(),
+            growth: Growth::default(),
         }
     }
 

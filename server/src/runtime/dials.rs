@@ -51,6 +51,10 @@ impl Dials {
         Dials { own, ..Dials::default() }
     }
 
+    pub fn set_own(&mut self, own: Vec<SocketAddr>) {
+        self.own = own;
+    }
+
     /// Begins to connect.
     pub fn begin(
         &mut self,

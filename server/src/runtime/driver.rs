@@ -391,6 +391,11 @@ impl<M: Drives> Driver<M> {
                 }
                 Output::EndSend { conn } => self.connections.end_send(conn),
                 Output::Keepalive { seconds } => self.listeners.set_keepalive(seconds),
+                Output::ListenToNodes { addresses } => {
+                    self.listeners.listen_to_nodes(&addresses);
+                    self.dials.set_own(addresses);
+                    self.arm_accepts()?;
+                }
                 Output::PauseReceive { conn } => self.connections.pause(&mut self.ring, conn)?,
                 Output::ResumeReceive { conn } => self.connections.resume(&mut self.ring, conn)?,
                 Output::Stop => self.on_stop(),

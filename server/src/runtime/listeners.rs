@@ -4,6 +4,7 @@
 //! JUSTIFICATION: accept answers with a bare descriptor.
 #![allow(unsafe_code)]
 
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 
 use super::error::RuntimeError;
@@ -33,6 +34,27 @@ impl Listeners {
         let list = listeners.into_iter();
         let list = list.map(|(port, fd)| Listener { port, fd, armed: false }).collect();
         Self { core, list, retry_ns: None }
+    }
+
+    /// Opens the port for nodes of a server that had none. Clients are served without it, too.
+    pub fn listen_to_nodes(&mut self, addresses: &[SocketAddr]) {
+        if self.list.iter().any(|listener| listener.port == Port::Peer) {
+            return;
+        }
+        let listen = |address: &SocketAddr| {
+            socket::listen_to_nodes(*address).map(|fd| Listener {
+                port: Port::Peer,
+                fd,
+                armed: false,
+            })
+        };
+        match addresses.iter().map(listen).collect::<Result<Vec<_>, _>>() {
+            Ok(listeners) => self.list.extend(listeners),
+            Err(error) => tracing::error!(
+                core = self.core.0,
+                "cannot listen for nodes on {addresses:?}: {error}. Repeat quoring-ctl grow"
+            ),
+        }
     }
 
     /// Accepts on every listener that does not yet.

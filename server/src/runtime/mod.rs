@@ -25,7 +25,7 @@
 //! - [`log_output`]: log lines, which can be lost.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: which segments a start must find. [`disk`]: blocking reads at start, locks.
-//!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server.
+//!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
 //!
 //! Invariant: an operation owns its buffer until its completion has been collected; a ring is
 //! closed
@@ -45,6 +45,7 @@ mod epoll;
 pub mod error;
 pub mod exchange;
 pub mod file;
+pub mod growth;
 pub mod host;
 pub mod jobs;
 pub mod limits;

@@ -107,6 +107,18 @@ pub fn listen_all(
     Ok((listeners, addresses))
 }
 
+/// Fails if any socket has this address.
+pub fn try_port_for_nodes(address: SocketAddr) -> Result<(), Errno> {
+    bind_one(address, true, Port::Peer, 0).map(drop)
+}
+
+/// One running core's listener, after [`try_port_for_nodes`].
+pub fn listen_to_nodes(address: SocketAddr) -> Result<OwnedFd, Errno> {
+    let fd = bind_one(address, false, Port::Peer, 0)?;
+    net::listen(&fd, LISTEN_BACKLOG)?;
+    Ok(fd)
+}
+
 /// A socket that is to be connected to another node. It comes from one of `own`, the addresses at
 /// which others reach this node, if one may lead there: they know it by that.
 pub fn to_peer(address: SocketAddr, own: &[SocketAddr]) -> Result<OwnedFd, Errno> {

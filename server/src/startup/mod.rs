@@ -29,6 +29,7 @@ use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
 use replication::log::{LogIdentity, Tail};
 
+use crate::config::cluster::Cluster;
 use crate::config::{Config, Durability};
 use crate::core::{Core, CoreStart};
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
@@ -131,7 +132,7 @@ fn open_directory(config: &mut Config, chance: [u64; 4]) -> Result<Opened, Start
     founding::settle_cluster(config, &mut reception)?;
     tracing::info!(address = %reception.address()?, "listens, and loads its data");
     let hearing = reception.hear_meanwhile();
-    let mut prepared = Prepared::from_directory(config, chance)?;
+    let mut prepared = Prepared::from_directory(config)?;
     settle_election_timeout(config, prepared.identity.as_mut(), alone_since)?;
     if let Some(identity) = &mut prepared.identity {
         let incarnation = next_incarnation(&prepared.recovered.tails);
@@ -291,7 +292,7 @@ impl Prepared {
         Prepared { recovered, identity: None }
     }
 
-    fn from_directory(config: &mut Config, chance: [u64; 4]) -> Result<Prepared, StartError> {
+    fn from_directory(config: &mut Config) -> Result<Prepared, StartError> {
         let wanted = config.shards.unwrap_or(config.cores);
         let mut identity = Identity::load_or_create(&config.dir, wanted, config.cluster.as_ref())?;
         identity.check_origin(&config.dir)?;
@@ -323,7 +324,8 @@ impl Prepared {
         }
         space::fit_to_volume(config)?;
         // Nodes of a cluster order keys alike: a SCAN goes on where another one has come to lead.
-        let seeds = config.cluster.as_ref().map_or(chance, |cluster| cluster.hash_seeds());
+        // A lone server may become one of them.
+        let seeds = Cluster::hash_seeds(identity.cluster);
         let (settings, hasher) = (config.engine_settings(), Hasher64::new(seeds));
         let mut recovered = recovery::recover_directory(&config.dir, &identity, &settings, hasher)?;
         let retired = retire_logs(config, &mut recovered);

@@ -75,6 +75,9 @@ pub fn deal_out(
                 if let Some(tail) = tails.get(usize::from(id)) {
                     group.terms = tail.kept.terms_until(ShardId(shard), last, incarnation);
                 }
+                if config.has_grown() {
+                    group.forget_lone();
+                }
                 group.lost = config.cluster.as_ref().map_or(Vec::new(), |of| of.lost.clone());
                 Some((shard, group))
             };

@@ -9,8 +9,9 @@ use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
 use replication::link::start::{KnownStart, Start};
 
-use super::identity::Identity;
+use super::identity::{Identity, random};
 use crate::machine::acquaintances::{Acquaintance, Acquaintances, Announced};
+use crate::machine::founding::{Founding, FoundingError};
 
 pub struct Noted {
     directory: PathBuf,
@@ -88,6 +89,24 @@ impl Acquaintances for Noted {
 
     fn is_outdated(&self) -> bool {
         self.identity().origin.outdated
+    }
+
+    fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError> {
+        let chance = random().map_err(|why| FoundingError::Unchanged(io::Error::other(why)))?;
+        let noted = self.note(|identity| {
+            identity.grown = true;
+            identity.keys = Some(founding.key.into());
+            identity.founded = founding.version;
+            identity.voters = vec![identity.node];
+            identity.addresses = [(identity.node, founding.address)].into();
+            identity.election_timeout_ms = founding.election_timeout_ms;
+            identity.origin.start = Start { count: 1, chance: chance as u32 };
+            identity.origin.starts.begin(identity.origin.start);
+        });
+        noted.map_err(|error| match Identity::load(&self.directory) {
+            Ok(found) if !found.grown => FoundingError::Unchanged(error),
+            _ => FoundingError::InDoubt(error),
+        })
     }
 
     fn end_token_before(&self) -> io::Result<()> {

@@ -138,7 +138,11 @@ impl LoadPlan<'_> {
         let CheckpointIdentity { index: Index(index), term: Term(term), .. } = summary.identity;
         let shard = loader.finish(index);
         let shard = shard.map_err(|error| reader.contents_error(error.to_string()))?;
-        let OfGroup { members, ended } = summary.group;
+        let OfGroup { mut members, ended } = summary.group;
+        if members.voters.is_empty() {
+            // A lone server wrote it, which may have grown since.
+            members = self.first_base().members;
+        }
         Ok((shard, Base { index, term, members, ended }))
     }
 }

@@ -28,7 +28,9 @@ const JOINING_FILE: &str = "joining";
 /// 1 had neither the directory's own identity nor those of others, 2 no addresses, 3 no election
 /// timeout, 4 no version of the cluster, 5 no key. 4 is written still where the version would be 1,
 /// and 5 where the cluster has no key: the program before may then be started again.
-const FORMAT: u32 = 6;
+/// 7 is written only by a node that began as a lone server.
+const FORMAT: u32 = 7;
+const FORMAT_WITHOUT_GROWTH: u32 = 6;
 const FORMAT_WITHOUT_KEY: u32 = 5;
 const FORMAT_WITHOUT_VERSION: u32 = 4;
 
@@ -43,6 +45,8 @@ pub struct Identity {
     pub founded: Version,
     /// The nodes that the cluster began with; none where this one has no peers.
     pub voters: Vec<u64>,
+    /// The node began as a lone server: logs and checkpoints of that time may be there.
+    pub grown: bool,
     /// Of this directory, whatever node it is of; zeros in one of format 1, until its next start.
     pub directory: DirectoryId,
     /// The directories that other nodes had when they were first met.
@@ -95,6 +99,8 @@ struct File {
     shards: usize,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     voters: Vec<u64>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    grown: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     directory: Option<String>,
     /// CRC32C of the others. What lies beside this file says something else with other shards, so
@@ -133,6 +139,9 @@ impl File {
         directory.iter().for_each(|directory| said += &format!(" directory {directory}"));
         met.iter().for_each(|(node, directory)| said += &format!(" met {node} {directory}"));
         addresses.iter().for_each(|(node, address)| said += &format!(" at {node} {address}"));
+        if self.grown {
+            said += " grown";
+        }
         if *epoch > 0 {
             said += &format!(" epoch {epoch} lost {lost:?}");
         }
@@ -283,6 +292,7 @@ impl Identity {
             epoch: self.epoch,
             lost: self.lost.iter().copied().map(NodeId).collect(),
             detached: self.origin.detached,
+            grown: self.grown,
             ..Cluster::of(self.cluster, NodeId(self.node), nodes)
         })
     }
@@ -291,8 +301,8 @@ impl Identity {
     pub fn warn_of_flags(&self, config: &Config) {
         if config.join.is_some() && !self.is_member() {
             tracing::warn!(
-                "--join is not obeyed: the data directory is that of a server of its own. A node \
-                 of a cluster begins with an empty one"
+                "--join is not obeyed: the data directory is that of a server of its own. A \
+                 machine joins with an empty one. To let others join this server: quoring-ctl grow"
             );
         }
         if !self.is_grouped() || self.origin.detached {
@@ -422,6 +432,7 @@ impl Identity {
             shards,
             founded,
             voters,
+            grown: file.grown,
             directory,
             met,
             addresses,
@@ -436,7 +447,8 @@ impl Identity {
     pub fn create(&self, directory: &Path) -> std::io::Result<()> {
         let version = Some(self.founded.0).filter(|version| *version > 1);
         let format = match (self.keys, version) {
-            (Some(_), _) => FORMAT,
+            _ if self.grown => FORMAT,
+            (Some(_), _) => FORMAT_WITHOUT_GROWTH,
             (None, Some(_)) => FORMAT_WITHOUT_KEY,
             (None, None) => FORMAT_WITHOUT_VERSION,
         };
@@ -453,6 +465,7 @@ impl Identity {
             node: self.node,
             shards: self.shards,
             voters: self.voters.clone(),
+            grown: self.grown,
             directory: (self.directory != DirectoryId::default()).then(|| hex(self.directory)),
             check: None,
             epoch: self.epoch,

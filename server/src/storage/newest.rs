@@ -12,6 +12,7 @@ use replication::log::segment::file_name;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
+use super::identity::Identity;
 use crate::runtime::newest::{NewestFiles, may_lack};
 
 /// Which segment of each core's log was made last, as of a start.
@@ -38,6 +39,11 @@ impl Newest {
         let ends = ends.map(|ends| ends.into_iter().map(end).collect());
         let reached = reached.into_iter().map(|(core, record)| (core, Lsn(record))).collect();
         Ok(Newest { incarnation, segments, ends, reached, mixed })
+    }
+
+    /// A server that has grown since its last start may have been sent checkpoints.
+    pub fn for_node(self, identity: &Identity) -> Newest {
+        Newest { ends: self.ends.filter(|_| !identity.grown), ..self }
     }
 
     /// Refuses a backup that was copied over the directory that it was made of: its shards would be

@@ -15,6 +15,7 @@ use replication::version::Versions;
 
 use super::identity::Identity;
 use crate::machine::exchange::Exchange;
+use crate::machine::founding::{Preparation, Prepared};
 use crate::machine::io::OsError;
 
 #[derive(Debug)]
@@ -34,6 +35,7 @@ pub enum StorageOperation {
     LookUp(Box<LookUpOrder>),
     /// Talk to the target of a MIGRATE.
     Exchange(Box<Exchange>),
+    PrepareGrowth(Box<Preparation>),
 }
 
 /// How a log operation ended.
@@ -73,6 +75,7 @@ pub enum LogDone {
         bytes: Result<Vec<u8>, String>,
     },
     Exchanged(Box<Exchange>),
+    GrowthPrepared(Box<Result<Prepared, String>>),
     /// Names were looked up: where they lead, and those that have no address.
     LookedUp {
         found: Vec<SocketAddr>,

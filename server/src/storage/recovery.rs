@@ -45,7 +45,7 @@ pub fn recover_directory(
         remove_leftovers(directory)?;
     }
     await_writes(&directories)?;
-    let (replayed, tails) = read_whole(directory, &directories, &bases, || {
+    let (replayed, tails) = read_whole(directory, identity, &directories, &bases, || {
         read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
             let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
             apply_by_threads(&mut shards, settings, threads_max, |take_effect| {
@@ -74,7 +74,7 @@ pub fn check_transactions(
 ) -> Result<Replayed, StartError> {
     let directories = core_directories(directory)?;
     let read = || check_what_is_there(&directories, identity, bases);
-    Ok(read_whole(directory, &directories, bases, read)?.0)
+    Ok(read_whole(directory, identity, &directories, bases, read)?.0)
 }
 
 /// The same, whatever may be missing at the logs' ends.
@@ -94,11 +94,12 @@ pub fn check_what_is_there(
 /// newest segments. Where a transaction lacks what was there, that is the reason.
 fn read_whole(
     directory: &Path,
+    identity: &Identity,
     cores: &[PathBuf],
     bases: &Bases,
     read: impl FnOnce() -> Result<(Replayed, Vec<Tail>), StartError>,
 ) -> Result<(Replayed, Vec<Tail>), StartError> {
-    let newest = Newest::load(directory)?;
+    let newest = Newest::load(directory)?.for_node(identity);
     newest.check_unmixed(directory)?;
     check_logs_there(directory, cores)?;
     match read() {

@@ -100,7 +100,7 @@ struct Damaged<'a> {
 impl Damaged<'_> {
     fn repair(&self, accepts_loss: bool) -> Result<Repaired, RepairError> {
         let Damaged { directory, identity, cores, .. } = self;
-        let newest = Newest::load(directory)?;
+        let newest = Newest::load(directory)?.for_node(identity);
         let of_another_time = self.find_of_another_time(&newest)?;
         let bases = self.bases_without(&of_another_time)?;
         let is_member = identity.is_member();

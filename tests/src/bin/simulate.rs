@@ -39,6 +39,9 @@ struct Options {
     /// Programs of a cluster's nodes change, and its version; the seed decides if left out.
     #[arg(long)]
     upgrades: bool,
+    /// A cluster begins as a lone server; the seed decides if left out.
+    #[arg(long, conflicts_with = "upgrades")]
+    grows: bool,
     /// The one kind of troubles of a cluster, by its name in the code; all kinds if left out.
     #[arg(long, value_parser = trouble_named)]
     only: Option<Trouble>,
@@ -112,7 +115,7 @@ fn main() -> Result<ExitCode> {
                     election_timeout_ms: options.election_timeout_ms.unwrap_or(drawn_ms),
                     retimed: retimed && options.election_timeout_ms.is_none(),
                     buggify: options.buggify.unwrap_or_else(|| Plan::buggifies(seed)),
-                    upgrades: options.upgrades || Plan::upgrades_of(seed),
+                    upgrades: options.upgrades || !options.grows && Plan::upgrades_of(seed),
                     waits: Plan::waits_of(seed),
                     ending_keys: Plan::ending_keys_of(seed),
                     tells: Plan::tells_of(seed),
@@ -123,28 +126,14 @@ fn main() -> Result<ExitCode> {
                     proves: Plan::proves_of(seed),
                     redirects: Plan::redirects_of(seed),
                     named: Plan::named_of(seed),
+                    grows: options.grows || nodes > 2 && !options.upgrades && Plan::grows_of(seed),
                     transactions_percent: Plan::transactions_of(seed),
                     forgetful: options.forgetful,
                 }
             },
             cluster_sim::world::run,
             cluster_sim::outcome::Outcome::add,
-            |plan| {
-                let only = plan.only.map(|only| format!(" --only {only:?}")).unwrap_or_default();
-                let (nodes, shards, cores) = (plan.nodes, plan.shards, plan.cores);
-                let own = (plan.election_timeout_ms, plan.retimed);
-                let timeout = match own == Plan::timeouts_of(plan.seed) {
-                    true => String::new(),
-                    false => format!(" --election-timeout-ms {}", plan.election_timeout_ms),
-                };
-                let rare = plan.buggify;
-                let upgrades = if plan.upgrades { " --upgrades" } else { "" };
-                let forgetful = if plan.forgetful { " --forgetful" } else { "" };
-                format!(
-                    "--nodes {nodes} --shards {shards} --cores {cores} --buggify \
-                     {rare}{only}{timeout}{upgrades}{forgetful}"
-                )
-            },
+            flags_of_cluster,
         )?,
         None => go(
             &options,
@@ -168,6 +157,25 @@ fn main() -> Result<ExitCode> {
             |plan| format!("--crashes {} --buggify {}", plan.crashes, plan.buggify),
         )?,
     })
+}
+
+/// The flags that repeat a plan.
+fn flags_of_cluster(plan: &Plan) -> String {
+    let only = plan.only.map(|only| format!(" --only {only:?}")).unwrap_or_default();
+    let (nodes, shards, cores) = (plan.nodes, plan.shards, plan.cores);
+    let own = (plan.election_timeout_ms, plan.retimed);
+    let timeout = match own == Plan::timeouts_of(plan.seed) {
+        true => String::new(),
+        false => format!(" --election-timeout-ms {}", plan.election_timeout_ms),
+    };
+    let rare = plan.buggify;
+    let upgrades = if plan.upgrades { " --upgrades" } else { "" };
+    let grows = if plan.grows { " --grows" } else { "" };
+    let forgetful = if plan.forgetful { " --forgetful" } else { "" };
+    format!(
+        "--nodes {nodes} --shards {shards} --cores {cores} --buggify \
+         {rare}{only}{timeout}{upgrades}{forgetful}{grows}"
+    )
 }
 
 /// One simulator's seeds. `flags` says what a plan has beyond what all have.

@@ -28,7 +28,7 @@ const ANSWER_OF_MOVED_NS_MAX: u64 = 5_000_000_000;
 
 impl World {
     pub fn live(&mut self) -> Result<(), String> {
-        while self.left > 0 && self.now_ns < FAULTS_NS_MAX {
+        while (self.left > 0 || self.is_growing) && self.now_ns < FAULTS_NS_MAX {
             self.step()?;
         }
         self.left = 0;
@@ -104,7 +104,7 @@ impl World {
         self.run_until(SETTLE_NS_MAX, "equal replicas in the end", World::are_equal)
     }
 
-    fn wake_clients(&mut self) {
+    pub fn wake_clients(&mut self) {
         for client in 0..self.clients.len() {
             self.after(1, Event::Step { client });
         }

@@ -46,7 +46,9 @@ impl World {
         let machine = if self.rng.below(2) == 0 { leader } else { any };
         let kinds = &self.mood.kinds;
         let drawn = self.rng.below(kinds.len().max(1) as u64) as usize;
-        let Some(kind) = kinds.get(drawn).copied() else { return Ok(()) };
+        let Some(kind) = kinds.get(drawn).copied().filter(|kind| self.bears(*kind)) else {
+            return Ok(());
+        };
         self.history.note(self.now_ns, || format!("trouble at node {}: {kind:?}", machine + 1));
         let place = Trouble::ALL.iter().position(|known| *known == kind);
         place.into_iter().for_each(|place| self.outcome.troubles[place] += 1);

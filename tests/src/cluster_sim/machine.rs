@@ -378,6 +378,14 @@ impl Machine {
         }
     }
 
+    /// Later starts of a lone server go by what its directory says. Returns whether that is news.
+    pub fn note_growth(&mut self) -> bool {
+        let founding = self.known.founding().filter(|_| self.config.cluster.is_none());
+        let Some(founding) = founding else { return false };
+        self.config.cluster = Some(Cluster::grown(0x51, NodeId(1), founding));
+        true
+    }
+
     pub fn directory(&self) -> DirectoryId {
         self.known.own()
     }

@@ -142,6 +142,7 @@ impl World {
         let full = members.len() >= NODES_MAX;
         let settled = (self.joining.is_none() || full)
             && self.to_replace == 0
+            && !self.is_growing
             && goal.learners.is_empty()
             && self.are_there(&goal.roster)
             && goal.roster.nodes.iter().all(|known| known.duty != Duty::Leaving);

@@ -9,7 +9,7 @@
 //!   goes wrong, [`rot`]: on disks, [`spoiling`]: with checkpoints, [`clocks`]: with the time;
 //!   [`ending`]: the faults cease, and the verdict.
 //! - [`timeouts`]: the election timeout changes. [`members`]: machines join and are taken out.
-//!   [`upgrades`]: programs change, and the cluster's version.
+//!   [`upgrades`]: programs change, and the cluster's version. [`lone`]: a lone server grows.
 //! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
@@ -29,6 +29,7 @@ pub mod graph;
 pub mod growth;
 pub mod history;
 pub mod holders;
+pub mod lone;
 pub mod machine;
 pub mod members;
 pub mod network;

@@ -183,6 +183,7 @@ impl World {
             self.deafen(machine);
         }
         self.look_at(machine)?;
+        self.look_at_growth(machine)?;
         if stopped {
             self.history.note(self.now_ns, || format!("node {} has stopped", machine + 1));
             self.outcome.stops += 1;
@@ -299,6 +300,9 @@ impl World {
         let State::Up(node) = &own.state else { return Ok(()) };
         let core = node.core(own.home_of(shard));
         let Some(seen) = core.see().replica(shard) else {
+            if self.plan.grows && self.outcome.joined == 0 {
+                return Ok(());
+            }
             return Err("a node of a cluster without a replica".into());
         };
         self.outcome.terms = self.outcome.terms.max(seen.term.0);

@@ -49,6 +49,8 @@ pub struct Plan {
     pub redirects: bool,
     /// Nodes have names, and may all get other addresses at once.
     pub named: bool,
+    /// The first machine begins as a lone server and grows. The others join it.
+    pub grows: bool,
 }
 
 impl Plan {
@@ -107,6 +109,11 @@ impl Plan {
     /// How many of a seed's operations are of several keys: as above.
     pub fn transactions_of(seed: u64) -> u64 {
         [0, 25, 50, 75][Rng::new(seed ^ 0x0007_EA25_AC71_0A50).below(4) as usize]
+    }
+
+    /// Whether a seed begins with a lone server: as above. Older programs cannot grow.
+    pub fn grows_of(seed: u64) -> bool {
+        Rng::new(seed ^ 0x0000_6120_3713).below(5) == 0 && !Plan::upgrades_of(seed)
     }
 
     /// Whether a seed has upgrades: as above.

@@ -53,6 +53,8 @@ planted! {
     witness_forgotten WitnessForgotten 1581
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 32
+    grows_undrained GrowsUndrained 0
+    grows_undecided GrowsUndecided 0
     aside_unchecked AsideUnchecked 224
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 0
@@ -92,6 +94,7 @@ pub fn plan(seed: u64) -> Plan {
         proves: false,
         redirects: false,
         named: false,
+        grows: false,
     }
 }
 
@@ -183,6 +186,10 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         }
         Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore => {
             Plan { rights: true, only: Some(Trouble::Partition), shards: 1, cores: 2, ..killed }
+        }
+        Fault::GrowsUndrained | Fault::GrowsUndecided => {
+            let quiet = Plan { only: Some(Trouble::PartitionsEnd), forgetful: false, ..killed };
+            Plan { grows: true, shards: 3, cores: 3, transactions_percent: 100, ..quiet }
         }
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },

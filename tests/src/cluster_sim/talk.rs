@@ -233,7 +233,9 @@ impl World {
         own.wire = Some(wire);
         own.connection = self.last_connection;
         own.ended = false;
-        own.reader = !own.scripted && self.rng.below(4) == 0;
+        // A lone server has no READONLY.
+        let has_followers = !self.is_growing || self.outcome.joined > 0;
+        own.reader = !own.scripted && self.rng.below(4) == 0 && has_followers;
         own.reads_left = 1 + self.rng.below(READS_MAX);
         own.writes_percent = [4, 50, 50][self.rng.below(3) as usize];
         if own.reader {

@@ -97,6 +97,8 @@ pub enum Event {
     Restore {
         machine: usize,
     },
+    /// The next step from a lone server to a cluster.
+    Grow,
     /// The machine that joins asks again.
     Admit,
     /// A machine whose disk is damaged is to be taken out.
@@ -137,6 +139,8 @@ pub struct World {
     pub transactions: Transactions,
     /// A machine that has no number yet.
     pub joining: Option<usize>,
+    /// The cluster began as a lone server, and has not had all its voters yet.
+    pub is_growing: bool,
     /// Machines whose start was refused for damage, and that an operator has yet to take out.
     pub to_replace: usize,
     /// Logs keep everything.
@@ -179,7 +183,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
 impl World {
     pub fn new(plan: Plan) -> Result<World, String> {
         let mut rng = Rng::new(plan.seed);
-        let count = plan.nodes as usize;
+        let count = if plan.grows { 1 } else { plan.nodes as usize };
         // In the others a node that was away may need what the logs have no more.
         let roomy = rng.below(3) > 0;
         let hosts = Hosts::default();
@@ -207,6 +211,7 @@ impl World {
             upgrades: Upgrades::new(&plan),
             transactions: Transactions::new(plan.seed, plan.transactions_percent),
             joining: None,
+            is_growing: plan.grows,
             to_replace: 0,
             roomy,
             calm: false,
@@ -222,28 +227,38 @@ impl World {
             outcome: Outcome::default(),
             rare_ways: Vec::new(),
         };
+        world.begin()?;
+        Ok(world)
+    }
+
+    /// Starts machines and clients, and schedules the first troubles.
+    fn begin(&mut self) -> Result<(), String> {
+        let (plan, count) = (self.plan, self.machines.len());
+        if plan.grows {
+            self.begin_alone();
+        }
         if plan.rights {
-            world.add_actors();
+            self.add_actors();
         }
         if plan.caches {
-            world.add_caches();
+            self.add_caches();
         }
         if plan.upgrades {
-            world.begin_upgrades();
+            self.begin_upgrades();
         }
         for machine in 0..count {
-            world.boot(machine)?;
+            self.boot(machine)?;
         }
-        for client in 0..world.clients.len() {
-            world.clients[client].machine = client % count;
-            world.after(1_000_000, Event::Step { client });
+        for client in 0..self.clients.len() {
+            self.clients[client].machine = client % count;
+            self.after(1_000_000, Event::Step { client });
         }
-        let delay_ns = world.rng.below(1_000_000_000);
-        world.after(delay_ns, Event::Trouble);
+        let delay_ns = self.rng.below(1_000_000_000);
+        self.after(delay_ns, Event::Trouble);
         if plan.retimed {
-            world.retime_later();
+            self.retime_later();
         }
-        Ok(world)
+        Ok(())
     }
 
     pub fn after(&mut self, delay_ns: u64, event: Event) {
@@ -295,6 +310,7 @@ impl World {
             }
             Event::Restore { machine } => self.restore(machine),
             Event::PutBack { machine } => self.put_back_copy(machine),
+            Event::Grow => self.grow(),
             Event::Admit => self.on_admit()?,
             Event::Replace { machine } => self.replace(machine),
             Event::Trouble => self.trouble()?,

@@ -13,6 +13,7 @@ use replication::log::record::HEADER_BYTES;
 use replication::log::segment::SegmentHeader;
 use replication::log::walk::walk_segment;
 use replication::log::{BlockBuffer, LogOperation, SegmentSource};
+use server::machine::founding::Preparation;
 use server::storage::newest::Newest;
 use server::storage::orders::{
     LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation, VerifyOrder,
@@ -84,6 +85,7 @@ pub enum UnderWay {
     ReadLog(Box<LogPieceOrder>),
     /// Names are looked up: no matter of the disk, but of a thread that waits as well.
     LookUp(Box<LookUpOrder>),
+    PrepareGrowth(Box<Preparation>),
 }
 
 #[derive(Default)]
@@ -214,6 +216,7 @@ impl Disk {
             StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),
+            StorageOperation::PrepareGrowth(order) => UnderWay::PrepareGrowth(order),
         };
         self.under_way.insert((core, self.last_operation), under_way);
         self.last_operation
@@ -243,6 +246,7 @@ impl Disk {
             | UnderWay::ReadPiece(_)
             | UnderWay::Verify(_)
             | UnderWay::ReadLog(_)
+            | UnderWay::PrepareGrowth(_)
             | UnderWay::LookUp(_) => {}
         }
         ended
@@ -458,6 +462,7 @@ impl Disk {
                 | UnderWay::ReadPiece(_)
                 | UnderWay::Verify(_)
                 | UnderWay::ReadLog(_)
+                | UnderWay::PrepareGrowth(_)
                 | UnderWay::LookUp(_) => {}
                 UnderWay::Checkpoint(operation) => {
                     if damage != Damage::Lost {

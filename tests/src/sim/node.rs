@@ -13,6 +13,7 @@ use engine::keyspace::{Shard, Shards};
 use engine::rng::Rng;
 use replication::ids::{Incarnation, ShardId};
 use replication::link::hello::DirectoryId;
+use replication::link::proof::Key;
 use replication::log::recovery::read_chain;
 use replication::log::{LogIdentity, Tail, recover};
 use replication::release::resolve::Placed;
@@ -20,6 +21,7 @@ use server::config::Config;
 use server::config::cluster::Cluster;
 use server::core::Core;
 use server::machine::acquaintances::{Acquaintances, Remembered};
+use server::machine::founding::{GrowthOrder, Prepared};
 use server::machine::host::Host;
 use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use server::mesh::lead::FailoverOrder;
@@ -118,6 +120,7 @@ pub enum Waiting {
     Failover,
     /// What an operator asks the primary for.
     Members(MembersOrder),
+    Grow(GrowthOrder),
 }
 
 /// What a turn asks of the world.
@@ -340,6 +343,8 @@ impl Node {
             Output::Log(operation) => Some(Effect::Disk(self.disk.start(core, operation))),
             // Its clients are never silent for so long.
             Output::Keepalive { .. } => None,
+            // Nobody connects to a node before it has welcomed them.
+            Output::ListenToNodes { .. } => None,
             Output::Fail(message) => Some(Effect::Fail(message)),
             Output::Stop => {
                 self.seats[usize::from(core)].stopped = true;
@@ -357,7 +362,8 @@ pub fn identity_of(config: &Config) -> Identity {
             let LogIdentity { cluster, node, .. } = IDENTITY;
             Identity { cluster, node, shards, ..Identity::default() }
         }
-        Some(Cluster { id, node, nodes, founders, founded, epoch, lost, .. }) => Identity {
+        Some(Cluster { id, node, nodes, founders, founded, epoch, lost, grown, .. }) => Identity {
+            grown: *grown,
             cluster: *id,
             node: node.0,
             shards,
@@ -392,7 +398,7 @@ pub fn recover_disk(
         tails.push(tail);
         logs.push(entries);
     }
-    let newest = disk.newest();
+    let newest = disk.newest().for_node(&identity);
     newest.check(&tails)?;
     newest.check_checkpoints(&tails, &bases.indexes())?;
     let covered: Vec<_> = files.iter().map(Files::newest).collect();
@@ -459,6 +465,12 @@ fn log_done(
 ) -> LogDone {
     match ended {
         UnderWay::LookUp(order) => hosts.look_up(&order),
+        UnderWay::PrepareGrowth(preparation) => {
+            let ip = preparation.order.advertise.and_then(|ip| ip.parse().ok());
+            let address =
+                ip.zip(preparation.listen).map(|(ip, (_, port))| SocketAddr::new(ip, port));
+            LogDone::GrowthPrepared(Box::new(Ok(Prepared { key: Key([7; 32]), address })))
+        }
         UnderWay::Write { id, buffer, .. } => LogDone::Written { id, buffer, result },
         UnderWay::Prepare { number, .. } => LogDone::SegmentReady { number, result },
         UnderWay::Remove { number } => LogDone::SegmentRemoved { number, result },
@@ -514,6 +526,7 @@ fn deliver(core: &mut Core, input: Waiting) {
         Waiting::SentPart(conn) => Input::SentPart { conn: *conn },
         Waiting::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
         Waiting::Shutdown => Input::Shutdown,
+        Waiting::Grow(order) => return core.order_growth(order),
         Waiting::Sent(..) | Waiting::Log(_) | Waiting::Failover | Waiting::Members(_) => {
             return core.on_input(match input {
                 Waiting::Sent(conn, buffer) => Input::Sent { conn, buffer },

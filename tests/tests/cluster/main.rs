@@ -6,6 +6,7 @@ mod copies;
 mod discovery;
 mod exports;
 mod failover;
+mod growth;
 mod handover;
 mod members;
 mod moves;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use tools::ctl::{export, import, log, nodes, status, token, verify};
+use tools::ctl::{export, grow, import, log, nodes, status, token, verify};
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]
@@ -56,6 +56,13 @@ enum Action {
     Ready(At),
     /// Form a cluster of the machines that wait for one (--join); say it to one of them
     Init(At),
+    /// Make a running lone server the first node of a cluster, which machines with --join enter
+    Grow {
+        #[command(flatten)]
+        options: grow::Options,
+        #[command(flatten)]
+        at: At,
+    },
     /// Say who is in the cluster
     Nodes(At),
     /// Say how a node comes into the cluster: its machine adds itself
@@ -181,6 +188,9 @@ fn main() -> ExitCode {
         }
         Action::Ready(at) => at.server().and_then(|server| status::ready(&server, &mut out)),
         Action::Init(at) => at.server().and_then(|server| nodes::init(&server, &mut out)),
+        Action::Grow { options, at } => {
+            at.server().and_then(|server| grow::grow(&options, &server, &mut out))
+        }
         Action::Nodes(at) => tell(at, &["NODES"], &mut out),
         Action::AddNode => nodes::say_how_to_add(&mut out),
         Action::RemoveNode { node, at } => {

@@ -3,6 +3,7 @@
 //! - [`log`]: prints what lies in segments. [`verify`]: says whether a directory is sound.
 //! - [`effects`]: effects as a person reads them.
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
+//! - [`grow`]: a lone server becomes a cluster.
 //! - [`import`]: an RDB file into a running server. [`export`]: the way back.
 //! - [`owner`]: root writes as the user whose directory it is.
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
@@ -10,6 +11,7 @@
 pub mod cluster;
 pub mod effects;
 pub mod export;
+pub mod grow;
 pub mod import;
 pub mod log;
 pub mod nodes;

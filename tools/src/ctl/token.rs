@@ -30,7 +30,7 @@ pub fn replace(
              nodes run this program already, say --yes-all-nodes-run-this-program"
         );
     }
-    let token = read_token(file)?;
+    let token = read_token(file, "--file")?;
     write_as_owner_of(directory)?;
     let identity =
         replace_token(directory, &token).map_err(|error| anyhow::anyhow!("{shown}: {error}"))?;
@@ -44,7 +44,8 @@ pub fn replace(
     Ok(true)
 }
 
-fn read_token(file: Option<&Path>) -> Result<String> {
+/// `flag` names the file on the command line.
+pub(super) fn read_token(file: Option<&Path>, flag: &str) -> Result<String> {
     let mut text = String::new();
     match file {
         Some(path) => {
@@ -52,7 +53,7 @@ fn read_token(file: Option<&Path>) -> Result<String> {
             file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text)
         }
         None if std::io::stdin().is_terminal() => bail!(
-            "say the new token in a file, by --file FILE or by standard input. To draw one: \
+            "say the new token in a file, by {flag} FILE or by standard input. To draw one: \
              openssl rand -hex 16 > FILE"
         ),
         None => std::io::stdin().take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text),

@@ -318,8 +318,9 @@ commands! {
         arity: -1, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
         run: Server(Failover), place: Node,
     }
-    "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int]:change" {
-        summary: "Shows the nodes of the cluster, takes one out, drains one, raises the version.",
+    "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int \
+        | GROW (token [ADVERTISE host] [PEER-PORT port:int]):growth]:change" {
+        summary: "Shows or changes the nodes of the cluster, or makes a lone server the first.",
         group: "server", since: "7.2.4", cost: "",
         arity: -1, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
         run: Server(Nodes), place: Read, tips: ["nondeterministic_output"],

@@ -168,7 +168,7 @@ impl Replication {
         let now_ns = context.now.mono_ns;
 
         match self.handover.stage {
-            Stage::Idle => {}
+            Stage::Idle | Stage::Growing => {}
             Stage::Approaching { until_ns } => match self.closest_follower(context) {
                 Some(lag) if lag <= HANDOVER_CLOSE_ENTRIES => {
                     self.handover.drained.clear();

@@ -4,9 +4,11 @@
 //! - [`standing`]: a replica leads, serves, follows, or reads its memory again; [`aside`] spares
 //!   that.
 //! - [`serving`]: the service for clients. [`handover`]: a planned failover. [`stopping`].
+//! - [`growth`]: a lone server becomes the leader of a cluster of one.
 
 pub mod aside;
 pub mod coordinator;
+pub mod growth;
 pub mod handover;
 pub mod primary;
 pub mod serving;
@@ -16,7 +18,10 @@ pub mod stopping;
 use replication::group::NodeId;
 use replication::ids::Index;
 
+use crate::machine::founding::Founding;
+use crate::mesh::growth::IdleReport;
 use crate::mesh::lead::{Drained, Period, Stand};
+use crate::mesh::question::Asker;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Serving {
@@ -80,6 +85,8 @@ enum Stage {
     Approaching { until_ns: u64 },
     /// Clients' commands wait; the first core looks at the time.
     Draining { until_ns: u64 },
+    /// The same on a lone server, which hands over to groups of its own.
+    Growing,
     /// A node was told to stand for election.
     Transferring { to: NodeId, until_ns: u64 },
     /// It did not come about: this node stands for election.
@@ -120,7 +127,12 @@ impl Handover {
     /// Commands wait: not for want of a lease, but so that nothing new is under way.
     #[inline]
     pub fn holds_commands(&self) -> bool {
-        matches!(self.stage, Stage::Draining { .. })
+        matches!(self.stage, Stage::Draining { .. } | Stage::Growing)
+    }
+
+    #[inline]
+    pub fn is_growing(&self) -> bool {
+        matches!(self.stage, Stage::Growing)
     }
 
     /// Nothing that was executed on this core is in doubt.
@@ -136,7 +148,7 @@ impl Handover {
     /// `master_failover_state` of INFO.
     pub fn state(&self) -> &'static str {
         match self.stage {
-            Stage::Idle | Stage::Lingering { .. } => "no-failover",
+            Stage::Idle | Stage::Growing | Stage::Lingering { .. } => "no-failover",
             Stage::Approaching { .. } | Stage::Draining { .. } => "waiting-for-sync",
             Stage::Transferring { .. } | Stage::TakingBack { .. } => "failover-in-progress",
         }
@@ -183,4 +195,20 @@ pub struct Stopping {
     pub(crate) all_quiet: bool,
     /// Since when this core answers what it has and takes no more.
     pub(crate) since_ns: u64,
+}
+
+/// The way of one core from a lone server to a node.
+#[derive(Default)]
+pub struct Growth {
+    /// On the first core: the client of NODES GROW, and what is to be stored.
+    pub(crate) asker: Option<Asker>,
+    founding: Option<Founding>,
+    /// Of this core's next report.
+    attempt: u32,
+    round: u32,
+    was_busy: bool,
+    /// Of all cores. One may come before the first core's word to hold.
+    reports: Vec<IdleReport>,
+    /// The entries of all own shards, counted behind the empty ones.
+    ended_at: Option<u64>,
 }

@@ -74,7 +74,7 @@ impl Replication {
     /// Whether commands wait for the groups, or for a hand-over.
     #[inline]
     pub(crate) fn holds_commands(&self) -> bool {
-        self.replicas.is_grouped() && (self.waits_for_group() || self.handover.holds_commands())
+        self.replicas.is_grouped() && self.waits_for_group() || self.handover.holds_commands()
     }
 
     /// Whether replies must stay: what they tell was true while the lease held, and that is known

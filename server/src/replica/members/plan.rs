@@ -172,8 +172,9 @@ impl Replication {
             }
             Some(_) => {}
             None => {
-                let ready = members.learners.iter().copied().find(|node| self.is_near(*node));
-                if ready.is_some() {
+                let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
+                let ready = near.next();
+                if ready.is_some() && (near.next().is_some() || !is_growing(context, &members)) {
                     self.make_plan(context, ready);
                 }
             }
@@ -229,7 +230,7 @@ impl Replication {
                 if let Some(known) = known.find(|known| known.directory == directory) {
                     return Ok(known.node);
                 }
-                check_join(&members, address)?;
+                self.check_join(context, &members, address)?;
                 let node = goal.roster.add(address, directory);
                 goal.learners.push(node);
                 node
@@ -310,6 +311,30 @@ impl Replication {
                 Err(format!("this node follows node {node}; ask that one"))
             }
             _ => Err("no node leads at the moment; ask again in a moment".into()),
+        }
+    }
+
+    /// Refuses a new machine at this address. Every node can tell that.
+    fn check_join(
+        &self,
+        context: &Context,
+        members: &Members,
+        address: SocketAddr,
+    ) -> Result<(), String> {
+        if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
+            let node = known.node.0;
+            return Err(format!(
+                "node {node} is at {address}, with another data directory. If that is lost, take \
+                 the node out first: remove-node {node}"
+            ));
+        }
+        if members.roster.nodes.len() >= NODES_MAX {
+            return Err(format!("a cluster has {NODES_MAX} nodes at most"));
+        }
+        match members.learners[..] {
+            [second] if is_growing(context, members) && self.is_near(second) => Ok(()),
+            [.., node] => Err(format!("node {} is joining; one at a time", node.0)),
+            [] => Ok(()),
         }
     }
 
@@ -423,8 +448,9 @@ impl Replication {
                     members.roster.nodes.iter().all(|known| known.directory != directory)
                 };
                 let members = self.members_of_first(context).filter(is_new);
-                let why =
-                    members.and_then(|members| check_join(&members, address).err()).unwrap_or(why);
+                let why = members
+                    .and_then(|members| self.check_join(context, &members, address).err())
+                    .unwrap_or(why);
                 meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
             }
         }
@@ -474,20 +500,8 @@ fn known_of(roster: &mut Roster, node: NodeId) -> Result<&mut Known, String> {
     })
 }
 
-/// Refuses a new machine at this address. Every node can tell that.
-fn check_join(members: &Members, address: SocketAddr) -> Result<(), String> {
-    if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
-        let node = known.node.0;
-        return Err(format!(
-            "node {node} is at {address}, with another data directory. If that is lost, take the \
-             node out first: remove-node {node}"
-        ));
-    }
-    if members.roster.nodes.len() >= NODES_MAX {
-        return Err(format!("a cluster has {NODES_MAX} nodes at most"));
-    }
-    match members.learners.first() {
-        Some(node) => Err(format!("node {} is joining; one at a time", node.0)),
-        None => Ok(()),
-    }
+/// Whether the only voter began as a lone server. Two voters would be weaker than this one, so the
+/// second node waits for the third.
+fn is_growing(context: &Context, members: &Members) -> bool {
+    context.config.has_grown() && members.voters.len() == 1
 }

@@ -35,6 +35,7 @@ impl CheckpointSource for File {
 }
 
 const IDENTITY: Identity = Identity {
+    grown: false,
     election_timeout_ms: 0,
     cluster: 7,
     keys: None,

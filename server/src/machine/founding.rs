@@ -1,0 +1,55 @@
+//! The order that makes a lone server the first node of a cluster, and what is stored of it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use replication::link::proof::Key;
+use replication::version::Version;
+
+/// The arguments of NODES GROW.
+#[derive(Clone)]
+pub struct GrowthOrder {
+    pub token: String,
+    /// The name or address by which other nodes reach this one.
+    pub advertise: Option<String>,
+    pub peer_port: Option<u16>,
+}
+
+/// Leaves out the token.
+impl std::fmt::Debug for GrowthOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "growth at {:?}, port {:?}", self.advertise, self.peer_port)
+    }
+}
+
+/// The part of an order that blocks, and runs beside the core.
+#[derive(Debug)]
+pub struct Preparation {
+    pub order: GrowthOrder,
+    /// The addresses and the port for nodes. `None`: the server is a node already.
+    pub listen: Option<(Vec<IpAddr>, u16)>,
+}
+
+/// The result of a [`Preparation`].
+#[derive(Clone, Copy, Debug)]
+pub struct Prepared {
+    pub key: Key,
+    pub address: Option<SocketAddr>,
+}
+
+/// Everything that a directory needs to be that of a cluster's only node.
+#[derive(Clone, Copy, Debug)]
+pub struct Founding {
+    pub key: Key,
+    pub address: SocketAddr,
+    pub version: Version,
+    pub election_timeout_ms: u64,
+}
+
+/// A [`Founding`] was not stored.
+#[derive(Debug)]
+pub enum FoundingError {
+    /// The directory is that of a lone server still.
+    Unchanged(std::io::Error),
+    /// The next start may find either.
+    InDoubt(std::io::Error),
+}

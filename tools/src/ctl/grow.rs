@@ -1,0 +1,73 @@
+//! `quoring-ctl grow`: makes a running lone server the first node of a cluster, and follows the
+//! machines that join it.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::nodes::tell;
+use super::status::{Server, command};
+use super::token::read_token;
+
+const LOOK_PERIOD: Duration = Duration::from_millis(100);
+/// The least number of voters that bears a loss.
+const VOTERS: usize = 3;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Name or address by which other nodes reach the server; where it listens if left out
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// The server's port for nodes; its own setting (16379) if left out
+    #[arg(long, value_name = "PORT")]
+    peer_port: Option<u16>,
+    /// File with the cluster's token; QUORING_CLUSTER_TOKEN, or else standard input, if left out
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Wait so long until three nodes vote; 0: return once the server takes others in
+    #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+    wait: u64,
+}
+
+/// Returns false if the time to wait has run out.
+pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let token = match std::env::var("QUORING_CLUSTER_TOKEN") {
+        Ok(token) if !token.is_empty() && options.token_file.is_none() => token,
+        _ => read_token(options.token_file.as_deref(), "--token-file")?,
+    };
+    let port = options.peer_port.map(|port| port.to_string());
+    let mut words = vec!["NODES", "GROW", &token];
+    words.extend(options.advertise.iter().flat_map(|host| ["ADVERTISE", host]));
+    words.extend(port.iter().flat_map(|port| ["PEER-PORT", port]));
+    tell(server, &words, &mut std::io::sink())?;
+    let (began, mut said) = (Instant::now(), Vec::new());
+    loop {
+        let nodes = command(server, &["NODES"])?;
+        for line in nodes.lines().filter_map(describe) {
+            if !said.contains(&line) {
+                writeln!(out, "{line}")?;
+                said.push(line);
+            }
+        }
+        out.flush()?;
+        let voters = nodes.matches(" role=voter ").count();
+        if voters >= VOTERS {
+            writeln!(out, "the cluster has {voters} voters")?;
+            return Ok(true);
+        }
+        if began.elapsed().as_secs() >= options.wait {
+            writeln!(out, "machines with --join come in by themselves: see quoring-ctl nodes")?;
+            return Ok(options.wait == 0);
+        }
+        std::thread::sleep(LOOK_PERIOD);
+    }
+}
+
+/// A line of NODES in words.
+fn describe(line: &str) -> Option<String> {
+    let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
+    let does = if field("role=")? == "voter" { "votes" } else { "gets the data" };
+    Some(format!("node {} at {} {does}", field("node=")?, field("address=")?))
+}
