@@ -148,9 +148,11 @@ impl View {
         reply.bulk(b"nodes");
         reply.array(self.topology.endpoints.len());
         for endpoint in [&self.master].into_iter().chain(self.replicas()) {
-            reply.map(7);
+            let ports = [("port", endpoint.plain_port), ("tls-port", endpoint.tls_port)];
+            let ports = ports.into_iter().filter_map(|(name, port)| Some((name, port?)));
+            reply.map(6 + ports.clone().count());
             write_text(reply, "id", &self.topology.id_of(endpoint));
-            write_number(reply, "port", endpoint.port.into());
+            ports.for_each(|(name, port)| write_number(reply, name, port.into()));
             write_text(reply, "ip", &endpoint.host);
             write_text(reply, "endpoint", &endpoint.host);
             let is_master = endpoint.node == self.master.node;

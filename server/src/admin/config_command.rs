@@ -5,7 +5,7 @@ use engine::command::glob;
 use engine::reply::Reply;
 
 use crate::config::rewrite::rewrite;
-use crate::config::settings;
+use crate::config::{Config, settings};
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -73,7 +73,26 @@ fn config_set(
         }
         changes.push((name, value));
     }
+    if let Some((name, _)) = changes.iter().find(|(name, _)| settings::is_of_tls(name))
+        && !change_tls(context, &changes)
+    {
+        let reason = "Unable to update TLS configuration. Check server logs.";
+        return refuse_set(connection, name, reason);
+    }
     inquiries.ask(Question::Settings(changes), Purpose::Ok);
+}
+
+/// The changes go onto the runtime's settings, which another core may have just changed.
+fn change_tls(context: &Context, changes: &[(String, Vec<u8>)]) -> bool {
+    context.host.change_tls(&|present| {
+        let mut config = Config::default();
+        config.tls.settings = present.clone();
+        for (name, value) in changes.iter().filter(|(name, _)| settings::is_of_tls(name)) {
+            // The caller has checked it.
+            let _ = config.set_bytes(name, value);
+        }
+        *present = config.tls.settings;
+    })
 }
 
 /// Writes what holds now into the configuration file.

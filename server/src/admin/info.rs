@@ -24,6 +24,7 @@ use crate::store::Store;
 /// In the order in which they are shown.
 const SECTIONS: &[&str] = &[
     "server",
+    "tls",
     "clients",
     "memory",
     "persistence",
@@ -83,6 +84,7 @@ pub(crate) fn info_text(
 ) -> String {
     let texts: Vec<String> = sections
         .iter()
+        .filter(|section| *section != "tls" || context.config.tls.port != 0)
         .map(|section| match section.as_str() {
             "server" => info_server(context, store, replication),
             "clients" => info_clients(context, sum) + &pubsub.info_clients(),
@@ -94,6 +96,7 @@ pub(crate) fn info_text(
                     + &sum.scripts.info_stats()
                     + OF_NOTHING
             }
+            "tls" => info_tls(context),
             "turns" => sum.turns.info(),
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(),
@@ -129,7 +132,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         context.config.discovery.mode(),
         context.config.io.unwrap_or_default().name(),
         std::process::id(),
-        context.config.port,
+        context.config.client_port(),
         context.now.unix_us,
         (context.now.unix_ms / 1000) & LRU_CLOCK_MAX,
         uptime_s / 86_400,
@@ -143,6 +146,11 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
             Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
         },
     )
+}
+
+fn info_tls(context: &Context) -> String {
+    let lines = context.host.tls_figures().map(|tls| tls.info(context.now.unix_ms / 1000));
+    format!("# TLS\r\n{}", lines.unwrap_or_default())
 }
 
 fn info_clients(context: &Context, sum: &Snapshot) -> String {

@@ -76,7 +76,7 @@ pub(crate) fn describe_nodes(
         let applies = text_of_range(replication.links.applied_by(node));
         let (number, address) = (node.0, known.address);
         let clients = match node == own {
-            true => Some((own_host(context, address), context.config.port)),
+            true => Some((own_host(context, address), context.config.client_port())),
             false => replication.entrance_of(node).filter(|_| replication.has_told_entrance(node)),
         };
         let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));

@@ -97,10 +97,12 @@ pub(crate) fn publish_switch(
     // The former leader may be removed by now, or run an older program.
     let former = replication.endpoint(context, former).unwrap_or_else(|| new.clone());
     let name = &context.config.discovery.master_name;
-    let message = format!("{name} {} {} {} {}", former.host, former.port, new.host, new.port);
     let mut told = Vec::new();
     for connection in clients.connections.iter_mut().filter(|c| c.is_sentinel && !c.closing) {
         let Some(subscriptions) = &connection.subscriptions else { continue };
+        let [former, new] =
+            [&former, &new].map(|at| at.clone().seen_from(context, connection.local));
+        let message = format!("{name} {} {} {} {}", former.host, former.port, new.host, new.port);
         let mut reply = Reply::new(connection.replies.begin().0, connection.protocol);
         let mut push = |words: &[&[u8]]| {
             reply.push(words.len());

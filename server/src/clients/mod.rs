@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::machine::io::ConnId;
+use crate::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
 use crate::metrics::slowlog::SlowCommand;
 use ahead::Ahead;
 use table::Connections;
@@ -53,6 +54,22 @@ impl Clients {
         if self.connections.told_of.admits((client, why), context.now.mono_ns) {
             let left_out = self.connections.told_of.take_left_out();
             tracing::warn!(%client, left_out, "closed: {why}");
+        }
+    }
+
+    /// A TLS client at a plain port would wait for its handshake. `bytes` are a client's first.
+    #[cold]
+    pub(crate) fn refuse_tls_hello(
+        &mut self,
+        context: &Context,
+        connection: &mut Connection,
+        bytes: &[u8],
+    ) {
+        if bytes.starts_with(&HELLO_BEGIN) && !connection.is_tunnelled() {
+            self.tell_of_closed(context, connection.peer, TLS_AT_PLAIN_PORT);
+            connection.reply(|reply| reply.error(format!("ERR {TLS_AT_PLAIN_PORT}")));
+            (connection.closing, connection.dirty) = (true, true);
+            self.dirty.push(connection.id);
         }
     }
 

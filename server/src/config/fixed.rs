@@ -120,9 +120,13 @@ pub static FIXED: &[Fixed] = fixed! {
     "stop-writes-on-bgsave-error" = "no": "the log has every write";
     "supervised" = "no";
     "syslog-enabled" = "no": "the log goes to standard error";
-    "tls-cluster" = "no";
-    "tls-port" = "0": "there is no TLS yet";
-    "tls-replication" = "no";
+    "tls-client-cert-file" = "": "links between nodes are not encrypted";
+    "tls-client-key-file" = "": "links between nodes are not encrypted";
+    "tls-client-key-file-pass" = "": "links between nodes are not encrypted";
+    "tls-cluster" = "no": "links between nodes are not encrypted";
+    "tls-dh-params-file" = "": "keys are exchanged on elliptic curves";
+    "tls-replication" = "no": "links between nodes are not encrypted";
+    "tls-session-cache-size" = "20480": "clients keep their sessions, as tickets";
     "unixsocket" = "": "clients come by TCP";
     "unixsocketperm" = "0";
 };

@@ -80,7 +80,8 @@ impl Flags {
         tell_passed_over("command line", &self.passed_over);
         if let Some(path) = &self.file {
             let named = read_file(path)?;
-            if named.iter().any(|(name, _)| [PASSWORD, settings::TOKEN].contains(&name.as_str())) {
+            let secrets = [PASSWORD, settings::PASSPHRASE, settings::TOKEN];
+            if named.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
                 warn_if_public(path);
             }
             settings::take_all(&mut config, named).map_err(ConfigError)?;
@@ -295,8 +296,10 @@ fn check(config: &Config) -> Result<(), ConfigError> {
              --protected-mode no if the network itself is closed"
         ));
     }
-    if config.is_member() && config.peer_port == config.port && config.port != 0 {
-        return refuse(format!("peer-port {} is the port of clients: name another", config.port));
+    if config.is_member() && config.client_ports().any(|port| port == config.peer_port && port != 0)
+    {
+        let port = config.peer_port;
+        return refuse(format!("peer-port {port} is the port of clients: name another"));
     }
     if config.is_member() || config.join.is_some() {
         check_member(config)?;

@@ -3,6 +3,7 @@
 //!
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`]: the nodes that this one is one of. `growth`: a lone server becomes the first.
+//! - [`tls`]: the ports that speak TLS.
 //! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
 //! - [`settings`]: a row for each setting, of which all else is made.
 //! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
@@ -25,6 +26,7 @@ pub mod redis_conf;
 mod redis_flags;
 pub mod rewrite;
 pub mod settings;
+pub mod tls;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -115,6 +117,7 @@ pub struct Config {
     /// Whom to ask while the data directory is empty.
     pub join: Option<Join>,
     pub discovery: Discovery,
+    pub tls: tls::Tls,
     /// The same on all nodes of a cluster: their leases rest on it.
     pub election_timeout_ms: u64,
     /// Bytes of a group's entries kept in memory for replicas that lack them; a follower that has
@@ -211,6 +214,7 @@ impl Default for Config {
             cluster: None,
             join: None,
             discovery: Discovery::default(),
+            tls: tls::Tls::default(),
             election_timeout_ms: crate::limits::ELECTION_TIMEOUT_MS,
             catch_up_memory_bytes: crate::limits::CATCH_UP_MEMORY_BYTES,
             catch_up_log_bytes: crate::limits::CATCH_UP_LOG_BYTES,

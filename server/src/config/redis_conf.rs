@@ -63,7 +63,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("stream-idmp-", "XCFGSET sets it for each stream"),
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "it is as long as the system lets it be"),
-    ("tls-", "there is no TLS yet"),
+    ("tls-", "docs/tls.md lists the settings of TLS"),
     ("unixsocketgroup", ""),
     ("vset-", ""),
 ];
@@ -75,7 +75,6 @@ const RELIED_ON: &[(&str, &str)] = &[
     ("rename-command", "commands cannot be renamed or switched off"),
     ("replicaof", "this server follows no Redis; --nodes or --join form a cluster"),
     ("slaveof", "this server follows no Redis; --nodes or --join form a cluster"),
-    ("tls-port", "there is no TLS yet"),
     ("user", "there are no users yet; requirepass is there"),
 ];
 
@@ -119,10 +118,21 @@ pub fn parse(
 ) -> Result<Found, String> {
     let mut found = Found::default();
     parse_into(&mut found, text, is_setting, read, INCLUDES_MAX)?;
+    check_ports(&found)?;
     let has_password = found.settings.iter().any(|(name, _)| name == "requirepass");
     match std::mem::take(&mut found.has_hash) && !has_password {
         true => Err("there is a hash of a password only: add requirepass with the password".into()),
         false => Ok(found),
+    }
+}
+
+/// Redis listens on no port where both are 0.
+fn check_ports(found: &Found) -> Result<(), String> {
+    let last = |wanted: &str| found.settings.iter().rfind(|(name, _)| name == wanted);
+    let is_off = |(_, value): &(String, String)| value == "0";
+    match last("port").is_some_and(is_off) && last("tls-port").is_none_or(is_off) {
+        true => Err("port 0 needs a tls-port: there is no unixsocket to come by".into()),
+        false => Ok(()),
     }
 }
 
@@ -199,9 +209,6 @@ pub fn take(
         }
         "databases" if value.parse().is_ok_and(|count: usize| count <= 16) => return Ok(Some("")),
         "databases" => return Err("there are 16 databases".into()),
-        "port" if value == "0" => {
-            return Err("clients come by TCP only: there is no unixsocket to come by".into());
-        }
         _ => {}
     }
     if let Some(fixed) = fixed::find(name) {
@@ -337,7 +344,6 @@ mod tests {
         for (text, why) in [
             ("port 1\nuser default off", "line 2, 'user default off': there are no users yet"),
             ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
-            ("tls-port 6379", "no TLS"),
             ("replicaof 10.0.0.1 6379", "follows no Redis"),
             ("databases 32", "16 databases"),
             ("prot 7000", "there is no such setting"),

@@ -1,14 +1,16 @@
 //! Every setting has one row: its name, what it does, its default, how it is read and written. The
 //! command line, the file, CONFIG and the page of settings are made of these rows.
 //!
-//! - [`rows`], [`cluster_rows`]: the rows by topic.
+//! - [`row`]: the form of a row. [`rows`], [`cluster_rows`], [`tls_rows`]: the rows by topic.
 //! - [`values`]: numbers, sizes and words, with Redis's errors.
 //! - [`page`] keeps `docs/configuration.md` as the rows are.
 
 mod cluster_rows;
 #[cfg(test)]
 mod page;
+mod row;
 mod rows;
+mod tls_rows;
 mod values;
 
 use std::ffi::OsStr;
@@ -17,119 +19,15 @@ use std::os::unix::ffi::OsStrExt;
 use super::fixed::{self, FIXED, Fixed};
 use super::{Config, Durability};
 
+pub use row::{Change, Set, Setting};
 pub use rows::TOPICS;
 pub use values::SetError;
 
 pub const PASSWORD: &str = "requirepass";
+pub const PASSPHRASE: &str = "tls-key-file-pass";
 pub const TOKEN: &str = "cluster-token";
 
 const IMMUTABLE: &str = "can't set immutable config";
-
-/// How a value is taken over.
-#[derive(Clone, Copy)]
-pub enum Set {
-    Text(fn(&mut Config, &str) -> Result<(), SetError>),
-    /// It need not be text.
-    Bytes(fn(&mut Config, &OsStr) -> Result<(), SetError>),
-    /// It follows from others, or is always the same.
-    Never,
-}
-
-/// Whether CONFIG SET changes a setting.
-#[derive(Clone, Copy)]
-pub enum Change {
-    /// It is fixed at the start.
-    Never,
-    Always,
-    /// If the value may follow the one that holds.
-    If(fn(&Config, &str) -> Result<(), SetError>),
-}
-
-pub struct Setting {
-    pub name: &'static str,
-    /// What a value looks like. It ends with an ellipsis where a flag takes several words.
-    pub form: &'static str,
-    /// What it does, as a sentence without its full stop.
-    pub help: &'static str,
-    get: fn(&Config) -> String,
-    set: Set,
-    change: Change,
-    /// The default, where that depends on the machine.
-    usual: Option<&'static str>,
-    /// A variable that counts before the file, and behind the flag.
-    pub variable: Option<&'static str>,
-    /// It is another name of this setting.
-    pub second_name_of: Option<&'static str>,
-    /// A start does not take it, and says what to use instead.
-    passed_over: Option<&'static str>,
-}
-
-impl Setting {
-    const fn new(
-        name: &'static str,
-        form: &'static str,
-        help: &'static str,
-        get: fn(&Config) -> String,
-        set: Set,
-    ) -> Setting {
-        let (change, usual, variable) = (Change::Never, None, None);
-        let (second_name_of, passed_over) = (None, None);
-        Setting { name, form, help, get, set, change, usual, variable, second_name_of, passed_over }
-    }
-
-    /// CONFIG GET alone has it.
-    const fn shown(name: &'static str, help: &'static str, get: fn(&Config) -> String) -> Setting {
-        Setting::new(name, "", help, get, Set::Never)
-    }
-
-    const fn changes(self, change: Change) -> Setting {
-        Setting { change, ..self }
-    }
-
-    const fn usually(self, usual: &'static str) -> Setting {
-        Setting { usual: Some(usual), ..self }
-    }
-
-    const fn also_from(self, variable: &'static str) -> Setting {
-        Setting { variable: Some(variable), ..self }
-    }
-
-    const fn second_name_of(self, name: &'static str) -> Setting {
-        Setting { second_name_of: Some(name), ..self }
-    }
-
-    const fn passed_over(self, instead: &'static str) -> Setting {
-        Setting { passed_over: Some(instead), ..self }
-    }
-
-    /// Whether a file that has this name says it for the next start.
-    pub fn counts_at_start(&self) -> bool {
-        self.passed_over.is_none()
-    }
-
-    /// What holds where nothing is said.
-    pub fn default_text(&self) -> String {
-        self.usual.map_or_else(|| (self.get)(&Config::default()), str::to_owned)
-    }
-
-    /// Whether the command line and the file have it.
-    pub fn is_told(&self) -> bool {
-        !matches!(self.set, Set::Never)
-    }
-
-    pub fn is_changeable(&self) -> bool {
-        !matches!(self.change, Change::Never)
-    }
-
-    fn take(&self, config: &mut Config, value: &OsStr) -> Result<(), SetError> {
-        match self.set {
-            Set::Text(set) => set(config, value.to_str().ok_or("argument must be text")?),
-            Set::Bytes(set) => set(config, value),
-            Set::Never if value.eq_ignore_ascii_case((self.get)(config)) => Ok(()),
-            Set::Never => Err(format!("this server has '{}' only", (self.get)(config))),
-        }
-    }
-}
 
 pub fn rows() -> impl Iterator<Item = &'static Setting> {
     TOPICS.iter().flat_map(|(_, rows)| rows.iter())
@@ -137,6 +35,11 @@ pub fn rows() -> impl Iterator<Item = &'static Setting> {
 
 pub fn find(name: &str) -> Option<&'static Setting> {
     rows().find(|setting| setting.name.eq_ignore_ascii_case(name))
+}
+
+/// Whether CONFIG SET of this name loads TLS again.
+pub fn is_of_tls(name: &str) -> bool {
+    tls_rows::TLS.iter().any(|setting| setting.name == name && setting.is_changeable())
 }
 
 /// Whether CONFIG knows this name.
@@ -167,7 +70,7 @@ pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result
             None => fixed::take(&name, &value.to_string_lossy()),
         };
         taken.map_err(|why| match name.as_str() {
-            PASSWORD | TOKEN => format!("{name}: {why}"),
+            PASSWORD | PASSPHRASE | TOKEN => format!("{name}: {why}"),
             name => format!("{name} '{}': {why}", value.to_string_lossy()),
         })?;
     }

@@ -33,6 +33,9 @@ impl Core {
         };
         self.context.stats.bytes_in += bytes.len() as u64;
         self.context.stats.reads += 1;
+        if connection.bytes_in == 0 {
+            self.clients.refuse_tls_hello(&self.context, &mut connection, bytes);
+        }
         connection.bytes_in += bytes.len() as u64;
         connection.last_active_ns = self.context.now.mono_ns;
         connection.needs_bytes = false;

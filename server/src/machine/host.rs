@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::acquaintances::Acquaintances;
+use super::tls::{TlsFigures, TlsSettings};
 
 pub trait Host: Send {
     /// The monotonic clock now; `Now` has what it was when the turn began. Some 25 ns: not for
@@ -36,6 +37,17 @@ pub trait Host: Send {
 
     /// The log's files of one core more are not where they were, or of one less.
     fn note_removed(&self, is_removed: bool);
+
+    /// Changes the settings of TLS for all cores, and reads their files again. `false`: the result
+    /// is unusable, nothing has changed, and the log says why.
+    fn change_tls(&self, _edit: &dyn Fn(&mut TlsSettings)) -> bool {
+        true
+    }
+
+    /// `None` without a TLS port.
+    fn tls_figures(&self) -> Option<TlsFigures> {
+        None
+    }
 
     fn read_text(&self, path: &Path) -> io::Result<String>;
 

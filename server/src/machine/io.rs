@@ -140,6 +140,10 @@ pub trait Machine {
     /// any mesh message of the turn is delivered: one may come from what was done after that end.
     fn on_end_ahead(&mut self, _conn: ConnId) {}
 
+    /// A client's verified certificate has these names for its user. Called between
+    /// [`Input::Accepted`] and its first bytes.
+    fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}
+
     /// The runtime delivers mesh messages before anything a client sent, so that a command never
     /// overtakes one that was forwarded before its cause was answered.
     fn on_input(&mut self, input: Input<'_, Self::Message, Self::LogDone>);

@@ -3,6 +3,7 @@
 //! - [`io`]: inputs and outputs. [`host`]: questions within a turn. [`acquaintances`]: known nodes.
 //! - [`line_rate`]: the bound on log lines that outsiders cause.
 //! - [`exchange`]: commands for another server. [`founding`]: a lone server becomes a node.
+//! - [`tls`]: settings and figures of TLS.
 
 pub mod acquaintances;
 pub mod exchange;
@@ -10,3 +11,4 @@ pub mod founding;
 pub mod host;
 pub mod io;
 pub mod line_rate;
+pub mod tls;

@@ -154,11 +154,14 @@ impl Entrance {
 /// By node.
 pub type Entrances = BTreeMap<NodeId, Entrance>;
 
-/// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`), the
-/// Sentinel port u16, the port u16, the name.
+/// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`, 2: a
+/// TLS port, 4: no plain port), the Sentinel port u16, the port u16, the name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     pub(crate) cluster_enabled: bool,
+    pub(crate) has_tls: bool,
+    /// The port of `entrance` is the TLS port.
+    pub(crate) is_tls_only: bool,
     /// 0: none.
     pub(crate) sentinel_port: u16,
     pub(crate) entrance: Entrance,
@@ -168,13 +171,18 @@ impl Announcement {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let ports = [self.sentinel_port, self.entrance.port].map(u16::to_le_bytes);
         let name = self.entrance.name().unwrap_or_default().as_bytes();
-        [&[u8::from(self.cluster_enabled)], ports.as_flattened(), name, &[ANNOUNCEMENT]].concat()
+        let flags = u8::from(self.cluster_enabled)
+            | u8::from(self.has_tls) << 1
+            | u8::from(self.is_tls_only) << 2;
+        [&[flags], ports.as_flattened(), name, &[ANNOUNCEMENT]].concat()
     }
 
     pub(crate) fn decode(body: &[u8]) -> Option<Announcement> {
         let (&[flags, low, high], rest) = body.split_first_chunk()?;
         Some(Announcement {
             cluster_enabled: flags & 1 != 0,
+            has_tls: flags & 2 != 0,
+            is_tls_only: flags & 4 != 0,
             sentinel_port: u16::from_le_bytes([low, high]),
             entrance: Entrance::decode(rest)?,
         })
@@ -185,6 +193,7 @@ impl Announcement {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outlook {
     pub(crate) announcements: BTreeMap<NodeId, Announcement>,
+    pub(crate) tls_ports: BTreeMap<NodeId, u16>,
     /// Other nodes that are linked and not silent.
     pub(crate) heard: BTreeSet<NodeId>,
     /// With this one they are a majority of the voters.
@@ -221,9 +230,15 @@ mod tests {
     #[test]
     fn an_announcement_has_these_bytes() {
         let entrance = Entrance { name: Some("db".into()), port: 0x0304 };
-        let said = Announcement { cluster_enabled: true, sentinel_port: 0x0102, entrance };
-        assert_eq!(said.encode(), b"\x01\x02\x01\x04\x03db\x09");
-        assert_eq!(Announcement::decode(b"\xff\x02\x01\x04\x03db"), Some(said));
+        let said = Announcement {
+            cluster_enabled: true,
+            has_tls: true,
+            is_tls_only: false,
+            sentinel_port: 0x0102,
+            entrance,
+        };
+        assert_eq!(said.encode(), b"\x03\x02\x01\x04\x03db\x09");
+        assert_eq!(Announcement::decode(b"\xfb\x02\x01\x04\x03db"), Some(said));
         assert_eq!(Announcement::decode(b"\x01\x02\x01\x04"), None);
     }
 

@@ -9,20 +9,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::newest::note_reach;
+use super::tls::Acceptor;
 use super::{disk, timer};
 use crate::machine::acquaintances::Acquaintances;
 use crate::machine::host::Host;
+use crate::machine::tls::{TlsFigures, TlsSettings};
 
 pub struct Machine {
     acquaintances: Arc<dyn Acquaintances>,
     removed: Arc<AtomicUsize>,
+    tls: Option<Arc<Acceptor>>,
 }
 
 impl Machine {
     /// The same on all cores. `acquaintances`: what the node's directory knows of others;
     /// `removed`: how many cores' logs have been removed.
     pub fn new(acquaintances: Arc<dyn Acquaintances>, removed: Arc<AtomicUsize>) -> Machine {
-        Machine { acquaintances, removed }
+        Machine { acquaintances, removed, tls: None }
+    }
+
+    pub fn with_tls(self, tls: Option<Arc<Acceptor>>) -> Machine {
+        Machine { tls, ..self }
     }
 }
 
@@ -64,6 +71,14 @@ impl Host for Machine {
             true => self.removed.fetch_add(1, Ordering::Relaxed),
             false => self.removed.fetch_sub(1, Ordering::Relaxed),
         };
+    }
+
+    fn change_tls(&self, edit: &dyn Fn(&mut TlsSettings)) -> bool {
+        self.tls.as_ref().is_none_or(|tls| tls.change(edit).is_ok())
+    }
+
+    fn tls_figures(&self) -> Option<TlsFigures> {
+        self.tls.as_deref().map(Acceptor::figures)
     }
 
     fn read_text(&self, path: &Path) -> io::Result<String> {

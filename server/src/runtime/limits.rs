@@ -135,3 +135,29 @@ pub const THREAD_RETRY_NS: u64 = 100_000_000;
 
 /// Stack of a core's thread: what a main thread gets (`ulimit -s`); only touched pages count.
 pub const CORE_STACK_BYTES: usize = 8 << 20;
+
+/// Unfinished TLS handshakes a core. A silent one takes some 2 KiB and a descriptor, a begun one
+/// some 10 KiB: 40 MiB. At 1 ms each, a core works them off within their time limit.
+pub const HANDSHAKES_MAX: usize = 4096;
+
+/// Bytes that a client may send for its handshake: a chain of thirty certificates.
+pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+
+/// The same of all unfinished handshakes of a core: 8 KiB for each of `HANDSHAKES_MAX`.
+pub const HANDSHAKES_BYTES_MAX: usize = 32 << 20;
+
+/// Plaintext of one client that is sealed at once. Fifteen records with their headers fit
+/// `SEND_PART_BYTES`. A client that does not read holds so much beside its replies.
+pub const SEAL_SLICE_BYTES: usize = 15 * (16 << 10);
+
+/// Plaintext that a turn seals in slices: 0.5 ms at 2 GB/s.
+pub const SEAL_TURN_BYTES_MAX: usize = 1 << 20;
+
+/// Replies of up to so many bytes do not wait behind slices: their send costs more than their seal.
+pub const SEAL_AT_ONCE_BYTES_MAX: usize = 4 << 10;
+
+/// The largest buffer for records that an idle TLS client keeps.
+pub const SEALED_SPARE_BYTES_MAX: usize = 2 * SEAL_AT_ONCE_BYTES_MAX;
+
+/// Longest file of certificates or keys. A system's bundle of CAs has some 250 KB.
+pub const PEM_FILE_BYTES_MAX: u64 = 4 << 20;

@@ -22,7 +22,7 @@
 //!   connecting to other nodes. `connections`: what a core is connected with.
 //! - `mesh`: rings between cores, hand-over of connections. `wake`: how a sleeping core is woken.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
-//! - [`log_output`]: log lines, which can be lost.
+//! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: which segments a start must find. [`disk`]: blocking reads at start, locks.
 //!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
@@ -63,6 +63,7 @@ pub mod socket;
 pub mod supervisor;
 pub mod threads;
 mod timer;
+pub mod tls;
 mod token;
 mod uring;
 mod wake;

@@ -4,7 +4,7 @@
 //! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
 //!   id. [`asking`]: whom they ask, and [`talks`]: with whoever connects.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
-//!   cores.
+//!   cores. `tls`: certificates, and the layer around each core.
 
 pub mod asking;
 pub mod founding;
@@ -14,6 +14,7 @@ pub mod reception;
 pub mod space;
 pub mod starts;
 pub mod talks;
+mod tls;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -49,12 +50,14 @@ use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::{checkpoint_files, origin};
 use reception::{Hearing, Reception};
+use tls::TlsStart;
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Result<(), StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
     check_sentinel_port(&config)?;
+    let mut tls = TlsStart::load(&config)?;
     let io = settle_io(&mut config)?;
     runtime::signals::outlive_file_size_limit()?;
     let chance = random_seeds()?;
@@ -68,7 +71,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
         let shards = *config.shards.insert(config.shards.unwrap_or(config.cores));
         Prepared::empty(shards, Hasher64::new(chance))
     } else {
-        let opened = open_directory(&mut config, chance)?;
+        let opened = open_directory(&mut config, chance, &tls)?;
         (lock, hearing) = (Some(opened.lock), Some(opened.hearing));
         opened.prepared
     };
@@ -76,7 +79,8 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     if let Some(lock) = &mut lock {
         adopt_copy(lock, &config.dir, &prepared.recovered.tails)?;
     }
-    config.limit_clients(provide_descriptors(config.cores, config.is_member())? as usize);
+    let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
+    config.limit_clients(tls.reserve(descriptors, config.cores));
     let count_keys = |shard: &Shard| {
         (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum::<usize>()
     };
@@ -96,14 +100,14 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals) };
     let directory = config.dir.clone();
     let removed = Arc::new(AtomicUsize::new(0));
-    let starts = prepared.into_starts(&config, chance[0], &removed);
+    let starts = prepared.into_starts(&config, chance[0], &removed, &tls);
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
         let mut starts = starts.lock().map_err(|_| "another core's start failed")?;
         let start = starts[usize::from(core.0)].take().ok_or("a core starts once")?;
         Ok(Core::new(start))
     };
-    runtime::run(runtime_config, make, |running| on_ready(running, &banner))?;
+    tls.run(runtime_config, make, |running| on_ready(running, &banner))?;
     if lock.is_some() {
         check_left(&directory, removed.load(Ordering::Relaxed) > 0)?;
     }
@@ -119,13 +123,19 @@ struct Opened {
 }
 
 /// Takes the directory, hears clients from then on, and loads what is there.
-fn open_directory(config: &mut Config, chance: [u64; 4]) -> Result<Opened, StartError> {
+fn open_directory(
+    config: &mut Config,
+    chance: [u64; 4],
+    tls: &TlsStart,
+) -> Result<Opened, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
     // Whoever had the directory before is no more.
     let alone_since = Instant::now();
-    let mut reception = Reception::open(config)?;
+    let mut reception = Reception::open(config, tls.acceptor.clone())?;
     // Where 0 was asked for, it has been chosen now.
-    config.port = reception.address()?.port();
+    if !config.is_tls_only() {
+        config.port = reception.address()?.port();
+    }
     if let Some(join) = &config.join {
         joining::await_cluster(config, join, &mut reception)?;
     }
@@ -165,7 +175,7 @@ fn check_sentinel_port(config: &Config) -> Result<(), StartError> {
         return Err("--sentinel-port must differ from --port and --peer-port".into());
     }
     // Such a server learns its port only once its cores listen.
-    let is_unknown = config.port == 0 && config.durability == Durability::None;
+    let is_unknown = config.client_port() == 0 && config.durability == Durability::None;
     if is_unknown && config.discovery.sentinel_port != 0 {
         return Err("--sentinel-port with --durability none needs a --port other than 0".into());
     }
@@ -342,7 +352,13 @@ impl Prepared {
         Ok(Prepared { recovered, identity: Some(identity) })
     }
 
-    fn into_starts(self, config: &Config, seed: u64, removed: &Arc<AtomicUsize>) -> Vec<CoreStart> {
+    fn into_starts(
+        self,
+        config: &Config,
+        seed: u64,
+        removed: &Arc<AtomicUsize>,
+        tls: &TlsStart,
+    ) -> Vec<CoreStart> {
         let noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
         let acquaintances = Arc::new(noted);
         let log = self.identity.map(|identity| LogIdentity {
@@ -351,7 +367,8 @@ impl Prepared {
             core: 0,
         });
         let host = || -> Box<dyn Host> {
-            Box::new(runtime::host::Machine::new(acquaintances.clone(), Arc::clone(removed)))
+            let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(removed));
+            Box::new(machine.with_tls(tls.acceptor.clone()))
         };
         starts::deal_out(config, self.recovered, log, seed, host)
     }
@@ -437,7 +454,7 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
     let listen_on = |port| config.bind.iter().map(move |ip| SocketAddr::new(*ip, port));
     let sentinel = listen_on(config.discovery.sentinel_port).filter(|address| address.port() != 0);
     runtime::Config {
-        listen: listen_on(config.port).chain(sentinel).collect(),
+        listen: config.client_ports().flat_map(listen_on).chain(sentinel).collect(),
         peer_listen: match config.has_port_for_nodes() {
             true => listen_on(config.peer_port).collect(),
             false => Vec::new(),

@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::signals;
 use crate::runtime::socket::{Listening, listen_early};
+use crate::runtime::tls::Acceptor;
 use crate::storage::identity::Identity;
 use crate::storage::progress;
 
@@ -28,9 +29,12 @@ pub struct Reception {
 
 impl Reception {
     /// Fails where another process has the port.
-    pub fn open(config: &Config) -> std::result::Result<Reception, RuntimeError> {
-        let addresses: Vec<_> =
-            config.bind.iter().map(|ip| SocketAddr::new(*ip, config.port)).collect();
+    pub fn open(
+        config: &Config,
+        tls: Option<Arc<Acceptor>>,
+    ) -> std::result::Result<Reception, RuntimeError> {
+        let on = |port| config.bind.iter().map(move |ip| SocketAddr::new(*ip, port));
+        let addresses: Vec<_> = config.client_ports().flat_map(on).collect();
         let listeners = listen_early(&addresses, config.tcp_keepalive_s)?;
         let is_node = config.cluster.is_some()
             || config.join.is_some()
@@ -38,7 +42,7 @@ impl Reception {
         let role = if is_node { "slave" } else { "master" };
         let password = config.requirepass.clone();
         Ok(Reception {
-            talks: Talks::over(listeners),
+            talks: Talks::over(listeners).with_tls(config.tls.port, tls),
             password,
             role,
             mode: config.discovery.mode(),

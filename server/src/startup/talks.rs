@@ -6,6 +6,7 @@
 
 use std::io::{ErrorKind, Read, Result, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine::args::Args;
@@ -14,9 +15,11 @@ use replication::link::proof::Exchange;
 use crate::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
 use crate::admin::session::check_password;
 use crate::config::Config;
+use crate::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
 use crate::resp::is_of_a_browser;
 use crate::resp::parser::{ParseLimits, Parsed, Parser};
 use crate::runtime::socket::{Listening, listen_early};
+use crate::runtime::tls::{Acceptor, Session};
 
 /// Talks at once; with one more the one ends that has been silent for longest.
 const TALKS_MAX: usize = 256;
@@ -30,10 +33,13 @@ pub struct Talks {
     /// One an address, at least one.
     listeners: Vec<TcpListener>,
     open: Vec<Talk>,
+    /// The port that speaks TLS.
+    tls: Option<(u16, Arc<Acceptor>)>,
 }
 
 pub struct Talk {
     stream: TcpStream,
+    session: Option<Box<Session>>,
     heard: Instant,
     /// What has come and was not taken.
     pub received: Vec<u8>,
@@ -53,7 +59,11 @@ impl Talks {
 
     /// With those who come by sockets that do not wait for anybody.
     pub fn over(listeners: Vec<TcpListener>) -> Talks {
-        Talks { listeners, open: Vec::new() }
+        Talks { listeners, open: Vec::new(), tls: None }
+    }
+
+    pub fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> Talks {
+        Talks { tls: acceptor.map(|acceptor| (port, acceptor)), ..self }
     }
 
     pub fn copy_listeners(&self) -> Result<Listening> {
@@ -103,8 +113,21 @@ impl Talks {
         if self.open.len() == TALKS_MAX {
             self.end_most_silent();
         }
+        let session = match &self.tls {
+            Some((port, acceptor)) if *port == stream.local_addr()?.port() => {
+                Some(Box::new(acceptor.accept().map_err(std::io::Error::other)?))
+            }
+            _ => None,
+        };
         let (heard, received) = (Instant::now(), Vec::new());
-        self.open.push(Talk { stream, heard, received, authenticated: false, exchange: None });
+        self.open.push(Talk {
+            stream,
+            session,
+            heard,
+            received,
+            authenticated: false,
+            exchange: None,
+        });
         Ok(())
     }
 
@@ -126,9 +149,8 @@ impl Talk {
         match self.stream.read(&mut bytes) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) => {
-                self.received.extend_from_slice(&bytes[..len]);
                 self.heard = Instant::now();
-                Ok(())
+                self.take_in(&bytes[..len])
             }
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
@@ -139,9 +161,24 @@ impl Talk {
         }
     }
 
+    fn take_in(&mut self, bytes: &[u8]) -> Result<()> {
+        let mut keep = |plain: &[u8]| self.received.extend_from_slice(plain);
+        let Some(session) = &mut self.session else {
+            keep(bytes);
+            return Ok(());
+        };
+        session.receive(bytes, keep).map_err(std::io::Error::other)?;
+        let mut records = Vec::new();
+        session.flush(&mut records);
+        self.stream.write_all(&records)
+    }
+
     /// Fails where the other side does not read.
     pub fn say(&mut self, bytes: &[u8]) -> Result<()> {
-        self.stream.write_all(bytes)
+        let Some(session) = &mut self.session else { return self.stream.write_all(bytes) };
+        let mut records = Vec::new();
+        session.send(bytes, &mut records);
+        self.stream.write_all(&records)
     }
 
     /// Replies to a client of a server that waits, by `reply` once it has given the password.
@@ -151,6 +188,9 @@ impl Talk {
         password: Option<&[u8]>,
         mut reply: impl FnMut(&[&[u8]]) -> String,
     ) -> Result<bool> {
+        if self.received.starts_with(&HELLO_BEGIN) {
+            return self.say(format!("-ERR {TLS_AT_PLAIN_PORT}\r\n").as_bytes()).map(|()| false);
+        }
         while let Some(words) = self.next_command()? {
             if is_of_a_browser(&words[0]) {
                 return Ok(false);
@@ -228,6 +268,17 @@ impl Talk {
             if !words.is_empty() {
                 return Ok(Some(words));
             }
+        }
+    }
+}
+
+impl Drop for Talk {
+    fn drop(&mut self) {
+        if let Some(session) = &mut self.session {
+            let mut records = Vec::new();
+            session.close(&mut records);
+            // The client may be gone.
+            let _ = self.stream.write_all(&records);
         }
     }
 }

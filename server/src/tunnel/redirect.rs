@@ -34,6 +34,7 @@ pub(crate) fn redirect(
     }
     let key = args.at(*key_positions(spec, args)?.first()? as usize);
     let leader = replication.endpoint(context, replication.leader(context)?)?;
+    let leader = leader.seen_from(context, connection.local);
     if !leader.cluster_enabled || !leader.is_up || !replication.links.is_linked(leader.node) {
         return None;
     }

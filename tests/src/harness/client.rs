@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use server::runtime::tls::client::{Connector, Stream};
 
 /// No reply takes so long unless something hangs.
 const REPLY_MAX: Duration = Duration::from_secs(60);
@@ -41,14 +42,22 @@ impl Value {
 }
 
 pub struct Client {
-    reader: BufReader<TcpStream>,
+    reader: BufReader<Stream>,
 }
 
 impl Client {
     pub fn connect(address: SocketAddr) -> Result<Client> {
+        Client::connect_with(address, None)
+    }
+
+    pub fn connect_with(address: SocketAddr, tls: Option<&Connector>) -> Result<Client> {
         let stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(REPLY_MAX))?;
         stream.set_nodelay(true)?;
+        let stream = match tls {
+            Some(tls) => tls.secure(stream, &address.ip().to_string())?,
+            None => Box::new(stream),
+        };
         Ok(Client { reader: BufReader::new(stream) })
     }
 

@@ -4,9 +4,11 @@
 //! - [`cluster`]: several of them; [`network`]: each in a network of its own, cut and slowed down.
 //! - [`ports`]: those that servers are told. [`volume`]: file systems to be filled up.
 //! - [`cases`]: what many tests do with them. [`archive`]: directories of earlier programs.
+//! - [`certificates`]: a CA for tests of TLS.
 
 pub mod archive;
 pub mod cases;
+pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod files;

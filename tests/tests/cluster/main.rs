@@ -14,6 +14,7 @@ mod network;
 mod scripts;
 mod streams;
 mod timeouts;
+mod tls;
 mod tokens;
 mod tunnel;
 mod upgrades;

@@ -26,6 +26,7 @@ mod sessions;
 mod starts;
 mod strangers;
 mod streams;
+mod tls;
 mod transcripts;
 mod turns;
 mod upgrades;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use tools::ctl::{export, grow, import, log, nodes, status, token, verify};
+use tools::ctl::{export, grow, import, log, nodes, status, tls, token, verify};
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]
@@ -148,6 +148,8 @@ struct At {
     /// QUORING_REQUIREPASS, which the server reads too
     #[arg(long)]
     password: Option<String>,
+    #[command(flatten)]
+    tls: tls::TlsFlags,
 }
 
 impl At {
@@ -161,7 +163,7 @@ impl At {
         let given = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let password = self.password.or_else(|| given("QUORING_PASSWORD"));
         let password = password.or_else(|| given("QUORING_REQUIREPASS"));
-        Ok(status::Server { host: host.into(), port, password })
+        Ok(status::Server { host: host.into(), port, password, tls: self.tls.connector()? })
     }
 }
 

@@ -5,7 +5,7 @@
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
 //! - [`grow`]: a lone server becomes a cluster.
 //! - [`import`]: an RDB file into a running server. [`export`]: the way back.
-//! - [`owner`]: root writes as the user whose directory it is.
+//! - [`owner`]: root writes as the user whose directory it is. [`tls`]: flags for TLS.
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
 
 pub mod cluster;
@@ -17,5 +17,6 @@ pub mod log;
 pub mod nodes;
 pub mod owner;
 pub mod status;
+pub mod tls;
 pub mod token;
 pub mod verify;

@@ -7,6 +7,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use server::runtime::tls::client::{Connector, Stream};
 
 use super::cluster;
 
@@ -24,6 +25,7 @@ pub struct Server {
     pub host: String,
     pub port: u16,
     pub password: Option<String>,
+    pub tls: Option<Connector>,
 }
 
 /// Prints the status. Returns whether all is well: false if writes are refused or the last
@@ -230,15 +232,12 @@ fn ask(server: &Server) -> Result<String> {
 /// What the server answers to a command.
 pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
     let name = format!("{}:{}", server.host, server.port);
-    let mut stream = connect(server).with_context(|| format!("cannot connect to {name}"))?;
-    stream.set_read_timeout(Some(ANSWER_WAIT))?;
-    stream.set_write_timeout(Some(ANSWER_WAIT))?;
-    let mut reader = BufReader::new(stream.try_clone()?);
+    let mut reader = BufReader::new(connect(server, ANSWER_WAIT)?);
     if let Some(password) = &server.password {
-        let reply = exchange(&mut stream, &mut reader, &["AUTH", password]);
+        let reply = exchange(&mut reader, &["AUTH", password]);
         reply.map_err(say_late).with_context(|| format!("{name}: AUTH"))?;
     }
-    let reply = exchange(&mut stream, &mut reader, words).map_err(say_late);
+    let reply = exchange(&mut reader, words).map_err(say_late);
     reply.with_context(|| format!("{name}: {}", words.join(" ")))
 }
 
@@ -252,7 +251,20 @@ fn say_late(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-pub(super) fn connect(server: &Server) -> Result<TcpStream> {
+/// `wait` bounds each read and write.
+pub(super) fn connect(server: &Server, wait: Duration) -> Result<Stream> {
+    let Server { host, port, tls, .. } = server;
+    let socket = dial(server).with_context(|| format!("cannot connect to {host}:{port}"))?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(wait))?;
+    socket.set_write_timeout(Some(wait))?;
+    match tls {
+        Some(tls) => Ok(tls.secure(socket, host)?),
+        None => Ok(Box::new(socket)),
+    }
+}
+
+fn dial(server: &Server) -> Result<TcpStream> {
     let mut last = None;
     for address in (server.host.as_str(), server.port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, ANSWER_WAIT) {
@@ -267,16 +279,12 @@ pub(super) fn connect(server: &Server) -> Result<TcpStream> {
 }
 
 /// Sends one command and reads its reply, a line or a bulk string.
-fn exchange(
-    stream: &mut TcpStream,
-    reader: &mut BufReader<TcpStream>,
-    words: &[&str],
-) -> Result<String> {
+fn exchange(reader: &mut BufReader<Stream>, words: &[&str]) -> Result<String> {
     let mut command = format!("*{}\r\n", words.len());
     for word in words {
         command += &format!("${}\r\n{word}\r\n", word.len());
     }
-    stream.write_all(command.as_bytes())?;
+    reader.get_mut().write_all(command.as_bytes())?;
     let mut line = String::new();
     if reader.by_ref().take(REPLY_BYTES_MAX as u64).read_line(&mut line)? == 0 {
         bail!("the server closed the connection");

@@ -5,6 +5,7 @@ use engine::settings::Policy;
 use super::Change::{Always, If};
 use super::Set::{Bytes, Text};
 use super::cluster_rows::{CLUSTERS, DISCOVERY};
+use super::tls_rows::TLS;
 use super::values::{
     addresses, classes, memory, number, percentiles, put, segment_bytes, switch, word, yes_no,
 };
@@ -22,6 +23,7 @@ const SHARDS_MAX: i64 = 4096;
 pub static TOPICS: &[(&str, &[Setting])] = &[
     ("The server", SERVER),
     ("Clients", CLIENTS),
+    ("TLS", TLS),
     ("Durability and disk", DISK),
     ("Memory", MEMORY),
     ("Clusters", CLUSTERS),
@@ -34,7 +36,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "port",
         "PORT",
-        "Port of clients; 0: any that is free",
+        "Port of clients; 0: any that is free, or none if there is a `tls-port`",
         |c| c.port.to_string(),
         Text(|c, v| put(&mut c.port, number(v, 0, u16::MAX.into()))),
     ),

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use super::topology::own_announcement;
+use super::topology::{own_announcement, own_tls_port};
 use crate::context::Context;
+use crate::mesh::kinds::TLS_PORT;
 use crate::mesh::members::Entrance;
 use crate::replica::Replication;
 
@@ -16,8 +17,11 @@ impl Replication {
     /// Said with what else the other nodes hear now and then.
     pub(crate) fn say_entrance(&mut self, context: &Context, to: NodeId, first: u16) {
         let name = context.config.advertised_name().map(str::to_owned);
-        let message = Entrance { name, port: context.config.port }.encode();
+        let message = Entrance { name, port: context.config.client_port() }.encode();
         self.links.send(to, ShardId(first), &message);
+        if let Some([low, high]) = own_tls_port(context).map(u16::to_le_bytes) {
+            self.links.send(to, ShardId(first), &[low, high, TLS_PORT]);
+        }
         self.links.send(to, ShardId(first), &own_announcement(context).encode());
     }
 

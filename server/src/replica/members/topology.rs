@@ -18,10 +18,14 @@ pub struct Endpoint {
     pub node: NodeId,
     /// Never empty.
     pub host: String,
+    /// The one of the next two that suits the client, or else the only one.
     pub port: u16,
+    pub plain_port: Option<u16>,
+    pub tls_port: Option<u16>,
     pub peer_port: u16,
     /// 0: none.
     pub sentinel_port: u16,
+    /// The node speaks the cluster protocol, at a port that suits the client.
     pub cluster_enabled: bool,
     pub is_up: bool,
 }
@@ -38,6 +42,18 @@ pub struct Topology {
     pub epoch: u64,
     /// 32 hexadecimal digits.
     cluster_id: String,
+}
+
+impl Endpoint {
+    /// As a client sees it that has reached this node at `local`, with or without TLS.
+    pub(crate) fn seen_from(mut self, context: &Context, local: SocketAddr) -> Endpoint {
+        let is_tls = context.config.is_tls_port(local.port());
+        match if is_tls { self.tls_port } else { self.plain_port } {
+            Some(port) => self.port = port,
+            None => self.cluster_enabled = false,
+        }
+        self
+    }
 }
 
 impl Topology {
@@ -62,12 +78,14 @@ impl Replication {
         let (node, is_alone) = (NodeId(context.node.node), !self.replicas.is_grouped());
         let mut own = self.endpoint(context, node).unwrap_or_else(|| {
             let address = SocketAddr::new(local.ip(), context.config.peer_port);
-            endpoint_of(node, own_announcement(context), address, true)
+            endpoint_of(node, own_announcement(context), own_tls_port(context), address, true)
         });
         if own.port == 0 {
-            own.port = local.port();
+            own.plain_port = Some(local.port());
         }
+        let own = own.seen_from(context, local);
         let others = self.other_nodes().filter_map(|(node, _)| self.endpoint(context, node));
+        let others = others.map(|other| other.seen_from(context, local));
         let mut endpoints: Vec<Endpoint> = others.chain([own.clone()]).collect();
         endpoints.sort_by_key(|endpoint| endpoint.node);
         let leader = if is_alone { Some(node) } else { self.membership.last_leader };
@@ -92,10 +110,17 @@ impl Replication {
         let around = &self.membership.around;
         let address = *around.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
         if node.0 == context.node.node {
-            return Some(endpoint_of(node, own_announcement(context), address, true));
+            return Some(endpoint_of(
+                node,
+                own_announcement(context),
+                own_tls_port(context),
+                address,
+                true,
+            ));
         }
         let said = around.outlook.announcements.get(&node)?.clone();
-        Some(endpoint_of(node, said, address, around.outlook.heard.contains(&node)))
+        let tls_port = around.outlook.tls_ports.get(&node).copied().filter(|_| said.has_tls);
+        Some(endpoint_of(node, said, tls_port, address, around.outlook.heard.contains(&node)))
     }
 
     /// Returns the former leader and the new one, if the lead has moved since the last call.
@@ -113,6 +138,13 @@ impl Replication {
         }
     }
 
+    /// It counts with the announcement that follows.
+    pub(crate) fn on_tls_port(&mut self, context: &Context, from: NodeId, body: &[u8]) {
+        if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
+            self.membership.outlook.tls_ports.insert(from, u16::from_le_bytes(*port));
+        }
+    }
+
     /// Once a tick.
     pub(super) fn refresh_outlook(&mut self, context: &mut Context) {
         let first = self.replicas.iter().next().filter(|_| keeps_outlook(context));
@@ -125,6 +157,7 @@ impl Replication {
         outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
         (outlook.heard, outlook.epoch) = (heard, first.group.term().0);
         outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
+        outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
         if *outlook != self.membership.around.outlook {
             self.tell_around(context);
         }
@@ -136,11 +169,21 @@ pub(super) fn own_announcement(context: &Context) -> Announcement {
     let name = Some(discovery.announced_host.as_str()).filter(|host| !host.is_empty());
     let name = name.or(config.advertised_name()).map(str::to_owned);
     let port = if discovery.announced_port == 0 { config.port } else { discovery.announced_port };
+    let port = own_tls_port(context).filter(|_| config.is_tls_only()).unwrap_or(port);
     Announcement {
+        has_tls: config.tls.port != 0,
+        is_tls_only: config.is_tls_only(),
         cluster_enabled: discovery.cluster_enabled,
         sentinel_port: discovery.sentinel_port,
         entrance: Entrance { name, port },
     }
+}
+
+/// On a node without a plain port, `cluster-announce-port` can only mean the TLS port.
+pub(super) fn own_tls_port(context: &Context) -> Option<u16> {
+    let (config, tls) = (&context.config, &context.config.tls);
+    let only = if config.is_tls_only() { config.discovery.announced_port } else { 0 };
+    [tls.announced_port, only, tls.port].into_iter().find(|port| *port != 0 && tls.port != 0)
 }
 
 fn keeps_outlook(context: &Context) -> bool {
@@ -149,8 +192,26 @@ fn keeps_outlook(context: &Context) -> bool {
 }
 
 /// `address` is the one for other nodes.
-fn endpoint_of(node: NodeId, said: Announcement, address: SocketAddr, is_up: bool) -> Endpoint {
-    let Announcement { cluster_enabled, sentinel_port, entrance: Entrance { name, port } } = said;
+fn endpoint_of(
+    node: NodeId,
+    said: Announcement,
+    tls_port: Option<u16>,
+    address: SocketAddr,
+    is_up: bool,
+) -> Endpoint {
+    let Announcement { cluster_enabled, sentinel_port, entrance: Entrance { name, port }, .. } =
+        said;
+    let plain_port = Some(port).filter(|_| !said.is_tls_only);
     let host = name.unwrap_or_else(|| address.ip().to_canonical().to_string());
-    Endpoint { node, host, port, peer_port: address.port(), sentinel_port, cluster_enabled, is_up }
+    Endpoint {
+        node,
+        host,
+        port,
+        plain_port,
+        tls_port,
+        peer_port: address.port(),
+        sentinel_port,
+        cluster_enabled,
+        is_up,
+    }
 }

@@ -1,13 +1,13 @@
 //! The connection of an export. Its replies are statuses, errors and arrays of strings.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
+use server::runtime::tls::client::Stream;
 
-use crate::ctl::status::{Server, WANTS_PASSWORD, plain};
+use crate::ctl::status::{Server, WANTS_PASSWORD, connect, plain};
 
 pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
 
@@ -19,7 +19,7 @@ const NO_EXPORT: &str = "the server, or its leader, runs a program without expor
 const ANSWER_WAIT: Duration = Duration::from_secs(120);
 const LINE_BYTES_MAX: u64 = 4096;
 
-pub struct Session(BufReader<TcpStream>);
+pub struct Session(BufReader<Stream>);
 
 /// An error reply.
 #[derive(Debug)]
@@ -39,13 +39,10 @@ impl std::fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 impl Session {
-    pub fn open(Server { host, port, password }: &Server) -> Result<Session> {
-        let stream = TcpStream::connect((host.as_str(), *port))
-            .with_context(|| format!("cannot connect to {host}:{port}"))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_WAIT))?;
+    pub fn open(server: &Server) -> Result<Session> {
+        let stream = connect(server, ANSWER_WAIT)?;
         let mut session = Session(BufReader::new(stream));
-        if let Some(password) = password {
+        if let Some(password) = &server.password {
             session.send(&["AUTH", password])?;
             session.read_line('+')?;
         }

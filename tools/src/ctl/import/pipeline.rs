@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
+use server::runtime::tls::client::Stream;
 
 use crate::ctl::status::{Server, connect, plain};
 
@@ -42,7 +42,7 @@ impl std::fmt::Display for Moved {
 impl std::error::Error for Moved {}
 
 pub struct Pipeline {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Stream>,
     batch: Vec<u8>,
     line: Vec<u8>,
     /// For each command without a reply, the offset of its key in the file.
@@ -61,11 +61,7 @@ impl Pipeline {
         megabytes_per_second: Option<NonZeroU32>,
         key_offset: u64,
     ) -> Result<Pipeline> {
-        let stream = connect(server)
-            .with_context(|| format!("cannot connect to {}:{}", server.host, server.port))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_WAIT))?;
-        stream.set_write_timeout(Some(ANSWER_WAIT))?;
+        let stream = connect(server, ANSWER_WAIT)?;
         let mut pipeline = Pipeline {
             stream: BufReader::new(stream),
             batch: Vec::new(),

@@ -1,0 +1,116 @@
+//! The row of one setting.
+
+use std::ffi::OsStr;
+
+use super::values::SetError;
+use crate::config::Config;
+
+/// How a value is taken over.
+#[derive(Clone, Copy)]
+pub enum Set {
+    Text(fn(&mut Config, &str) -> Result<(), SetError>),
+    /// It need not be text.
+    Bytes(fn(&mut Config, &OsStr) -> Result<(), SetError>),
+    /// It follows from others, or is always the same.
+    Never,
+}
+
+/// Whether CONFIG SET changes a setting.
+#[derive(Clone, Copy)]
+pub enum Change {
+    /// It is fixed at the start.
+    Never,
+    Always,
+    /// If the value may follow the one that holds.
+    If(fn(&Config, &str) -> Result<(), SetError>),
+}
+
+pub struct Setting {
+    pub name: &'static str,
+    /// What a value looks like. It ends with an ellipsis where a flag takes several words.
+    pub form: &'static str,
+    /// What it does, as a sentence without its full stop.
+    pub help: &'static str,
+    pub(super) get: fn(&Config) -> String,
+    pub(super) set: Set,
+    pub(super) change: Change,
+    /// The default, where that depends on the machine.
+    pub(super) usual: Option<&'static str>,
+    /// A variable that counts before the file, and behind the flag.
+    pub variable: Option<&'static str>,
+    /// It is another name of this setting.
+    pub second_name_of: Option<&'static str>,
+    /// A start does not take it, and says what to use instead.
+    pub(super) passed_over: Option<&'static str>,
+}
+
+impl Setting {
+    pub(super) const fn new(
+        name: &'static str,
+        form: &'static str,
+        help: &'static str,
+        get: fn(&Config) -> String,
+        set: Set,
+    ) -> Setting {
+        let (change, usual, variable) = (Change::Never, None, None);
+        let (second_name_of, passed_over) = (None, None);
+        Setting { name, form, help, get, set, change, usual, variable, second_name_of, passed_over }
+    }
+
+    /// CONFIG GET alone has it.
+    pub(super) const fn shown(
+        name: &'static str,
+        help: &'static str,
+        get: fn(&Config) -> String,
+    ) -> Setting {
+        Setting::new(name, "", help, get, Set::Never)
+    }
+
+    pub(super) const fn changes(self, change: Change) -> Setting {
+        Setting { change, ..self }
+    }
+
+    pub(super) const fn usually(self, usual: &'static str) -> Setting {
+        Setting { usual: Some(usual), ..self }
+    }
+
+    pub(super) const fn also_from(self, variable: &'static str) -> Setting {
+        Setting { variable: Some(variable), ..self }
+    }
+
+    pub(super) const fn second_name_of(self, name: &'static str) -> Setting {
+        Setting { second_name_of: Some(name), ..self }
+    }
+
+    pub(super) const fn passed_over(self, instead: &'static str) -> Setting {
+        Setting { passed_over: Some(instead), ..self }
+    }
+
+    /// Whether a file that has this name says it for the next start.
+    pub fn counts_at_start(&self) -> bool {
+        self.passed_over.is_none()
+    }
+
+    /// What holds where nothing is said.
+    pub fn default_text(&self) -> String {
+        self.usual.map_or_else(|| (self.get)(&Config::default()), str::to_owned)
+    }
+
+    /// Whether the command line and the file have it.
+    pub fn is_told(&self) -> bool {
+        !matches!(self.set, Set::Never)
+    }
+
+    pub fn is_changeable(&self) -> bool {
+        !matches!(self.change, Change::Never)
+    }
+
+    pub(super) fn take(&self, config: &mut Config, value: &OsStr) -> Result<(), SetError> {
+        match self.set {
+            Set::Text(set) => set(config, value.to_str().ok_or("argument must be text")?),
+            Set::Bytes(set) => set(config, value),
+            Set::Never if value.eq_ignore_ascii_case((self.get)(config)) => Ok(()),
+            Set::Never => Err(format!("this server has '{}' only", (self.get)(config))),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The ports that speak TLS.
+
+use super::Config;
+use crate::machine::tls::TlsSettings;
+
+#[derive(Clone, Debug, Default)]
+pub struct Tls {
+    /// 0: none.
+    pub port: u16,
+    /// 0: `port`.
+    pub announced_port: u16,
+    /// Whether the Sentinel port speaks TLS. `None`: only if there is no plain port.
+    pub for_sentinel: Option<bool>,
+    pub settings: TlsSettings,
+}
+
+impl Config {
+    /// `port 0` means no port beside a TLS port, as in Redis. Alone it means any free port.
+    pub fn is_tls_only(&self) -> bool {
+        self.port == 0 && self.tls.port != 0
+    }
+
+    /// The plain port and the TLS port, as far as they exist.
+    pub fn client_ports(&self) -> impl Iterator<Item = u16> + use<> {
+        let plain = Some(self.port).filter(|_| !self.is_tls_only());
+        plain.into_iter().chain(Some(self.tls.port).filter(|port| *port != 0))
+    }
+
+    /// The port by which operators know the node.
+    pub fn client_port(&self) -> u16 {
+        if self.is_tls_only() { self.tls.port } else { self.port }
+    }
+
+    pub fn has_sentinel_tls(&self) -> bool {
+        self.tls.for_sentinel.unwrap_or(self.is_tls_only())
+    }
+
+    pub fn tls_ports(&self) -> impl Iterator<Item = u16> + use<> {
+        let sentinel = self.has_sentinel_tls().then_some(self.discovery.sentinel_port);
+        sentinel.into_iter().chain([self.tls.port]).filter(|port| *port != 0)
+    }
+
+    pub fn is_tls_port(&self, port: u16) -> bool {
+        self.tls_ports().any(|own| own == port)
+    }
+}

@@ -1,0 +1,26 @@
+//! TLS. The only place that knows `rustls`.
+//!
+//! - `session`: one connection, bytes in and bytes out.
+//! - `layer`: sessions between a core's driver and its machine. `wire`: one client of it.
+//! - `acceptor`: the server's certificate and rules, shared by all cores, and their replacement.
+//! - [`client`]: blocking connections, for tools.
+//! - `files`: PEM files. `x509`: fields of a certificate. `suites`: versions and ciphers.
+//! - `tickets`: session resumption. `error`: each refusal as one sentence.
+//!
+//! Invariant: a machine hears of a TLS client only after its handshake.
+
+mod acceptor;
+pub mod client;
+mod error;
+mod files;
+mod layer;
+mod session;
+mod suites;
+mod tickets;
+mod wire;
+mod x509;
+
+pub use acceptor::Acceptor;
+pub use error::TlsError;
+pub use layer::Layer;
+pub use session::Session;
