@@ -221,6 +221,14 @@ pub enum Fault {
     RevokedUnconfirmed,
     /// Only the first core hears of a change of users.
     RevokedOnOneCore,
+    /// The archive goes on behind missing entries as if they were there.
+    GapUnrecorded,
+    /// A base counts before it is whole.
+    BaseTooEarly,
+    /// A restorable range goes on although the clock was set back.
+    TimeGoesBack,
+    /// Entries are archived as soon as they are in the log.
+    ArchivesUndecided,
 }
 
 impl Fault {

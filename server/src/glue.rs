@@ -63,6 +63,10 @@ impl Drives for Core {
             StorageOperation::PrepareGrowth(order) => Operation::Job(Box::new(move || {
                 Box::new(LogDone::GrowthPrepared(Box::new(prepare_growth(&order))))
             })),
+            StorageOperation::Archive(mut step) => Operation::Job(Box::new(move || {
+                crate::storage::archive::run(&mut step);
+                Box::new(LogDone::Archived(step))
+            })),
             StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
                 let (found, unknown) = look_up(&order.names, &order.own);
                 Box::new(LogDone::LookedUp { found, unknown })

@@ -466,6 +466,15 @@ pub const SCRIPT_GRACE_NS: u64 = 50_000_000;
 /// The default of `script-stall-limit`: below the default election timeout.
 pub const SCRIPT_STALL_MS: u64 = 200;
 
+/// Data that rests gets every so many cuts: 1,440 objects a day.
+pub const ARCHIVE_IDLE_CUTS: u64 = 60;
+
+/// A follower reads the catalogue at every so many steps of a leader, to let go of its log.
+pub const ARCHIVE_WATCH_STEPS: u64 = 12;
+
+/// The name of a mark, which every log object repeats.
+pub const MARK_BYTES_MAX: usize = 64;
+
 /// A follower's lease on its users, in election timeouts. A change waits so long for a dead node.
 pub const SYSTEM_LEASE_TIMEOUTS: u64 = 2;
 

@@ -64,6 +64,7 @@ pub enum ServerCommand {
     Save,
     Script,
     Function,
+    Archive,
     Select,
     Shutdown,
     Slowlog,

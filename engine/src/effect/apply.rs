@@ -124,7 +124,10 @@ fn apply_effect(
     }
     let whole_database = matches!(
         effect.change,
-        Change::FlushDatabase | Change::SwapDatabases { .. } | Change::System(_)
+        Change::FlushDatabase
+            | Change::SwapDatabases { .. }
+            | Change::System(_)
+            | Change::Cut { .. }
     );
     if !whole_database && shards.shard_of(key) != place {
         return Err(mismatch("the key belongs to another shard"));
@@ -148,6 +151,7 @@ fn apply_to_database(shard: &mut Shard, effect: &Effect<'_>) -> Option<()> {
             shard.system.records.edit(section, effect.key.into(), value.map(Into::into));
             shard.stats.changes += 1;
         }
+        Change::Cut { .. } => {}
         _ => flush(shard, effect.db),
     }
     Some(())

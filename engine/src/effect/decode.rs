@@ -112,6 +112,10 @@ pub enum Change<'a> {
     Stream(PackedEdit<'a>),
     /// The effect's database is a section of the system keyspace. `None` removes the record.
     System(Option<&'a [u8]>),
+    Cut {
+        at_ms: i64,
+        shards: &'a [u8],
+    },
 }
 
 /// The checked bytes of an edit. The edit itself would make every [`Change`] twice as large.
@@ -210,6 +214,7 @@ impl<'a> Decoder<'a> {
             k if is(k, Kind::Stream) => Change::Stream(r.edit()?),
             k if is(k, Kind::SystemPut) => Change::System(Some(r.bytes()?)),
             k if is(k, Kind::SystemDelete) => Change::System(None),
+            k if is(k, Kind::Cut) => Change::Cut { at_ms: r.i64()?, shards: r.bytes()? },
             kind => return Err(DecodeError::UnknownKind { kind, offset }),
         })
     }

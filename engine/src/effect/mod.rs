@@ -3,8 +3,10 @@
 //! - [`log`]: collects the effects of a turn.
 //! - [`decode`]: reads them back.
 //! - [`apply`]: makes a shard what they say.
+//! - [`cut`]: the one effect that concerns all shards.
 
 pub mod apply;
+pub mod cut;
 pub mod decode;
 pub mod log;
 
@@ -51,6 +53,7 @@ pub enum Kind {
     Stream = 48,
     SystemPut = 56,
     SystemDelete = 57,
+    Cut = 58,
 }
 
 /// What the effect of a small change takes beside the bytes that it names.

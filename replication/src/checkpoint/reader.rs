@@ -20,6 +20,16 @@ pub trait CheckpointSource {
     fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String>;
 }
 
+impl<S: CheckpointSource + ?Sized> CheckpointSource for Box<S> {
+    fn size_bytes(&mut self) -> Result<u64, String> {
+        (**self).size_bytes()
+    }
+
+    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        (**self).read(offset, into)
+    }
+}
+
 pub struct CheckpointReader<S> {
     source: S,
     summary: Summary,

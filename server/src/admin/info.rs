@@ -28,6 +28,7 @@ const SECTIONS: &[&str] = &[
     "clients",
     "memory",
     "persistence",
+    "archive",
     "stats",
     "turns",
     "replication",
@@ -97,6 +98,10 @@ pub(crate) fn info_text(
                     + OF_NOTHING
             }
             "tls" => info_tls(context),
+            "archive" => match &sum.archive {
+                Some(figures) => figures.info(context.now.unix_ms),
+                None => "# Archive\r\narchive_enabled:0\r\n".into(),
+            },
             "turns" => sum.turns.info(),
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(),

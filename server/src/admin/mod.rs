@@ -10,6 +10,7 @@
 //! - [`nodes`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
 
 pub mod answers;
+pub mod archive;
 pub mod client;
 pub mod cluster;
 pub mod command_command;

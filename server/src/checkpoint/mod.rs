@@ -3,8 +3,9 @@
 //!
 //! - [`round`]: one checkpoint under way. [`drive`]: their turn.
 //!   [`pinned`]: what keeps the log long. [`space`]: what the volume bears. [`presence`]: whether
-//!   the log's files are still there.
+//!   the log's files are still there. [`archiving`]: the schedule of the archive.
 
+pub mod archiving;
 pub mod drive;
 pub mod pinned;
 pub mod presence;
@@ -21,6 +22,7 @@ use crate::limits::CHECKPOINT_HURRY;
 use crate::mesh::question::Asker;
 use crate::metrics::stats::CheckpointStats;
 use crate::storage::catalogue::Files;
+use archiving::Archiving;
 use round::Round;
 use space::Space;
 
@@ -64,6 +66,7 @@ pub struct Checkpoints {
     /// The core drains.
     stopping: bool,
     pub stats: CheckpointStats,
+    pub archiving: Archiving,
 }
 
 impl Checkpoints {
@@ -101,6 +104,7 @@ impl Checkpoints {
             answered: Vec::new(),
             stopping: false,
             stats: CheckpointStats::default(),
+            archiving: Archiving::default(),
         }
     }
 

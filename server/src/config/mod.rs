@@ -12,6 +12,7 @@
 //! - [`rewrite`]: the file with the values that hold now. [`nearest`]: what a wrong name may mean.
 //! - [`memory_text`], [`output_limits`]: values that have a form of their own.
 
+pub mod archive;
 pub mod cluster;
 pub mod discovery;
 pub mod fixed;
@@ -189,6 +190,7 @@ pub struct Config {
     pub busy_blocks_node: bool,
     pub script_stall_limit_ms: u64,
     pub serves_stale_data: bool,
+    pub archive: archive::Archive,
     /// 40 digits that no two starts share.
     pub run_id: String,
     /// The address that this node takes while it is the only one of its cluster.
@@ -261,6 +263,7 @@ impl Default for Config {
             busy_blocks_node: false,
             script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
             serves_stale_data: true,
+            archive: archive::Archive::default(),
             lone_address: None,
             run_id: "0".repeat(40),
             keys_loaded: 0,

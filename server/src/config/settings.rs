@@ -5,6 +5,7 @@
 //! - [`values`]: numbers, sizes and words, with Redis's errors.
 //! - [`page`] keeps `docs/configuration.md` as the rows are.
 
+mod archive_rows;
 mod cluster_rows;
 #[cfg(test)]
 mod page;

@@ -5,11 +5,13 @@
 //! # Layout
 //! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
-//! - [`system`]: users and libraries. [`seen`]: the view of a simulation.
+//! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
+//! - [`seen`]: the view of a simulation.
 //! - `growth`: a lone server becomes a node.
 //!
 //! The flows of commands are in `dispatch`.
 
+pub mod archive;
 mod growth;
 pub mod lead;
 pub mod seen;

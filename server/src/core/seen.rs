@@ -140,6 +140,10 @@ impl<'a> Inspection<'a> {
         Some((replica.applied, digest_of_database(held, 0)))
     }
 
+    pub fn archive(self) -> String {
+        self.0.checkpoints.archiving.figures.info(self.0.context.now.unix_ms)
+    }
+
     /// How many commands each client has at the primary, and bytes of them: a simulation looks.
     pub fn passed_on(self) -> impl Iterator<Item = (usize, usize)> {
         let tunnels =

@@ -3,7 +3,7 @@
 
 use replication::buggify::{Point, is_taken};
 
-use super::{Core, system};
+use super::{Core, archive, system};
 use crate::admin::migrate::on_exchanged;
 use crate::admin::transaction::on_unwatch;
 use crate::limits::MESH_WAITING_MAX;
@@ -79,6 +79,7 @@ impl Machine for Core {
                 on_exchanged(&mut self.context, &mut self.clients, &mut self.waiting, *exchange);
             }
             Input::Log(LogDone::GrowthPrepared(done)) => super::growth::on_prepared(self, *done),
+            Input::Log(LogDone::Archived(step)) => archive::on_step(self, step),
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }
@@ -110,6 +111,9 @@ impl Core {
         self.run_runnable();
         if self.scripts.is_active {
             self.drive_scripts();
+        }
+        if self.context.now.mono_ns >= self.checkpoints.archiving.due_ns {
+            archive::drive(self);
         }
         self.do_housekeeping();
     }
@@ -209,6 +213,7 @@ impl Core {
             }
             Message::Scripts(news) => self.scripts.on_news(context, *news),
             Message::System(news) => system::on_news(self, *news),
+            Message::Archive(news) => archive::on_news(self, *news),
             Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
     }
@@ -239,7 +244,9 @@ impl Core {
             return Some(self.context.now.mono_ns);
         }
         let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
-        Some(self.wake_times_ns().iter().fold(u64::MAX, sooner)).filter(|at_ns| *at_ns != u64::MAX)
+        let archive_ns = self.checkpoints.archiving.due_ns.max(self.context.now.mono_ns);
+        Some(self.wake_times_ns().iter().fold(archive_ns, sooner))
+            .filter(|at_ns| *at_ns != u64::MAX)
     }
 
     /// Work that came up after its stage of this turn. The next turn follows at once then.

@@ -9,6 +9,8 @@ use crate::placement::ShardSet;
 #[derive(Default)]
 pub struct Gatherings {
     pub(crate) collecting: Option<Trip>,
+    /// The number of the trip for a cut.
+    pub(crate) cut: Option<u64>,
     /// Trips for one client that is next in line for a key, by their numbers.
     pub(crate) errands: HashMap<u64, (ConnId, ShardSet)>,
     /// Shards that the operation now running changed or read, and the entry to wait for.
@@ -55,7 +57,10 @@ impl Gatherings {
 
     /// Nothing is under way.
     pub fn is_idle(&self) -> bool {
-        self.errands.is_empty() && self.collecting.is_none() && self.unreleased.is_empty()
+        self.errands.is_empty()
+            && self.cut.is_none()
+            && self.collecting.is_none()
+            && self.unreleased.is_empty()
     }
 }
 

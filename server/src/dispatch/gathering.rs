@@ -125,6 +125,9 @@ impl Core {
     /// came after the trip had set out runs only if nothing that its client sent before is under
     /// way: that may wait for the very shards that are here.
     pub(super) fn run_gathered(&mut self, gather: Gather) {
+        if self.gatherings.cut.take_if(|id| *id == gather.id).is_some() {
+            return crate::core::archive::on_trip(self, gather);
+        }
         if self.scripts.long.has_trip(gather.id) {
             return self.on_script_trip(gather);
         }
@@ -157,13 +160,13 @@ impl Core {
         self.send_home(gather.id, &held);
     }
 
-    pub(super) fn may_run(&self, gather: &Gather) -> bool {
+    pub(crate) fn may_run(&self, gather: &Gather) -> bool {
         let counts = gather.collected.iter().all(|shard| self.replication.is_of_this_period(shard));
         !gather.is_turned_back && self.is_now(gather.period) && counts
     }
 
     /// From now on an operation runs, until [`Core::send_home`].
-    pub(super) fn take_in_hand(&mut self, shards: Vec<Box<Shard>>) {
+    pub(crate) fn take_in_hand(&mut self, shards: Vec<Box<Shard>>) {
         for shard in shards {
             self.replication.replicas.note_out(shard.id(), false);
             self.store.shards.put(shard);
@@ -188,7 +191,7 @@ impl Core {
     }
 
     /// A shard goes home as it came.
-    pub(super) fn return_unused(&mut self, shard: Box<Shard>) {
+    pub(crate) fn return_unused(&mut self, shard: Box<Shard>) {
         let home = self.context.homes[usize::from(shard.id())];
         let (shards, origin) = (vec![shard], self.context.id);
         if home == self.context.id {
@@ -302,7 +305,7 @@ impl Core {
     }
 
     /// Gives the shards back. The replies leave once every home has released what was done.
-    pub(super) fn send_home(&mut self, id: u64, held: &[u16]) {
+    pub(crate) fn send_home(&mut self, id: u64, held: &[u16]) {
         let replies = std::mem::take(&mut self.gatherings.replies);
         let foreign = std::mem::take(&mut self.gatherings.foreign);
         let transaction = if self.store.links_foreign(&self.context) {

@@ -12,6 +12,7 @@ use replication::log::LogWriter;
 
 use super::slice::NOT_IN_SCRIPTS;
 use crate::admin::answers::{client_lines, refusal_of, sum_of};
+use crate::admin::archive::archive_command;
 use crate::admin::client::{client_command, client_line};
 use crate::admin::cluster::cluster_command;
 use crate::admin::command_command::command_command;
@@ -106,6 +107,7 @@ impl Core {
             Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
             Command::Shutdown => shutdown(inquiries, connection, args),
             Command::Nodes => nodes_command(inquiries, connection, args),
+            Command::Archive => archive_command(context, inquiries, connection, args),
             Command::Failover => failover(context, replication, inquiries, connection, args),
             Command::Pubsub => pubsub.pubsub_command(connection, name, args),
         }
@@ -302,6 +304,7 @@ impl Core {
             Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
             Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
             Question::RunningFunction => self.scripts.long.running_function(context),
+            Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
@@ -412,6 +415,8 @@ impl Core {
             calls: context.measures.calls.all(),
             histograms: context.measures.histograms.all().into_iter().collect(),
             unfreed,
+            archive: (context.is_coordinator() && context.config.archive.is_on())
+                .then(|| self.checkpoints.archiving.figures.clone()),
             scripts: self.scripts.figures(context),
             groups: see_groups(context, replication),
         }

@@ -11,6 +11,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::release::{Report, Transaction};
 
+use super::archive::ArchiveNews;
 use super::growth::GrowthStep;
 use super::lead::{Drained, Period, Stand, Word};
 use super::members::{Followed, GroupsHave};
@@ -121,6 +122,7 @@ pub enum Message {
     WaitEnded(Asker),
     Scripts(Box<ScriptNews>),
     System(Box<SystemNews>),
+    Archive(Box<ArchiveNews>),
 }
 
 impl Message {

@@ -4,6 +4,7 @@
 //! - [`outbox`]: their order.
 //! - [`kinds`]: the kinds of those that come from other nodes.
 
+pub mod archive;
 pub mod growth;
 pub mod kinds;
 pub mod lead;

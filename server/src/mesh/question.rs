@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engine::keyspace::notices::Client;
 use replication::group::NodeId;
 
+use super::archive::ArchiveOrder;
 use super::lead::FailoverOrder;
 use super::members::MembersOrder;
 use super::scripts::RunningFunction;
@@ -60,6 +61,7 @@ pub enum Question {
     AbandonExport(i64),
     KillScripts,
     RunningFunction,
+    Archive(ArchiveOrder),
     /// What another core's clients listen to has changed.
     Subscriptions(Change),
     /// Which nodes have on stable storage what is released here now.

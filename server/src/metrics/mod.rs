@@ -5,6 +5,7 @@
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
 //! - [`memory_figures`]: memory, as INFO and MEMORY show it.
 
+pub mod archive;
 pub mod calls;
 pub mod errors;
 pub mod events;

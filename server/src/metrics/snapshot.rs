@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
 
+use super::archive::ArchiveFigures;
 use super::calls::CallCounts;
 use super::groups::GroupsSeen;
 use super::histogram::Histogram;
@@ -53,6 +54,7 @@ pub struct Snapshot {
     pub unfreed: usize,
     pub groups: GroupsSeen,
     pub scripts: ScriptFigures,
+    pub archive: Option<ArchiveFigures>,
 }
 
 impl Snapshot {
@@ -111,6 +113,7 @@ impl Snapshot {
         self.log_bytes += other.log_bytes;
         self.unfreed += other.unfreed;
         self.groups.add(&other.groups);
+        self.archive = self.archive.take().or_else(|| other.archive.clone());
         self.scripts.add(&other.scripts);
         for (sum, more) in self.table_bytes.iter_mut().zip(&other.table_bytes) {
             *sum += more;

@@ -58,6 +58,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     let signals = Signals::listen()?;
     check_sentinel_port(&config)?;
     let mut tls = TlsStart::load(&config)?;
+    if config.archive.is_on() && config.durability == Durability::None {
+        return Err("--archive reads the log, and durability none has no log".into());
+    }
     let io = settle_io(&mut config)?;
     runtime::signals::outlive_file_size_limit()?;
     let chance = random_seeds()?;

@@ -12,6 +12,7 @@
 pub mod acquaintances;
 pub mod alone;
 pub mod appliers;
+pub mod archive;
 pub mod catalogue;
 pub mod checkpoint_files;
 pub mod checkpoints;

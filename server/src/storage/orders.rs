@@ -2,7 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use archive::archiver::{Archiver, Need};
+use archive::node::{NodeFiles, Situation};
+use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
@@ -14,6 +18,7 @@ use replication::log::{BlockBuffer, LogOperation};
 use replication::version::Versions;
 
 use super::identity::Identity;
+use crate::config::archive::Archive;
 use crate::machine::exchange::Exchange;
 use crate::machine::founding::{Preparation, Prepared};
 use crate::machine::io::OsError;
@@ -35,6 +40,8 @@ pub enum StorageOperation {
     LookUp(Box<LookUpOrder>),
     /// Talk to the target of a MIGRATE.
     Exchange(Box<Exchange>),
+    /// One at a time.
+    Archive(Box<ArchiveStep>),
     PrepareGrowth(Box<Preparation>),
 }
 
@@ -75,6 +82,7 @@ pub enum LogDone {
         bytes: Result<Vec<u8>, String>,
     },
     Exchanged(Box<Exchange>),
+    Archived(Box<ArchiveStep>),
     GrowthPrepared(Box<Result<Prepared, String>>),
     /// Names were looked up: where they lead, and those that have no address.
     LookedUp {
@@ -183,4 +191,27 @@ pub struct LookUpOrder {
     pub names: Vec<String>,
     /// Where this node listens for others: it does not look for itself.
     pub own: Vec<SocketAddr>,
+}
+
+/// The archiver on its way to a step, and back.
+pub struct ArchiveStep {
+    pub archiver: Archiver,
+    /// Opened by the first step.
+    pub store: Option<Arc<dyn ObjectStore>>,
+    pub settings: Archive,
+    pub directory: PathBuf,
+    pub situation: Situation,
+    pub result: archive::Result<(Need, bool)>,
+}
+
+impl ArchiveStep {
+    pub fn run(&mut self, store: &dyn ObjectStore, files: &mut dyn NodeFiles) {
+        self.result = self.archiver.step(store, files, &self.situation);
+    }
+}
+
+impl std::fmt::Debug for ArchiveStep {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.situation.fmt(f)
+    }
 }

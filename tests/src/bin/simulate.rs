@@ -121,6 +121,7 @@ fn main() -> Result<ExitCode> {
                     tells: Plan::tells_of(seed),
                     caches: seed % 11 > 2,
                     rights: seed % 13 < 4,
+                    archives: seed % 17 < 5,
                     tallies: Plan::tallies_of(seed),
                     ends: Plan::ends_of(seed),
                     proves: Plan::proves_of(seed),

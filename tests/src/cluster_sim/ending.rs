@@ -33,6 +33,7 @@ impl World {
         }
         self.left = 0;
         self.calm_down()?;
+        self.hosts.store().end_faults();
         self.outcome.virtual_ns = self.now_ns;
         self.go_on_in_peace()?;
         for machine in &self.machines {
@@ -85,7 +86,8 @@ impl World {
         self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_equal)?;
         self.check_versions()?;
         self.audit()?;
-        self.answer_all()
+        self.answer_all()?;
+        self.audit_archive()
     }
 
     /// Clients of all nodes ask, and wait for what they are told.

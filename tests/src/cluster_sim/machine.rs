@@ -156,6 +156,9 @@ impl Machine {
         };
         let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights;
+        if plan.archives {
+            config.archive = super::archives::settings(plan.seed);
+        }
         if plan.caches {
             crate::sim::cache::configure(&mut config, plan.seed);
         }

@@ -13,13 +13,14 @@
 //! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
-//!   [`rights`]: those that change and try users and libraries.
+//!   [`rights`]: those that change and try users and libraries. [`archives`]: restores.
 //! - [`holders`]: whether nodes have on their disks what a client was told that they have.
 //! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
 //!   [`graph`].
 //! - Of the tests, `transfers`, `takeovers`, `full_disks` and `stops` bring about what seeds seldom
 //!   meet, and `bounds` fills bounds.
 
+pub mod archives;
 pub mod caches;
 pub mod client;
 pub mod clocks;

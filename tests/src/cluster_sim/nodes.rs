@@ -221,7 +221,12 @@ impl World {
             Effect::Mesh(to) => self.schedule_soon(machine, to),
             Effect::Disk(operation) => {
                 let slow = self.machines[machine].disk_slow_until_ns > self.now_ns;
+                let archives = self.machines[machine]
+                    .node()
+                    .is_some_and(|node| node.disk.is_archiving(core, operation));
                 let most_ns = match (slow, self.rng.below(20)) {
+                    // Longer than a failover takes, so that two nodes archive.
+                    (_, 0) if archives && !self.calm => 2_000_000_000,
                     (true, _) => 150_000_000,
                     (false, 0) => 20_000_000,
                     _ => 300_000,

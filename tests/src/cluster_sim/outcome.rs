@@ -52,6 +52,8 @@ counts! {
     heard: usize = "messages heard",
     compared: usize = "cached values and events compared",
     revoked_tried: usize = "revoked rights tried",
+    restored: usize = "cuts restored",
+    gaps: usize = "gaps of archives",
     kills: usize = "kills",
     power_cuts: usize = "power cuts",
     /// Ended in good order by SIGTERM.

@@ -35,6 +35,8 @@ pub struct Plan {
     pub caches: bool,
     /// Further clients change and try users and libraries.
     pub rights: bool,
+    /// The nodes archive, and every cut is restored.
+    pub archives: bool,
     /// Clients count in the newer types, unless older programs take part.
     pub tallies: bool,
     /// Clients say now and then that they ask no more, and wait for their answers.

@@ -58,6 +58,10 @@ planted! {
     aside_unchecked AsideUnchecked 224
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 0
+    gap_unrecorded GapUnrecorded 0
+    base_too_early BaseTooEarly 0
+    time_goes_back TimeGoesBack 0
+    archives_undecided ArchivesUndecided 0
     names_forgotten NamesForgotten 1
 }
 
@@ -87,6 +91,7 @@ pub fn plan(seed: u64) -> Plan {
         tells: false,
         caches: false,
         rights: false,
+        archives: false,
         tallies: false,
         ends: false,
         transactions_percent: 0,
@@ -190,6 +195,10 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         Fault::GrowsUndrained | Fault::GrowsUndecided => {
             let quiet = Plan { only: Some(Trouble::PartitionsEnd), forgetful: false, ..killed };
             Plan { grows: true, shards: 3, cores: 3, transactions_percent: 100, ..quiet }
+        }
+        Fault::TimeGoesBack => Plan { archives: true, only: Some(Trouble::WallClock), ..killed },
+        Fault::GapUnrecorded | Fault::BaseTooEarly | Fault::ArchivesUndecided => {
+            Plan { archives: true, only: Some(Trouble::Partition), ..killed }
         }
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },

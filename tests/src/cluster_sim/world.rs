@@ -237,6 +237,7 @@ impl World {
         if plan.grows {
             self.begin_alone();
         }
+        self.hosts.store().begin_faults(plan.seed);
         if plan.rights {
             self.add_actors();
         }

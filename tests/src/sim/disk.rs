@@ -16,7 +16,8 @@ use replication::log::{BlockBuffer, LogOperation, SegmentSource};
 use server::machine::founding::Preparation;
 use server::storage::newest::Newest;
 use server::storage::orders::{
-    LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation, VerifyOrder,
+    ArchiveStep, LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation,
+    VerifyOrder,
 };
 
 use super::files::Files;
@@ -85,6 +86,7 @@ pub enum UnderWay {
     ReadLog(Box<LogPieceOrder>),
     /// Names are looked up: no matter of the disk, but of a thread that waits as well.
     LookUp(Box<LookUpOrder>),
+    Archive(Box<ArchiveStep>),
     PrepareGrowth(Box<Preparation>),
 }
 
@@ -215,6 +217,7 @@ impl Disk {
             StorageOperation::VerifyCheckpoint(order) => UnderWay::Verify(order),
             StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
+            StorageOperation::Archive(step) => UnderWay::Archive(step),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),
             StorageOperation::PrepareGrowth(order) => UnderWay::PrepareGrowth(order),
         };
@@ -247,6 +250,7 @@ impl Disk {
             | UnderWay::Verify(_)
             | UnderWay::ReadLog(_)
             | UnderWay::PrepareGrowth(_)
+            | UnderWay::Archive(_)
             | UnderWay::LookUp(_) => {}
         }
         ended
@@ -391,6 +395,10 @@ impl Disk {
         self.under_way.values().any(|operation| matches!(operation, UnderWay::Rebuild(_)))
     }
 
+    pub fn is_archiving(&self, core: u16, operation: u64) -> bool {
+        matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Archive(_)))
+    }
+
     pub fn is_log_write(&self, core: u16, operation: u64) -> bool {
         matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Write { .. }))
     }
@@ -463,6 +471,7 @@ impl Disk {
                 | UnderWay::Verify(_)
                 | UnderWay::ReadLog(_)
                 | UnderWay::PrepareGrowth(_)
+                | UnderWay::Archive(_)
                 | UnderWay::LookUp(_) => {}
                 UnderWay::Checkpoint(operation) => {
                     if damage != Damage::Lost {

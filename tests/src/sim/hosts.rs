@@ -6,10 +6,17 @@ use std::sync::{Arc, Mutex};
 
 use server::storage::orders::{LogDone, LookUpOrder};
 
-#[derive(Clone, Debug, Default)]
-pub struct Hosts(Arc<Mutex<BTreeMap<String, SocketAddr>>>);
+use super::object_store::FaultyStore;
+
+#[derive(Clone, Default)]
+pub struct Hosts(Arc<Mutex<BTreeMap<String, SocketAddr>>>, Arc<FaultyStore>);
 
 impl Hosts {
+    /// The one host that is no node.
+    pub fn store(&self) -> &FaultyStore {
+        &self.1
+    }
+
     pub fn set(&self, name: String, address: SocketAddr) {
         self.0.lock().expect("no thread but this one").insert(name, address);
     }

@@ -21,6 +21,7 @@ pub mod disk;
 pub mod files;
 pub mod hosts;
 pub mod node;
+pub mod object_store;
 pub mod outcome;
 pub mod own_keys;
 pub mod planted;

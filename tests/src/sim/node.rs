@@ -464,6 +464,10 @@ fn log_done(
     result: Result<(), OsError>,
 ) -> LogDone {
     match ended {
+        UnderWay::Archive(mut step) => {
+            step.run(hosts.store(), disk);
+            LogDone::Archived(step)
+        }
         UnderWay::LookUp(order) => hosts.look_up(&order),
         UnderWay::PrepareGrowth(preparation) => {
             let ip = preparation.order.advertise.and_then(|ip| ip.parse().ok());

@@ -104,6 +104,7 @@ impl Words {
             // A user's rules have the hashes of its passwords.
             Change::System(Some(value)) => format!("PUT {key} ({} bytes)", value.len()),
             Change::System(None) => format!("DEL {key}"),
+            Change::Cut { at_ms, .. } => format!("CUT {key} at {at_ms}"),
             Change::Rename { to } => format!("RENAME {key} {}", text(to)),
             Change::HashSet { field, value } => {
                 format!("HSET {key} {} {}", text(field), text(value))

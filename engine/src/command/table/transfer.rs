@@ -2,9 +2,38 @@
 
 use super::row::commands;
 use crate::command::call::ServerCommand::Migrate;
+use crate::command::call::ServerCommand::{Archive, Help};
 use crate::command::export;
 
 commands! {
+    "archive" "" {
+        summary: "Steers the archive.",
+        group: "server", since: "7.2.4", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Primary,
+        subcommands: {
+            "base" "" {
+                summary: "Begins a whole base.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
+                run: Server(Archive), place: Primary,
+                help: ["BASE", "    Begins a base that shares nothing with earlier ones."],
+            }
+            "help" "" {
+                summary: "Shows the forms of ARCHIVE.",
+                group: "server", since: "7.2.4", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "mark" "name" {
+                summary: "Names this moment for a restore.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of shards",
+                arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
+                run: Server(Archive), place: Primary,
+                help: ["MARK <name>", "    Names this moment. It reaches the archive soon after."],
+            }
+        },
+    }
     "exportbegin" "" {
         summary: "Fixes the instant of an export.",
         group: "server", since: "7.2.4", cost: "O(N), N the number of shards",

@@ -83,7 +83,7 @@ impl LogWriter {
     }
 
     /// Bytes of the oldest segments, as far as checkpoints make up for them.
-    pub(super) fn covered_bytes(&self, covered: &dyn Fn(ShardId) -> Index) -> u64 {
+    pub fn covered_bytes(&self, covered: &dyn Fn(ShardId) -> Index) -> u64 {
         let old = self.uses.iter().take(self.uses.len().saturating_sub(2));
         old.take_while(|one| one.is_covered(covered)).map(|one| one.size_bytes).sum()
     }

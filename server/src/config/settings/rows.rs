@@ -30,6 +30,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Cluster and Sentinel clients", DISCOVERY),
     ("What takes long", TIMES),
     ("Packed forms of values", PACKED),
+    ("Archive", super::archive_rows::ARCHIVE),
 ];
 
 static SERVER: &[Setting] = &[

@@ -86,7 +86,16 @@ impl Replication {
             replica.map_or(Index(u64::MAX), |replica| replica.group.needed_by_members())
         };
         let kept = KeptFor { needed_behind: &needed_behind, bytes_max };
-        if log.release_segments(&|shard| checkpoints.covered(shard), &kept) {
+        let archive = &context.config.archive;
+        let awaits_archive = archive.is_on()
+            && log.lack() != Some(Lack::Space)
+            && log.covered_bytes(&|shard| checkpoints.covered(shard))
+                <= checkpoints.space.limit_kept(archive.log_bytes);
+        let covered = |shard| match awaits_archive {
+            true => checkpoints.covered(shard).min(checkpoints.archiving.archived(shard)),
+            false => checkpoints.covered(shard),
+        };
+        if log.release_segments(&covered, &kept) {
             self.for_each_replica(|_, shard, replica| lose_entries(context, store, shard, replica));
         }
     }

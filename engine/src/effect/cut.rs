@@ -1,0 +1,54 @@
+//! A cut: the index of every shard at one moment. It stands in the log and changes nothing.
+
+use super::Kind;
+use super::decode::{Change, Decoder, Reader};
+use super::log::put_varint;
+use crate::keyspace::{Shard, Shards};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CutEffect {
+    pub mark: String,
+    pub time_ms: i64,
+    /// By shard.
+    pub indexes: Vec<u64>,
+    pub keys: Vec<u64>,
+}
+
+impl CutEffect {
+    /// The cut with which a payload begins, and whether other effects follow.
+    pub fn of_entry(payload: &[u8]) -> Option<(CutEffect, bool)> {
+        let mut effects = Decoder::new(payload);
+        let first = effects.next()?.ok()?;
+        let Change::Cut { at_ms, shards } = first.change else { return None };
+        let (mut reader, mark) = (Reader::new(shards), String::from_utf8_lossy(first.key).into());
+        let mut cut = CutEffect { mark, time_ms: at_ms, indexes: Vec::new(), keys: Vec::new() };
+        while !reader.is_empty() {
+            cut.indexes.push(reader.varint().ok()?);
+            cut.keys.push(reader.varint().ok()?);
+        }
+        Some((cut, effects.next().is_some()))
+    }
+}
+
+impl Shards {
+    /// Begins the first shard's entry with a cut. All shards are in hand, between two entries.
+    pub fn log_cut(&mut self, mark: &str, time_ms: i64) {
+        let mut shards = Vec::new();
+        for place in 0..self.count() {
+            let shard = self.get(place).expect("all shards are in hand");
+            assert!(shard.effects.is_empty(), "a cut lies between two entries");
+            put_varint(&mut shards, shard.open_index() - 1);
+            put_varint(&mut shards, shard.key_count());
+        }
+        if let Some(first) = self.get_mut(0) {
+            first.effects.begin(Kind::Cut, 0, mark.as_bytes()).i64(time_ms).bytes(&shards);
+        }
+    }
+}
+
+impl Shard {
+    /// Of all databases.
+    pub fn key_count(&self) -> u64 {
+        self.databases.iter().map(|database| database.len() as u64).sum()
+    }
+}

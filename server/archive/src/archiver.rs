@@ -1,0 +1,115 @@
+//! The writer of an archive. A step writes at most one log object and one part of a base.
+//!
+//! It archives only what is decided, so a former leader that goes on does no harm. Whoever finds
+//! the next name taken reads the newest catalogue and goes on behind it.
+
+pub use crate::base::Need;
+use crate::catalogue::{Catalogue, log_name};
+use crate::draft::Draft;
+use crate::node::{NodeFiles, Situation};
+use crate::store::ObjectStore;
+use crate::{Result, expiry, object};
+
+const PROBE: &str = "probe";
+
+#[derive(Default)]
+pub struct Archiver {
+    /// The newest catalogue that is known to be in the store.
+    pub stored: Option<Catalogue>,
+    pub written: Written,
+    /// The operator has asked for a whole base.
+    pub wants_base: bool,
+    /// `stored` was fetched during this lead.
+    is_current: bool,
+    draft: Option<Draft>,
+    /// The draft as it was sent. After an error the same bytes go again.
+    unsent: Option<Vec<u8>>,
+    is_swept: bool,
+}
+
+/// Log objects of this process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Written {
+    pub objects: u64,
+    pub entry_bytes: u64,
+    pub stored_bytes: u64,
+}
+
+impl Archiver {
+    /// The node's lead has changed.
+    pub fn reset(&mut self) {
+        *self = Archiver {
+            stored: self.stored.take(),
+            written: self.written,
+            wants_base: self.wants_base,
+            ..Archiver::default()
+        };
+    }
+
+    /// Returns the need of the base under way, and whether the next step has work already.
+    pub fn step(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        now: &Situation,
+    ) -> Result<(Need, bool)> {
+        if now.cores.is_empty() || !self.is_current {
+            self.fetch(store, now)?;
+            return Ok((Need::Nothing, self.is_current));
+        }
+        let draft = self.draft.get_or_insert_with(|| Draft::new(self.stored.as_ref(), now));
+        let name = log_name(draft.head.catalogue.object);
+        let mut has_more = self.unsent.is_some();
+        if !has_more {
+            draft.fill(files, now)?;
+            has_more = draft.is_full(now);
+            draft.head.catalogue.window_ms = now.policy.window_ms;
+            draft.has_news |= draft.head.catalogue.expire(now.policy.window_ms) > 0;
+            let is_due = draft.has_news || !draft.body.is_empty();
+            self.unsent = is_due.then(|| object::seal(&name, &draft.head, &draft.body));
+        }
+        if let Some(bytes) = &self.unsent {
+            if !object::create(store, &name, bytes)? {
+                self.reset();
+                return Ok((Need::Nothing, true));
+            }
+            self.written.objects += 1;
+            self.written.stored_bytes += bytes.len() as u64;
+            self.written.entry_bytes += std::mem::take(&mut draft.body).len() as u64;
+            let before = self.stored.replace(draft.head.catalogue.clone());
+            self.is_swept &=
+                before.is_some_and(|before| before.bases == draft.head.catalogue.bases);
+            (self.unsent, draft.has_news) = (None, false);
+            draft.head.cuts.clear();
+            draft.head.catalogue.object += 1;
+        }
+        if std::mem::take(&mut self.wants_base) {
+            draft.bases.begin_whole();
+        }
+        let need = draft.bases.step(store, files, &draft.head.catalogue, now)?;
+        has_more |= need == Need::Step;
+        if let Some(stored) =
+            self.stored.as_ref().filter(|_| !self.is_swept && !has_more && need == Need::Nothing)
+        {
+            self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
+        }
+        Ok((need, has_more))
+    }
+
+    fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
+        self.reset();
+        let newest = Catalogue::fetch(store)?;
+        let own = (&format!("{:032x}", now.cluster), now.shard_count);
+        if newest.as_ref().is_some_and(|newest| (&newest.cluster, newest.shards.len()) != own) {
+            return Err("the archive belongs to other data. Give --archive a new prefix".into());
+        }
+        self.stored = newest;
+        if !now.cores.is_empty() && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
+            return Err(
+                "the store ignores If-None-Match, so it cannot keep two writers apart".into()
+            );
+        }
+        self.is_current = !now.cores.is_empty();
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! The upload of a base, a part a step.
+//!
+//! A shard that has changed little gets the parts of the last base and its entries since. Any other
+//! gets a checkpoint, which is checked as it is read.
+//!
+//! Invariant: each entry behind a shard's image is in the base's first object or a later one.
+
+use replication::checkpoint::CheckpointReader;
+use replication::fault::{Fault, is_planted};
+use replication::ids::{Index, ShardId};
+
+use crate::Result;
+use crate::catalogue::{Base, Catalogue, Cut, Image, Point};
+use crate::limits::{INCREMENTS_BYTES_MAX, INCREMENTS_MAX, OBJECT_BYTES};
+use crate::node::{NodeFiles, OpenCheckpoint, Situation};
+use crate::object::{self, Kind, Record};
+use crate::store::ObjectStore;
+
+#[derive(Default)]
+pub struct Bases {
+    upload: Option<Upload>,
+    is_wanted: bool,
+    /// The images of the last base of this archiver.
+    last: Vec<Image>,
+    /// By shard, its entries since the last upload began. `None` where they became too many.
+    increments: Vec<Option<Vec<u8>>>,
+}
+
+/// The next need of a base.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Need {
+    #[default]
+    Nothing,
+    Step,
+    Checkpoint(u16),
+    Cut,
+}
+
+struct Upload {
+    base: Base,
+    /// By shard: the index that its image must reach, and its entries since the last base.
+    wanted: Vec<(u64, Option<Vec<u8>>)>,
+    images: Vec<Image>,
+    /// The checkpoint of the last image, until its end.
+    reader: Option<CheckpointReader<OpenCheckpoint>>,
+    part_count: usize,
+    unsent: Option<(String, Vec<u8>)>,
+    has_manifest: bool,
+}
+
+impl Bases {
+    /// The next base begins at once, and shares nothing with earlier ones.
+    pub fn begin_whole(&mut self) {
+        *self = Bases { is_wanted: true, ..Bases::default() };
+    }
+
+    pub fn note_entry(&mut self, record: Record<'_>) {
+        let most = INCREMENTS_BYTES_MAX / self.increments.len().max(1);
+        let Some(increment) = self.increments.get_mut(usize::from(record.shard)) else { return };
+        increment.take_if(|body| body.len() + record.bytes.len() > most);
+        increment.iter_mut().for_each(|body| record.put(body));
+    }
+
+    /// The base that is whole in the store, and has nothing from behind this cut.
+    pub fn take_finished(&mut self, cut: &Cut) -> Option<Base> {
+        let upload = self.upload.take_if(|upload| {
+            let reached =
+                upload.images.iter().zip(&cut.indexes).all(|(image, index)| image.index <= *index);
+            upload.has_manifest && upload.unsent.is_none() && reached
+                || is_planted(Fault::BaseTooEarly)
+        })?;
+        self.last = upload.images;
+        Some(upload.base)
+    }
+
+    /// `next` is the catalogue of the log object that is not written yet.
+    pub fn step(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        next: &Catalogue,
+        now: &Situation,
+    ) -> Result<Need> {
+        let is_young =
+            |base: &Base| next.age_ms().saturating_sub(base.from.age_ms) < now.policy.base_every_ms;
+        let is_due = !next.is_whole() || !next.bases.last().is_some_and(is_young);
+        if std::mem::take(&mut self.is_wanted) || self.upload.is_none() && is_due {
+            let new = vec![Some(Vec::new()); now.shard_count];
+            self.upload =
+                Some(Upload::new(next, now.nonce, std::mem::replace(&mut self.increments, new)));
+        }
+        let Some(upload) = &mut self.upload else { return Ok(Need::Nothing) };
+        if upload.unsent.is_none()
+            && !upload.has_manifest
+            && let Some(shard) = upload.prepare(files, &self.last, now)?
+        {
+            return Ok(Need::Checkpoint(shard));
+        }
+        if let Some((name, bytes)) = &upload.unsent {
+            if !object::create(store, name, bytes)? {
+                let error = format!("the store has other bytes as {name}");
+                *self = Bases::default();
+                return Err(error);
+            }
+            upload.base.bytes += bytes.len() as u64;
+            upload.unsent = None;
+        }
+        Ok(if upload.has_manifest { Need::Cut } else { Need::Step })
+    }
+}
+
+impl Upload {
+    fn new(next: &Catalogue, nonce: u64, mut increments: Vec<Option<Vec<u8>>>) -> Upload {
+        let name = format!("base/{:016x}-{nonce:016x}", next.object);
+        increments.resize(next.shards.len(), None);
+        Upload {
+            base: Base { name, first_object: next.object, bytes: 0, from: Point::default() },
+            wanted: next.shards.iter().map(|position| position.index).zip(increments).collect(),
+            images: Vec::new(),
+            reader: None,
+            part_count: 0,
+            unsent: None,
+            has_manifest: false,
+        }
+    }
+
+    /// Makes the next object, or names the shard that needs a newer checkpoint.
+    fn prepare(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        last: &[Image],
+        now: &Situation,
+    ) -> Result<Option<u16>> {
+        let (shard, mut body) =
+            (self.images.len() - usize::from(self.reader.is_some()), Vec::new());
+        let Some((least, increment)) = self.wanted.get_mut(shard) else {
+            let name = self.base.manifest_name();
+            let bytes = object::seal(&name, &self.images, &[]);
+            (self.unsent, self.has_manifest) = (Some((name, bytes)), true);
+            return Ok(None);
+        };
+        if let Some((image, entries)) =
+            last.get(shard).zip(increment.take()).filter(|(image, entries)| pays(image, entries))
+        {
+            let increment_bytes = image.increment_bytes + entries.len() as u64;
+            self.images.push(Image { index: *least, increment_bytes, ..image.clone() });
+            body = entries;
+        } else if !self
+            .read_checkpoint(files, shard as u16, &mut body, now)
+            .inspect_err(|_| self.images.truncate(shard))?
+        {
+            return Ok(Some(shard as u16));
+        }
+        if !body.is_empty() {
+            let name = format!("{}/{:06}", self.base.name, self.part_count);
+            self.part_count += 1;
+            self.images[shard].parts.push(name.clone());
+            self.unsent = Some((name.clone(), object::seal(&name, &(), &body)));
+        }
+        Ok(None)
+    }
+
+    /// False if there is none yet. One that is damaged is not opened again.
+    fn read_checkpoint(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        shard: u16,
+        body: &mut Vec<u8>,
+        now: &Situation,
+    ) -> Result<bool> {
+        let least = &mut self.wanted[usize::from(shard)].0;
+        let damage = |error| format!("the checkpoint of shard {shard} is damaged: {error}");
+        let mut reader = match self.reader.take() {
+            Some(reader) => reader,
+            None => {
+                let Some((Index(index), file)) =
+                    files.open_checkpoint(ShardId(shard), Index(*least))?
+                else {
+                    return Ok(false);
+                };
+                *least = index + 1;
+                let reader = CheckpointReader::open(file).map_err(damage)?;
+                let summary = reader.summary();
+                Record { kind: Kind::Contents, shard, index, bytes: &summary.contents }.put(body);
+                self.images.push(Image {
+                    index,
+                    payload_bytes: summary.payload_bytes,
+                    ..Image::default()
+                });
+                reader
+            }
+        };
+        let Index(index) = reader.summary().identity.index;
+        while body.len() < now.policy.object_bytes {
+            let Some(bytes) = reader.next_payload().map_err(damage)? else { return Ok(true) };
+            Record { kind: Kind::Block, shard, index, bytes }.put(body);
+        }
+        self.reader = Some(reader);
+        Ok(true)
+    }
+}
+
+/// Entries are slower to restore than a checkpoint, so they may add half of its size.
+fn pays(image: &Image, entries: &[u8]) -> bool {
+    image.increment_bytes + entries.len() as u64 <= image.payload_bytes / 2
+        && image.parts.len() <= image.payload_bytes as usize / OBJECT_BYTES + INCREMENTS_MAX
+}

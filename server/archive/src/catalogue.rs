@@ -1,0 +1,163 @@
+//! The heads of log objects and manifests. `FORMAT.md` explains each field.
+
+use replication::fault::{Fault, is_planted};
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+use crate::limits::MARKS_MAX;
+use crate::object::fetch_head;
+use crate::store::ObjectStore;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Head {
+    pub cuts: Vec<Cut>,
+    pub catalogue: Catalogue,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalogue {
+    pub cluster: String,
+    pub parent: String,
+    pub object: u64,
+    pub window_ms: u64,
+    pub shards: Vec<Position>,
+    pub last_cut: Option<Cut>,
+    pub ranges: Vec<Range>,
+    pub bases: Vec<Base>,
+    pub marks: Vec<(String, Point)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    pub index: u64,
+    pub last: (u64, u32),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cut {
+    pub point: Point,
+    pub indexes: Vec<u64>,
+    pub keys: Vec<u64>,
+    pub mark: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    pub number: u64,
+    pub object: u64,
+    pub time_ms: i64,
+    pub age_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    pub first: Point,
+    pub last: Point,
+    pub end: End,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum End {
+    Open,
+    Gap,
+    Clock,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    pub name: String,
+    pub first_object: u64,
+    pub bytes: u64,
+    pub from: Point,
+}
+
+/// One shard in a manifest.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Image {
+    pub parts: Vec<String>,
+    pub payload_bytes: u64,
+    pub increment_bytes: u64,
+    pub index: u64,
+}
+
+pub const LOG_PREFIX: &str = "log/";
+
+pub fn log_name(number: u64) -> String {
+    format!("{LOG_PREFIX}{:016x}", !number)
+}
+
+pub fn log_number(name: &str) -> Option<u64> {
+    let number = !u64::from_str_radix(name.strip_prefix(LOG_PREFIX)?, 16).ok()?;
+    (log_name(number) == name).then_some(number)
+}
+
+impl Head {
+    pub fn fetch(store: &dyn ObjectStore, number: u64) -> Result<Head> {
+        fetch_head(store, &log_name(number))
+    }
+}
+
+impl Base {
+    pub fn manifest_name(&self) -> String {
+        format!("{}/manifest", self.name)
+    }
+
+    pub fn fetch_images(&self, store: &dyn ObjectStore) -> Result<Vec<Image>> {
+        fetch_head(store, &self.manifest_name())
+    }
+}
+
+impl Catalogue {
+    /// The newest one. `None` for an empty archive.
+    pub fn fetch(store: &dyn ObjectStore) -> Result<Option<Catalogue>> {
+        let mut after = String::new();
+        // File managers and other programs leave names of their own.
+        while let Some(name) = store.list(LOG_PREFIX, &after, 1)?.pop().filter(|name| *name > after)
+        {
+            match log_number(&name) {
+                Some(number) => return Ok(Some(Head::fetch(store, number)?.catalogue)),
+                None => after = name,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the next cut can be restored without a new base.
+    pub fn is_whole(&self) -> bool {
+        self.ranges.last().is_some_and(|range| range.end == End::Open)
+    }
+
+    pub fn age_ms(&self) -> u64 {
+        self.last_cut.as_ref().map_or(0, |cut| cut.point.age_ms)
+    }
+
+    /// `base` serves from this cut on.
+    pub(crate) fn add_cut(&mut self, cut: &Cut, base: Option<Base>) {
+        let point = cut.point;
+        self.last_cut = Some(cut.clone());
+        if !self.is_whole() && base.is_none() {
+            return;
+        }
+        self.bases.extend(base.map(|base| Base { from: point, ..base }));
+        let goes_back = self.ranges.last().is_some_and(|range| point.time_ms < range.last.time_ms);
+        if goes_back && !is_planted(Fault::TimeGoesBack) {
+            self.end_range(End::Clock);
+        }
+        match self.ranges.last_mut().filter(|range| range.end == End::Open) {
+            Some(range) => range.last = point,
+            None => self.ranges.push(Range { first: point, last: point, end: End::Open }),
+        }
+        if !cut.mark.is_empty() {
+            self.marks.retain(|(name, _)| *name != cut.mark);
+            self.marks.push((cut.mark.clone(), point));
+            self.marks.drain(..self.marks.len().saturating_sub(MARKS_MAX));
+        }
+    }
+
+    pub(crate) fn end_range(&mut self, end: End) {
+        if let Some(range) = self.ranges.last_mut().filter(|range| range.end == End::Open) {
+            range.end = end;
+        }
+    }
+}

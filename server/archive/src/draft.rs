@@ -1,0 +1,195 @@
+//! The next log object, filled from the logs of all cores.
+//!
+//! Invariant: a cut is added only behind all entries that it names.
+
+use crc32c::crc32c;
+use engine::effect::cut::CutEffect;
+use replication::fault::{Fault, is_planted};
+use replication::log::record::RecordKind;
+
+use crate::Result;
+use crate::base::Bases;
+use crate::catalogue::{Catalogue, Cut, End, Head, Point, Position};
+use crate::decided::Entries;
+use crate::limits::{AGE_STEP_MS_MAX, OBJECT_CUTS_MAX};
+use crate::node::{CoreView, NodeFiles, Situation};
+use crate::object::{Kind, Record};
+use crate::tail::{Found, Tail};
+
+const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, a \
+    forced quorum or a start from a copy. Give --archive a new prefix";
+
+pub struct Draft {
+    pub head: Head,
+    pub body: Vec<u8>,
+    /// Its catalogue is worth an object even without entries.
+    pub has_news: bool,
+    pub bases: Bases,
+    tails: Vec<Tail>,
+    entries: Vec<Entries>,
+    /// The cut that is next in the first shard, while other shards lack entries before it.
+    awaited: Option<CutEffect>,
+    has_other_history: bool,
+}
+
+impl Draft {
+    pub fn new(stored: Option<&Catalogue>, now: &Situation) -> Draft {
+        let catalogue = match stored {
+            Some(stored) => Catalogue { object: stored.object + 1, ..stored.clone() },
+            None => Catalogue {
+                cluster: format!("{:032x}", now.cluster),
+                parent: now.policy.parent.clone(),
+                shards: vec![Position::default(); now.shard_count],
+                ..Catalogue::default()
+            },
+        };
+        let mut draft = Draft {
+            // A leader has all that was decided before it looked.
+            has_other_history: now
+                .points()
+                .any(|(shard, point)| point < catalogue.shards[shard].index),
+            head: Head { cuts: Vec::new(), catalogue },
+            body: Vec::new(),
+            has_news: false,
+            bases: Bases::default(),
+            tails: now.cores.iter().map(|_| Tail::default()).collect(),
+            entries: (0..now.shard_count).map(|_| Entries::default()).collect(),
+            awaited: None,
+        };
+        if stored.is_none() {
+            draft.skip_to_present(now);
+        }
+        draft
+    }
+
+    pub fn is_full(&self, now: &Situation) -> bool {
+        self.body.len() >= now.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
+    }
+
+    /// Reads on until the object is full or the logs end. The cuts set the pace of the cores.
+    pub fn fill(&mut self, files: &mut dyn NodeFiles, now: &Situation) -> Result<()> {
+        for (tail, view) in self.tails.iter_mut().zip(&now.cores) {
+            tail.refresh(files, view)?;
+        }
+        let mut unread: Vec<&CoreView> = now.cores.iter().collect();
+        while !self.is_full(now) && !self.has_other_history {
+            let is_wanted = |view: &&CoreView| {
+                let lags = |&(shard, _): &(u16, u64)| self.lags(shard.into());
+                self.awaited.is_none() || view.points.iter().any(lags)
+            };
+            let Some(at) = unread.iter().position(is_wanted) else { break };
+            if !self.read_record(files, unread[at], now)? {
+                unread.remove(at);
+            }
+            if !(1..now.shard_count).any(|shard| self.lags(shard)) {
+                self.awaited = None;
+                self.add_decided(0, now);
+            }
+        }
+        if self.has_other_history { Err(OTHER_HISTORY.into()) } else { Ok(()) }
+    }
+
+    fn lags(&self, shard: usize) -> bool {
+        let wanted = self.awaited.as_ref().and_then(|cut| cut.indexes.get(shard));
+        wanted.is_some_and(|index| self.head.catalogue.shards[shard].index < *index)
+    }
+
+    /// False at the end of this core's log.
+    fn read_record(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        view: &CoreView,
+        now: &Situation,
+    ) -> Result<bool> {
+        let own = view.points.iter().map(|&(shard, point)| (usize::from(shard), point));
+        let tail = &mut self.tails[usize::from(view.log.core)];
+        let Some(Found { header, payload, follows_hole }) = tail.next(files, view)? else {
+            let has_all = tail.lsn() >= view.appended;
+            for (shard, point) in own.filter(|_| has_all) {
+                self.entries[shard].decide(point);
+                self.add_decided(shard, now);
+                if self.entries[shard].decided.is_empty()
+                    && self.head.catalogue.shards[shard].index < point
+                {
+                    self.skip_to_present(now);
+                }
+            }
+            return Ok(false);
+        };
+        if follows_hole {
+            own.clone().for_each(|(shard, _)| self.entries[shard].forget_open());
+        }
+        let shard = usize::from(header.shard.0);
+        let is_of_shard = header.kind.has_index() || header.kind == RecordKind::Vote;
+        if is_of_shard && own.into_iter().any(|(one, _)| one == shard) {
+            self.entries[shard].take(&header, payload, now.is_grouped)?;
+            self.add_decided(shard, now);
+        }
+        Ok(true)
+    }
+
+    fn add_decided(&mut self, shard: usize, now: &Situation) {
+        while (shard > 0 || self.awaited.is_none())
+            && let Some((index, effects)) = self.entries[shard].decided.pop_front()
+        {
+            if index > self.head.catalogue.shards[shard].index + 1 {
+                self.skip_to_present(now);
+            }
+            if index <= self.head.catalogue.shards[shard].index {
+                self.has_other_history |= self.contradicts(shard, index, &effects);
+                continue;
+            }
+            let mut changes = !effects.is_empty();
+            if let Some((cut, has_more)) = CutEffect::of_entry(&effects) {
+                (self.awaited, changes) = (Some(cut.clone()), has_more);
+                if (1..now.shard_count).any(|other| self.lags(other)) {
+                    return self.entries[shard].decided.push_front((index, effects));
+                }
+                self.add_cut(cut);
+            }
+            let position = &mut self.head.catalogue.shards[shard];
+            position.index = index;
+            if changes {
+                position.last = (index, crc32c(&effects));
+                let record =
+                    Record { kind: Kind::Entry, shard: shard as u16, index, bytes: &effects };
+                record.put(&mut self.body);
+                self.bases.note_entry(record);
+            }
+        }
+    }
+
+    /// Whether the archive has another entry at this index.
+    fn contradicts(&self, shard: usize, index: u64, effects: &[u8]) -> bool {
+        let Catalogue { shards, last_cut, .. } = &self.head.catalogue;
+        let (last_index, checksum) = shards[shard].last;
+        let cut =
+            last_cut.as_ref().filter(|cut| shard == 0 && cut.indexes.first() == Some(&(index - 1)));
+        let own_time_ms = || CutEffect::of_entry(effects).map(|(own, _)| own.time_ms);
+        index == last_index && crc32c(effects) != checksum
+            || cut.is_some_and(|cut| own_time_ms() != Some(cut.point.time_ms))
+    }
+
+    fn add_cut(&mut self, CutEffect { mark, time_ms, indexes, keys }: CutEffect) {
+        let catalogue = &mut self.head.catalogue;
+        let last = catalogue.last_cut.as_ref().map_or(Point::default(), |cut| cut.point);
+        let age_ms = last.age_ms + (time_ms - last.time_ms).clamp(0, AGE_STEP_MS_MAX) as u64;
+        let point = Point { number: last.number + 1, object: catalogue.object, time_ms, age_ms };
+        let cut = Cut { point, indexes, keys, mark };
+        catalogue.add_cut(&cut, self.bases.take_finished(&cut));
+        self.head.cuts.push(cut);
+        (self.awaited, self.has_news) = (None, true);
+    }
+
+    /// Entries are in no log of this node. Nothing is restorable until there is a new base.
+    fn skip_to_present(&mut self, now: &Situation) {
+        for (shard, point) in now.points() {
+            let position = &mut self.head.catalogue.shards[shard];
+            position.index = position.index.max(point);
+        }
+        if !is_planted(Fault::GapUnrecorded) {
+            self.head.catalogue.end_range(End::Gap);
+        }
+        (self.bases, self.awaited, self.has_news) = (Bases::default(), None, true);
+    }
+}

@@ -1,0 +1,87 @@
+//! The end of old bases and log objects: first in the catalogue, then in the store.
+//!
+//! Invariant: a restore writes its hold and then reads the catalogue. A sweep follows its catalogue
+//! and then reads the holds. So one of them sees the other.
+
+use std::collections::BTreeSet;
+
+use crate::Result;
+use crate::catalogue::{Base, Catalogue, LOG_PREFIX, log_name, log_number};
+use crate::limits::{DELETIONS_PER_STEP_MAX, HOLD_MS};
+use crate::store::ObjectStore;
+
+const HOLDS: &str = "holds/";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Swept {
+    All,
+    Some,
+    /// A restore needs what would go.
+    Held,
+}
+
+impl Catalogue {
+    /// Drops the bases that no cut within the window needs. Returns their number.
+    pub fn expire(&mut self, window_ms: u64) -> usize {
+        let is_old = |base: &Base| self.age_ms().saturating_sub(base.from.age_ms) >= window_ms;
+        let Some(count @ 1..) = self.bases.iter().rposition(is_old) else { return 0 };
+        self.bases.drain(..count);
+        let first = self.bases[0].from;
+        self.marks.retain(|(_, point)| point.number >= first.number);
+        self.ranges.retain(|range| range.last.number >= first.number);
+        self.ranges.iter_mut().take(1).for_each(|range| range.first = first);
+        count
+    }
+}
+
+/// Keeps a base and all behind it for [`HOLD_MS`]. Returns the name to delete at the end.
+///
+/// The first hold of a restore counts only if a catalogue that is fetched afterwards has the base.
+pub fn hold(store: &dyn ObjectStore, base: &Base, unix_ms: i64, nonce: u64) -> Result<String> {
+    let name = format!("{HOLDS}{}-{}-{nonce:016x}", unix_ms + HOLD_MS, base.first_object);
+    store.create(&name, b"").map(|_| name)
+}
+
+/// Deletes some of the objects that a stored catalogue does not need.
+pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Result<Swept> {
+    let (Some(oldest), Some(newest)) = (stored.bases.first(), stored.bases.last()) else {
+        return Ok(Swept::All);
+    };
+    let mut needless = Vec::new();
+    for name in store.list(HOLDS, "", usize::MAX)? {
+        match parse_hold(&name) {
+            Some((end_ms, _)) if end_ms < unix_ms => needless.push(name),
+            Some((_, first_object)) if first_object < oldest.first_object => {
+                return Ok(Swept::Held);
+            }
+            _ => {}
+        }
+    }
+    let older = store.list(LOG_PREFIX, &log_name(oldest.first_object), DELETIONS_PER_STEP_MAX)?;
+    let is_older =
+        |name: &String| log_number(name).is_some_and(|number| number < oldest.first_object);
+    needless.extend(older.into_iter().filter(is_older));
+    if needless.is_empty() {
+        let mut needed: BTreeSet<String> = stored.bases.iter().map(Base::manifest_name).collect();
+        for base in &stored.bases {
+            needed.extend(base.fetch_images(store)?.into_iter().flat_map(|image| image.parts));
+        }
+        // An upload under way began behind the newest base.
+        let is_over =
+            |name: &str| first_object_of(name).is_some_and(|first| first <= newest.first_object);
+        needless = store.list("base/", "", usize::MAX)?;
+        needless.retain(|name| is_over(name) && !needed.contains(name));
+    }
+    needless.iter().take(DELETIONS_PER_STEP_MAX).try_for_each(|name| store.delete(name))?;
+    Ok(if needless.is_empty() { Swept::All } else { Swept::Some })
+}
+
+fn parse_hold(name: &str) -> Option<(i64, u64)> {
+    let mut parts = name.strip_prefix(HOLDS)?.split('-');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+fn first_object_of(part: &str) -> Option<u64> {
+    let (digits, _) = part.strip_prefix("base/")?.split_once('-')?;
+    u64::from_str_radix(digits, 16).ok().filter(|_| digits.len() == 16)
+}

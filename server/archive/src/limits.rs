@@ -1,0 +1,34 @@
+//! The archive's bounds, each with its reason.
+
+/// An object is closed at this size: one request, soon repeated. A larger entry goes whole.
+pub const OBJECT_BYTES: usize = 16 << 20;
+
+/// Compressed at once. LZ4 looks back only 64 KiB.
+pub const FRAME_BYTES_MAX: usize = 1 << 20;
+
+/// Fetched first where only the head is wanted: 35 bases and 256 shards fit.
+pub const HEAD_BYTES: u64 = 32 << 10;
+
+/// Cuts of one object, after an outage of the store.
+pub const OBJECT_CUTS_MAX: usize = 600;
+
+/// Read from a log at once: short enough not to hold up its writes.
+pub const LOG_PIECE_BYTES: usize = 128 << 10;
+
+/// Entries since the last base that are kept in memory, to make the next one of them.
+pub const INCREMENTS_BYTES_MAX: usize = 64 << 20;
+
+/// Parts that a shard may have beside those of its checkpoint.
+pub const INCREMENTS_MAX: usize = 30;
+
+/// The most that the time between two cuts counts. So a clock that leaps expires nothing.
+pub const AGE_STEP_MS_MAX: i64 = 300_000;
+
+/// Marks in the catalogue, which every object repeats. The oldest goes first.
+pub const MARKS_MAX: usize = 256;
+
+/// Deletions between two log objects: about two seconds at S3.
+pub const DELETIONS_PER_STEP_MAX: usize = 64;
+
+/// A restore that has died keeps its base so long.
+pub const HOLD_MS: i64 = 3_600_000;

@@ -1,0 +1,79 @@
+//! The archiver's view of its node: the files, and what the cores say of them.
+
+use replication::checkpoint::CheckpointSource;
+use replication::checkpoint::catalogue::parse_name;
+use replication::ids::{Index, Lsn, ShardId};
+use replication::log::LogIdentity;
+
+use crate::Result;
+
+/// A checkpoint's file. It stays readable after its removal.
+pub type OpenCheckpoint = Box<dyn CheckpointSource + Send>;
+
+/// The files of a running node. Any may be written or removed meanwhile.
+pub trait NodeFiles {
+    /// Numbers and sizes, ascending.
+    fn segments(&mut self, core: u16) -> Result<Vec<(u64, u64)>>;
+
+    /// Whole blocks.
+    fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()>;
+
+    /// The shard's newest checkpoint, if it reaches this index.
+    fn open_checkpoint(
+        &mut self,
+        shard: ShardId,
+        least: Index,
+    ) -> Result<Option<(Index, OpenCheckpoint)>>;
+}
+
+/// One core at one moment, while its node led.
+#[derive(Clone, Debug)]
+pub struct CoreView {
+    pub log: LogIdentity,
+    /// The segment being written.
+    pub segment: u64,
+    pub durable: Lsn,
+    pub appended: Lsn,
+    /// Each own shard, and up to where the records through `appended` are decided.
+    pub points: Vec<(u16, u64)>,
+}
+
+/// The operator's choices.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    pub window_ms: u64,
+    pub base_every_ms: u64,
+    pub object_bytes: usize,
+    pub parent: String,
+}
+
+/// The input of one step.
+#[derive(Clone, Debug)]
+pub struct Situation {
+    pub cluster: u128,
+    pub shard_count: usize,
+    pub is_grouped: bool,
+    /// By core, each taken after the end of the step before. Empty at a follower.
+    pub cores: Vec<CoreView>,
+    pub policy: Policy,
+    pub unix_ms: i64,
+    pub nonce: u64,
+}
+
+impl Situation {
+    pub(crate) fn points(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.cores.iter().flat_map(|core| &core.points).map(|&(shard, point)| (shard.into(), point))
+    }
+}
+
+/// Index and name of a shard's newest checkpoint among these files, if it reaches `least`.
+pub fn newest_checkpoint(
+    files: Vec<(String, u64)>,
+    shard: ShardId,
+    least: Index,
+) -> Option<(Index, String)> {
+    let of_shard = |(name, _): (String, u64)| {
+        Some((parse_name(&name).filter(|(of, _)| *of == shard)?.1, name))
+    };
+    files.into_iter().filter_map(of_shard).max().filter(|(index, _)| *index >= least)
+}

@@ -1,0 +1,135 @@
+//! The container of all objects. A length in the input reserves at most one frame.
+
+use crc32c::{crc32c, crc32c_append};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::Result;
+use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES};
+use crate::store::ObjectStore;
+
+const MAGIC: &[u8] = b"QUORARC1";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Entry = 1,
+    Contents = 2,
+    Block = 3,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record<'a> {
+    pub kind: Kind,
+    pub shard: u16,
+    pub index: u64,
+    pub bytes: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    pub fn put(self, body: &mut Vec<u8>) {
+        body.push(self.kind as u8);
+        body.extend(self.shard.to_le_bytes());
+        body.extend(self.index.to_le_bytes());
+        body.extend((self.bytes.len() as u64).to_le_bytes());
+        body.extend_from_slice(self.bytes);
+    }
+
+    /// Takes the first record off a body.
+    pub fn take(body: &mut &'a [u8]) -> Option<Record<'a>> {
+        let [number] = take(body)?;
+        let kind = [Kind::Entry, Kind::Contents, Kind::Block]
+            .into_iter()
+            .find(|kind| *kind as u8 == number)?;
+        let (shard, index) = (u16::from_le_bytes(take(body)?), u64::from_le_bytes(take(body)?));
+        let len = usize::try_from(u64::from_le_bytes(take(body)?)).ok()?;
+        Some(Record { kind, shard, index, bytes: body.split_off(..len)? })
+    }
+}
+
+pub fn seal(name: &str, head: &impl Serialize, body: &[u8]) -> Vec<u8> {
+    let head = serde_json::to_vec(head).expect("heads are plain data");
+    let (mut out, mut checksum) = (MAGIC.to_vec(), crc32c(name.as_bytes()));
+    for section in [&head, body] {
+        for plain in section.chunks(FRAME_BYTES_MAX).chain([&[][..]]) {
+            let packed = lz4_flex::block::compress(plain);
+            let stored = if packed.len() < plain.len() { &packed } else { plain };
+            let lengths = [plain, stored].map(|bytes| (bytes.len() as u32).to_le_bytes());
+            checksum = crc32c_append(crc32c_append(checksum, lengths.as_flattened()), stored);
+            out.extend(lengths.as_flattened().iter().chain(&checksum.to_le_bytes()));
+            out.extend_from_slice(stored);
+        }
+    }
+    out
+}
+
+/// Head and body.
+pub fn open<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<(H, Vec<u8>)> {
+    let (head, mut reader) = Reader::begin(name, bytes)?;
+    let body = reader.section()?;
+    if reader.rest.is_empty() { Ok((head, body)) } else { Err(reader.damage()) }
+}
+
+pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {
+    let head = |bytes: Vec<u8>| Reader::begin(name, &bytes).map(|(head, _)| head);
+    head(store.get(name, Some(HEAD_BYTES))?.unwrap_or_default())
+        .or_else(|_| head(store.require(name)?))
+}
+
+/// Stores an object. True also if an earlier attempt, whose reply was lost, has stored it.
+pub fn create(store: &dyn ObjectStore, name: &str, bytes: &[u8]) -> Result<bool> {
+    Ok(store.create(name, bytes)? || store.require(name)? == bytes)
+}
+
+struct Reader<'a> {
+    name: &'a str,
+    len: usize,
+    rest: &'a [u8],
+    checksum: u32,
+}
+
+impl<'a> Reader<'a> {
+    fn begin<H: DeserializeOwned>(name: &'a str, bytes: &'a [u8]) -> Result<(H, Reader<'a>)> {
+        let rest = bytes
+            .strip_prefix(MAGIC)
+            .ok_or_else(|| format!("{name} is no object of an archive, or of a newer format"))?;
+        let mut reader = Reader { name, len: bytes.len(), rest, checksum: crc32c(name.as_bytes()) };
+        let head = serde_json::from_slice(&reader.section()?);
+        Ok((head.map_err(|error| format!("the head of {name} is invalid: {error}"))?, reader))
+    }
+
+    fn section(&mut self) -> Result<Vec<u8>> {
+        let mut out = Vec::new();
+        while self.frame(&mut out).ok_or_else(|| self.damage())? > 0 {}
+        Ok(out)
+    }
+
+    fn frame(&mut self, out: &mut Vec<u8>) -> Option<usize> {
+        let mut rest = self.rest;
+        let [len, stored_len, said] =
+            [take(&mut rest)?, take(&mut rest)?, take(&mut rest)?].map(u32::from_le_bytes);
+        let (len, stored, start) =
+            (len as usize, rest.split_off(..stored_len as usize)?, out.len());
+        self.checksum = crc32c_append(crc32c_append(self.checksum, &self.rest[..8]), stored);
+        if self.checksum != said || len > FRAME_BYTES_MAX {
+            return None;
+        }
+        if stored.len() == len {
+            out.extend_from_slice(stored);
+        } else {
+            out.resize(start + len, 0);
+            lz4_flex::block::decompress_into(stored, &mut out[start..])
+                .ok()
+                .filter(|got| *got == len)?;
+        }
+        self.rest = rest;
+        Some(len)
+    }
+
+    fn damage(&self) -> String {
+        format!("the object {} is damaged at offset {}", self.name, self.len - self.rest.len())
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}

@@ -1,0 +1,57 @@
+//! The requests to an object store. Names are relative to the archive's prefix.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::Result;
+
+/// After an error a request may or may not have taken effect.
+pub trait ObjectStore: Send + Sync {
+    /// Stores an object whole and durably. False, and no change, if the name is taken.
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool>;
+
+    /// An object, or at least so many of its first bytes.
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>>;
+
+    /// The first `most` names behind `after`, ascending. The prefix ends in `/`.
+    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>>;
+
+    /// An absent object is no error.
+    fn delete(&self, name: &str) -> Result<()>;
+
+    fn require(&self, name: &str) -> Result<Vec<u8>> {
+        self.get(name, None)?.ok_or_else(|| format!("the object {name} is missing"))
+    }
+}
+
+/// For simulators and fuzzers.
+#[derive(Default)]
+pub struct MemoryStore(Mutex<BTreeMap<String, Vec<u8>>>);
+
+impl MemoryStore {
+    pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ObjectStore for MemoryStore {
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let mut objects = self.objects();
+        Ok(!objects.contains_key(name) && objects.insert(name.into(), bytes.into()).is_none())
+    }
+
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        let most = first_bytes.map_or(usize::MAX, |bytes| bytes as usize);
+        Ok(self.objects().get(name).map(|bytes| bytes[..most.min(bytes.len())].to_vec()))
+    }
+
+    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+        let fits = |name: &&String| name.starts_with(prefix) && name.as_str() > after;
+        Ok(self.objects().keys().filter(fits).take(most).cloned().collect())
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.objects().remove(name);
+        Ok(())
+    }
+}

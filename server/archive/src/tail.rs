@@ -1,0 +1,125 @@
+//! The records of a core's log, read from its oldest segment on while it is written.
+
+use replication::ids::Lsn;
+use replication::log::limits::BLOCK_BYTES;
+use replication::log::record::{HEADER_BYTES, NoRecord, RecordHeader};
+
+use crate::Result;
+use crate::limits::LOG_PIECE_BYTES;
+use crate::node::{CoreView, NodeFiles};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+#[derive(Default)]
+pub struct Tail {
+    /// The last record, its checksum, and the segment and offset of its end.
+    last: Option<(RecordHeader, u32)>,
+    end: (u64, u64),
+    segments: Vec<(u64, u64)>,
+    window: Vec<u8>,
+    window_start: (u64, u64),
+}
+
+pub struct Found<'a> {
+    pub header: RecordHeader,
+    pub payload: &'a [u8],
+    /// Records before it are gone or damaged.
+    pub follows_hole: bool,
+}
+
+impl Tail {
+    /// The log has grown since the last step.
+    pub fn refresh(&mut self, files: &mut dyn NodeFiles, view: &CoreView) -> Result<()> {
+        self.window.clear();
+        self.segments = files.segments(view.log.core)?;
+        self.segments.retain(|(number, _)| (self.end.0..=view.segment).contains(number));
+        Ok(())
+    }
+
+    pub fn lsn(&self) -> Lsn {
+        self.last.map_or(Lsn(0), |(header, _)| header.lsn)
+    }
+
+    /// `None` at the view's end, or at a write that has not landed.
+    pub fn next(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        view: &CoreView,
+    ) -> Result<Option<Found<'_>>> {
+        if self.lsn() >= view.appended {
+            return Ok(None);
+        }
+        let (segment, offset) = self.end;
+        let mut found = self.take(files, view, self.end, false)?
+            || self.take(files, view, (segment, offset.next_multiple_of(BLOCK)), false)?
+            || self.take_later(files, view, false)?;
+        let follows_hole = !found && self.lsn() < view.durable;
+        if follows_hole {
+            found = self.take_later(files, view, true)?;
+            if !found {
+                let core = view.log.core;
+                return Err(format!(
+                    "the log of core {core} is unreadable in segment {segment} at offset {offset}"
+                ));
+            }
+        }
+        let Some((header, _)) = self.last.filter(|_| found) else { return Ok(None) };
+        let end = (self.end.1 - self.window_start.1) as usize;
+        Ok(Some(Found {
+            header,
+            payload: &self.window[end - header.payload_len as usize..end],
+            follows_hole,
+        }))
+    }
+
+    fn take_later(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        view: &CoreView,
+        takes_any: bool,
+    ) -> Result<bool> {
+        for (number, _) in self.segments.clone() {
+            if number > self.end.0 && self.take(files, view, (number, BLOCK), takes_any)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Takes the record at this place, if there is one that continues the chain.
+    fn take(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        view: &CoreView,
+        (segment, offset): (u64, u64),
+        takes_any: bool,
+    ) -> Result<bool> {
+        let (header, checksum) = loop {
+            let at =
+                offset.checked_sub(self.window_start.1).filter(|_| self.window_start.0 == segment);
+            let bytes = at.and_then(|at| self.window.get(at as usize..)).unwrap_or_default();
+            let end = match RecordHeader::read(bytes, view.log.checksum_start()) {
+                Ok((header, _, checksum)) => break (header, checksum),
+                Err(NoRecord::NeedsBytes(needed)) => offset + needed as u64,
+                Err(_) => return Ok(false),
+            };
+            let file =
+                self.segments.iter().find(|(number, size)| *number == segment && end <= *size);
+            let Some(&(_, size)) = file else { return Ok(false) };
+            let start = offset / BLOCK * BLOCK;
+            let end = end.next_multiple_of(BLOCK).max(start + LOG_PIECE_BYTES as u64).min(size);
+            self.window.resize((end - start) as usize, 0);
+            self.window_start = (segment, start);
+            files.read_log(view.log.core, segment, start, &mut self.window)?;
+        };
+        let continues = self.last.is_some_and(|(last, last_checksum)| {
+            (header.lsn.0, header.previous_crc) == (last.lsn.0 + 1, last_checksum)
+                && header.incarnation >= last.incarnation
+        });
+        if continues || takes_any {
+            self.last = Some((header, checksum));
+            self.end = (segment, offset + HEADER_BYTES as u64 + u64::from(header.payload_len));
+        }
+        Ok(continues || takes_any)
+    }
+}

@@ -1,0 +1,181 @@
+//! The schedule of the archive: cuts, and the archiver's steps beside the first core (ADR 47).
+//!
+//! The other cores only keep their logs for it. `core/archive.rs` has the flows.
+
+use std::collections::VecDeque;
+
+use archive::archiver::Need;
+use archive::node::{CoreView, Situation};
+use replication::ids::{Index, ShardId};
+
+use crate::context::Context;
+use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
+use crate::machine::io::Output;
+use crate::mesh::archive::Polled;
+use crate::mesh::lead::Period;
+use crate::mesh::question::Asker;
+use crate::metrics::archive::ArchiveFigures;
+use crate::storage::orders::{ArchiveStep, StorageOperation};
+
+#[derive(Default)]
+pub struct Archiving {
+    /// By shard: entries up to here need not stay in the log.
+    pub archived: Vec<u64>,
+    /// The next turn with work here.
+    pub due_ns: u64,
+    pub figures: ArchiveFigures,
+    pub poll: Option<Poll>,
+    pub marks: VecDeque<(String, Asker)>,
+    pub wants_base: bool,
+
+    /// The archiver between its steps, and the lead of its last one.
+    idle: Option<Box<ArchiveStep>>,
+    lead: Option<Period>,
+    is_stepping: bool,
+    next_step_ns: u64,
+    need: Need,
+
+    next_cut_ns: u64,
+    /// The changes of all shards at the last cut, and the cuts left out since.
+    changes: Option<u64>,
+    idle_cuts: u64,
+}
+
+/// A question to all cores, before a step or a cut.
+pub struct Poll {
+    pub period: Period,
+    pub is_for_step: bool,
+    pub is_for_cut: bool,
+    pub answers: Vec<Option<Polled>>,
+}
+
+impl Archiving {
+    pub fn archived(&self, shard: ShardId) -> Index {
+        Index(self.archived.get(usize::from(shard.0)).copied().unwrap_or(0))
+    }
+
+    /// Whether a step and a cut are due. `lead` is `None` at a follower.
+    pub fn take_due(&mut self, context: &Context, lead: Option<Period>) -> (bool, bool) {
+        let (now_ns, cut_ms) = (context.now.mono_ns, context.config.archive.cut_ms);
+        let is_new = lead != self.lead;
+        let step = !self.is_stepping && (now_ns >= self.next_step_ns || is_new);
+        let cut = now_ns >= self.next_cut_ns;
+        if cut {
+            // Shortly before the next whole second, so that it is the cut for that second.
+            let past_ms = (context.now.unix_ms as u64).wrapping_add(cut_ms / 50) % cut_ms;
+            self.next_cut_ns = now_ns + (cut_ms - past_ms + cut_ms / 100) * 1_000_000;
+        }
+        self.due_ns = self.next_cut_ns;
+        if !step && !self.is_stepping {
+            self.due_ns = self.due_ns.min(self.next_step_ns);
+        }
+        (step, cut || !self.marks.is_empty())
+    }
+
+    /// A core does not serve now.
+    pub fn pause(&mut self, context: &Context) {
+        self.due_ns = context.now.mono_ns + short_pause_ns(context);
+    }
+
+    /// Data that rests gets a cut a minute.
+    pub fn wants_cut(&mut self, changes: Option<u64>) -> bool {
+        self.idle_cuts += 1;
+        changes.is_none()
+            || changes != self.changes
+            || self.idle_cuts >= ARCHIVE_IDLE_CUTS
+            || self.awaits_cut()
+    }
+
+    pub fn on_cut(&mut self, context: &Context, changes: u64) {
+        (self.changes, self.idle_cuts, self.figures.obstacle) = (Some(changes), 0, None);
+        if self.awaits_cut() {
+            self.next_step_ns =
+                self.next_step_ns.min(context.now.mono_ns + short_pause_ns(context));
+        }
+    }
+
+    fn awaits_cut(&self) -> bool {
+        self.need == Need::Cut || !self.marks.is_empty()
+    }
+
+    pub fn start_step(
+        &mut self,
+        context: &mut Context,
+        lead: Option<Period>,
+        cores: Vec<CoreView>,
+    ) {
+        let (mut archiver, store) =
+            self.idle.take().map(|last| (last.archiver, last.store)).unwrap_or_default();
+        if std::mem::replace(&mut self.lead, lead) != lead {
+            archiver.reset();
+            self.changes = None;
+        }
+        archiver.wants_base |= std::mem::take(&mut self.wants_base);
+        let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());
+        let situation = Situation {
+            cluster: context.node.cluster,
+            shard_count: context.homes.len(),
+            is_grouped: context.config.cluster.is_some(),
+            cores,
+            policy: settings.policy.clone(),
+            unix_ms: context.now.unix_ms,
+            nonce: context.rng.next_u64(),
+        };
+        let steps = if lead.is_some() { 1 } else { ARCHIVE_WATCH_STEPS };
+        self.next_step_ns = context
+            .now
+            .mono_ns
+            .saturating_add((settings.every_ms * 1_000_000).saturating_mul(steps));
+        self.is_stepping = true;
+        let step = ArchiveStep {
+            archiver,
+            store,
+            settings,
+            directory,
+            situation,
+            result: Ok(Default::default()),
+        };
+        context.outputs.push(Output::Log(StorageOperation::Archive(Box::new(step))));
+    }
+
+    /// Returns the need of the base under way.
+    pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
+        let (need, has_more) = step.result.clone().unwrap_or_default();
+        let pause_ns = match need {
+            _ if has_more => 0,
+            Need::Checkpoint(_) if need != self.need => short_pause_ns(context),
+            Need::Checkpoint(_) => 10 * short_pause_ns(context),
+            Need::Nothing | Need::Step | Need::Cut => u64::MAX,
+        };
+        self.next_step_ns = self.next_step_ns.min(context.now.mono_ns.saturating_add(pause_ns));
+        (self.need, self.is_stepping, self.due_ns) = (need, false, 0);
+        self.report(&step);
+        self.idle = Some(step);
+        need
+    }
+
+    fn report(&mut self, step: &ArchiveStep) {
+        let (figures, error) = (&mut self.figures, step.result.clone().err());
+        match &error {
+            _ if error == figures.error => {}
+            Some(error) => tracing::error!("the archive fails, and is tried again: {error}"),
+            None => tracing::info!("the archive works again"),
+        }
+        let new = step.archiver.stored.clone().unwrap_or_default();
+        if figures.catalogue.is_whole() && !new.is_whole() {
+            tracing::error!("the archive has a gap: the log had let go of writes. A base follows");
+        }
+        if let Some(base) = new.bases.last().filter(|it| figures.catalogue.bases.last() != Some(it))
+        {
+            tracing::info!(name = base.name, bytes = base.bytes, "the archive's newest base");
+        }
+        figures.errors += u64::from(error.is_some());
+        (figures.catalogue, figures.written, figures.error) = (new, step.archiver.written, error);
+        (figures.is_leader, figures.makes_base) = (self.lead.is_some(), self.need != Need::Nothing);
+    }
+}
+
+/// The time for a cut's commit, or for a small checkpoint.
+fn short_pause_ns(context: &Context) -> u64 {
+    context.config.archive.cut_ms * 100_000
+}

@@ -1,0 +1,59 @@
+//! The settings of the archive.
+
+use archive::limits::OBJECT_BYTES;
+use archive::node::Policy;
+
+const DAY_MS: u64 = 86_400_000;
+const UNITS: [(&str, u64); 5] =
+    [("d", DAY_MS), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+
+#[derive(Clone, Debug)]
+pub struct Archive {
+    /// A directory or `s3://bucket/prefix`. Empty: there is no archive.
+    pub location: String,
+    pub policy: Policy,
+    pub every_ms: u64,
+    /// Of each core's log, beside what a start needs.
+    pub log_bytes: u64,
+    /// A second, except in simulations.
+    pub cut_ms: u64,
+}
+
+impl Default for Archive {
+    fn default() -> Archive {
+        let policy = Policy {
+            window_ms: 35 * DAY_MS,
+            base_every_ms: DAY_MS,
+            object_bytes: OBJECT_BYTES,
+            parent: String::new(),
+        };
+        Archive {
+            location: String::new(),
+            policy,
+            every_ms: 5000,
+            log_bytes: 8 << 30,
+            cut_ms: 1000,
+        }
+    }
+}
+
+impl Archive {
+    pub fn is_on(&self) -> bool {
+        !self.location.is_empty()
+    }
+}
+
+/// Milliseconds of a text such as `35d`. A bare number is refused: its unit would be a guess.
+pub fn parse_duration(text: &str) -> Result<u64, String> {
+    let of_unit = |(unit, ms): (&str, u64)| {
+        text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(ms)
+    };
+    let ms = UNITS.into_iter().find_map(of_unit).filter(|ms| (100..=36_500 * DAY_MS).contains(ms));
+    ms.ok_or_else(|| "argument must be a time of 100ms or more, such as 5s, 10m, 12h or 35d".into())
+}
+
+pub fn duration_text(ms: u64) -> String {
+    let (unit, unit_ms) =
+        UNITS.into_iter().find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms)).unwrap_or(("ms", 1));
+    format!("{}{unit}", ms / unit_ms)
+}

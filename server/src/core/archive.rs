@@ -1,0 +1,190 @@
+//! The flows of the archive: polls of all cores, cuts, and the results of steps (ADR 47).
+//!
+//! A cut is a gathering of all shards. It sets out only once every core has answered a poll, so a
+//! core in a long turn does not hold up the shards of the others.
+
+use archive::archiver::Need;
+use archive::node::CoreView;
+use replication::ids::ShardId;
+
+use super::Core;
+use crate::checkpoint::archiving::Poll;
+use crate::context::COORDINATOR;
+use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
+use crate::mesh::message::{Gather, Message};
+use crate::mesh::question::{Answer, Asker};
+use crate::storage::orders::ArchiveStep;
+
+const NOT_SERVING: &str = "no cut: this node does not lead, or its lead changes";
+const NO_ROOM: &str = "no cut: the log takes no writes";
+const OCCUPIED: &str = "no cut: a long script holds a shard";
+const AWAITS_VERSION: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
+
+#[cold]
+pub(super) fn drive(core: &mut Core) {
+    let Core { context, checkpoints, replication, gatherings, .. } = core;
+    let own = &mut checkpoints.archiving;
+    own.due_ns = u64::MAX;
+    let is_busy = own.poll.is_some() || gatherings.cut.is_some();
+    if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
+        return;
+    }
+    let lead = (!replication.has_left_lead()).then_some(replication.replicas.period);
+    let (is_for_step, is_for_cut) = own.take_due(context, lead);
+    match lead {
+        Some(period) if is_for_step || is_for_cut => {
+            own.poll = Some(Poll { period, is_for_step, is_for_cut, answers: Vec::new() });
+            tell_all(core, &ArchiveNews::Poll);
+        }
+        Some(_) => {}
+        None => {
+            if is_for_step {
+                own.start_step(context, None, Vec::new());
+            }
+            leave_cut_out(core, NOT_SERVING);
+        }
+    }
+}
+
+pub(crate) fn on_order(core: &mut Core, order: &ArchiveOrder, asker: Asker) -> Answer {
+    let own = &mut core.checkpoints.archiving;
+    match order {
+        _ if !core.context.is_coordinator() => {}
+        ArchiveOrder::Base => own.wants_base = true,
+        ArchiveOrder::Mark(name) => {
+            own.marks.push_back((name.clone(), asker));
+            own.due_ns = 0;
+            return Answer::Later;
+        }
+    }
+    Answer::Done
+}
+
+#[cold]
+pub(super) fn on_news(core: &mut Core, news: ArchiveNews) {
+    let Core { context, checkpoints, .. } = core;
+    match news {
+        ArchiveNews::Poll => tell(core, COORDINATOR, ArchiveNews::Polled(answer_poll(core))),
+        ArchiveNews::Polled(answer) => {
+            let whole = checkpoints.archiving.poll.take_if(|poll| {
+                poll.answers.push(answer);
+                poll.answers.len() == context.config.cores
+            });
+            whole.into_iter().for_each(|poll| end_poll(core, poll));
+        }
+        ArchiveNews::Archived(indexes) => {
+            (checkpoints.archiving.archived, checkpoints.may_release) = (indexes, true);
+        }
+        ArchiveNews::CheckpointWanted(_) if context.draining => {}
+        ArchiveNews::CheckpointWanted(shard) => checkpoints.ask_checkpoint_of(shard),
+    }
+}
+
+#[cold]
+pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
+    if let Need::Checkpoint(shard) = core.checkpoints.archiving.on_step(&core.context, step) {
+        tell(core, core.context.homes[usize::from(shard)], ArchiveNews::CheckpointWanted(shard));
+    }
+    // The last cut stays in the log: by it the next archiver knows that the history is its own.
+    let own = &core.checkpoints.archiving;
+    if let Some(cut) =
+        own.figures.catalogue.last_cut.as_ref().filter(|cut| cut.indexes != own.archived)
+    {
+        tell_all(core, &ArchiveNews::Archived(cut.indexes.clone()));
+    }
+}
+
+/// The trip of a cut is back. It logs the cut as a transaction over all shards.
+#[cold]
+pub(crate) fn on_trip(core: &mut Core, gather: Gather) {
+    core.checkpoints.archiving.due_ns = 0;
+    let obstacle = match () {
+        () if !core.may_run(&gather) || !core.replication.decides(&core.context) => {
+            Some(NOT_SERVING)
+        }
+        () if gather.collected[0].system.awaits_version => Some(AWAITS_VERSION),
+        () => None,
+    };
+    if let Some(why) = obstacle {
+        gather.collected.into_iter().for_each(|shard| core.return_unused(shard));
+        return leave_cut_out(core, why);
+    }
+    core.take_in_hand(gather.collected);
+    let (own, all) = (&mut core.checkpoints.archiving, core.store.all_shards());
+    own.on_cut(&core.context, core.store.shards.held().map(|shard| shard.stats.changes).sum());
+    let (mark, asker) = own.marks.pop_front().unzip();
+    core.store.shards.log_cut(&mark.unwrap_or_default(), core.context.now.unix_ms);
+    core.store.touch(0);
+    if all.len() > 1 {
+        core.store.transactions.linked = all.clone();
+    }
+    core.send_home(gather.id, &all);
+    asker.into_iter().for_each(|asker| core.tell_asker(asker, Answer::Done));
+}
+
+fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled> {
+    let log = store.log.as_ref().filter(|_| replication.decides(context))?;
+    let own = (0..store.shards.count() as u16).filter(|shard| context.is_home((*shard).into()));
+    let view = CoreView {
+        log: replication::log::LogIdentity { core: context.id, ..context.node },
+        segment: log.current_segment().unwrap_or(0),
+        durable: log.durable(),
+        appended: log.appended(),
+        points: own.clone().map(|shard| (shard, store.release.point(ShardId(shard)).0)).collect(),
+    };
+    let changes = own.map(|shard| Some(store.shards.get(shard.into())?.stats.changes)).sum();
+    Some(Polled { view, changes, takes_entries: replication.lack_of_log(store).is_none() })
+}
+
+fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: Poll) {
+    let own = &mut core.checkpoints.archiving;
+    let answers = answers.into_iter().collect::<Option<Vec<Polled>>>();
+    let Some(mut answers) = answers.filter(|_| period == core.replication.replicas.period) else {
+        own.pause(&core.context);
+        return leave_cut_out(core, NOT_SERVING);
+    };
+    own.due_ns = 0;
+    answers.sort_by_key(|answer| answer.view.log.core);
+    if is_for_step {
+        let views = answers.iter().map(|answer| answer.view.clone()).collect();
+        own.start_step(&mut core.context, Some(period), views);
+    }
+    match () {
+        () if !is_for_cut || !own.wants_cut(answers.iter().map(|it| it.changes).sum()) => {}
+        () if !answers.iter().all(|answer| answer.takes_entries) => leave_cut_out(core, NO_ROOM),
+        () if core.scripts.long.has_occupations() => leave_cut_out(core, OCCUPIED),
+        () if !core.replication.decides(&core.context) => leave_cut_out(core, NOT_SERVING),
+        () => {
+            core.gatherings.last_id += 1;
+            let id = *core.gatherings.cut.insert(core.gatherings.last_id);
+            let (wanted, collected) = (core.store.all_shards().to_vec(), Vec::new());
+            core.on_gather(Box::new(Gather {
+                origin: COORDINATOR,
+                id,
+                wanted,
+                collected,
+                period,
+                is_turned_back: false,
+            }));
+        }
+    }
+}
+
+fn leave_cut_out(core: &mut Core, why: &'static str) {
+    let own = &mut core.checkpoints.archiving;
+    own.figures.obstacle = [NO_ROOM, AWAITS_VERSION].contains(&why).then_some(why);
+    for (_, asker) in std::mem::take(&mut own.marks) {
+        core.tell_asker(asker, Answer::Members(Err(why.into())));
+    }
+}
+
+fn tell_all(core: &mut Core, news: &ArchiveNews) {
+    (0..core.context.config.cores as u16).for_each(|to| tell(core, to, news.clone()));
+}
+
+fn tell(core: &mut Core, to: u16, news: ArchiveNews) {
+    match to == core.context.id {
+        true => on_news(core, news),
+        false => core.context.outbox.send(to, Message::Archive(Box::new(news))),
+    }
+}

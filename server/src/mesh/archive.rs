@@ -1,0 +1,28 @@
+//! The messages between the first core and the others about the archive.
+
+use archive::node::CoreView;
+
+#[derive(Clone, Debug)]
+pub enum ArchiveNews {
+    Poll,
+    /// `None` from a core that does not lead.
+    Polled(Option<Polled>),
+    /// The log before these indexes is not needed for the archive.
+    Archived(Vec<u64>),
+    CheckpointWanted(u16),
+}
+
+#[derive(Clone, Debug)]
+pub struct Polled {
+    pub view: CoreView,
+    /// The changes of the core's shards, if all are at home.
+    pub changes: Option<u64>,
+    pub takes_entries: bool,
+}
+
+/// ARCHIVE and its subcommands.
+#[derive(Clone, Debug)]
+pub enum ArchiveOrder {
+    Mark(String),
+    Base,
+}

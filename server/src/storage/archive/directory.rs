@@ -1,0 +1,130 @@
+//! An object store in a directory, which several machines may share.
+//!
+//! Invariant: a file has its name only when it is whole and on stable storage.
+
+use std::fs::{self, DirBuilder, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use archive::Result;
+use archive::store::ObjectStore;
+
+/// The folder of files that are being written. Only `open` makes it, so nothing is written below a
+/// mount point that has lost its volume.
+const DRAFTS: &str = "drafts";
+
+/// An older draft has lost its writer.
+const DRAFT_AGE_MAX: Duration = Duration::from_secs(3600);
+
+pub struct Directory(PathBuf);
+
+impl Directory {
+    pub fn open(root: &Path, may_create: bool) -> Result<Directory> {
+        let drafts = root.join(DRAFTS);
+        if may_create {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&drafts)
+                .map_err(failure("create", root))?;
+            for draft in fs::read_dir(&drafts).map_err(failure("list", &drafts))?.flatten() {
+                let age = draft.metadata().and_then(|it| it.modified()).map(|at| at.elapsed());
+                if matches!(age, Ok(Ok(age)) if age > DRAFT_AGE_MAX) {
+                    // Another node may have removed it.
+                    let _ = fs::remove_file(draft.path());
+                }
+            }
+        }
+        fs::read_dir(root).map(|_| Directory(root.into())).map_err(failure("open", root))
+    }
+
+    fn link(&self, draft: &Path, name: &str, bytes: &[u8]) -> io::Result<bool> {
+        let (mut file, path) = (File::create_new(draft)?, self.0.join(name));
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::create_dir_all(path.parent().unwrap_or(&self.0))?;
+        let is_new = except(ErrorKind::AlreadyExists, fs::hard_link(draft, &path))?.is_some();
+        for folder in Path::new(name).ancestors().skip(1) {
+            File::open(self.0.join(folder))?.sync_all()?;
+        }
+        Ok(is_new)
+    }
+
+    fn walk(&self, folder: &str, names: &mut Vec<String>) -> io::Result<()> {
+        let Some(entries) = except(ErrorKind::NotFound, fs::read_dir(self.0.join(folder)))? else {
+            return fs::metadata(&self.0).map(drop);
+        };
+        for entry in entries {
+            let entry = entry?;
+            let name = format!("{folder}{}", entry.file_name().display());
+            match entry.file_type()?.is_dir() {
+                true => self.walk(&(name + "/"), names)?,
+                false => names.push(name),
+            }
+        }
+        Ok(())
+    }
+
+    /// A name may come from a manifest.
+    fn path(&self, name: &str) -> Result<PathBuf> {
+        match name.split('/').any(|part| matches!(part, "" | "..")) {
+            true => Err(format!("{name:?} is no name of an object")),
+            false => Ok(self.0.join(name)),
+        }
+    }
+}
+
+impl ObjectStore for Directory {
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let draft = self.0.join(DRAFTS).join(format!("{:016x}", RandomState::new().hash_one(name)));
+        let (path, linked) = (self.path(name)?, self.link(&draft, name, bytes));
+        // A later `open` removes one that stays.
+        let _ = fs::remove_file(draft);
+        linked.map_err(failure("write", &path))
+    }
+
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        let path = self.path(name)?;
+        let read = |file: File| {
+            let len = file.metadata()?.len().min(first_bytes.unwrap_or(u64::MAX));
+            let mut bytes = Vec::with_capacity(len as usize);
+            file.take(len).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        except(ErrorKind::NotFound, File::open(&path).and_then(read))
+            .map_err(failure("read", &path))
+    }
+
+    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        self.walk(prefix, &mut names).map_err(failure("list", &self.0.join(prefix)))?;
+        names.retain(|name| name.as_str() > after);
+        names.sort_unstable();
+        names.truncate(most);
+        Ok(names)
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        let path = self.path(name)?;
+        except(ErrorKind::NotFound, fs::remove_file(&path)).map_err(failure("remove", &path))?;
+        if let Some((folder, _)) = name.rsplit_once('/').filter(|(folder, _)| folder.contains('/'))
+        {
+            // It fails until the base's last part is gone.
+            let _ = fs::remove_dir(self.0.join(folder));
+        }
+        Ok(())
+    }
+}
+
+fn except<T>(expected: ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == expected => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn failure(act: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("cannot {act} {}: {error}", path.display())
+}

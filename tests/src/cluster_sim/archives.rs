@@ -1,0 +1,109 @@
+//! The archive at the end of a run: it has reached the present, and every cut in it is restored.
+//!
+//! A restored shard is what the nodes had at that index. Keys that are written together are equal.
+
+use archive::catalogue::{Catalogue, End};
+use archive::node::Policy;
+use archive::plan::{Plan, Target};
+use archive::replay::Replay;
+use engine::hash::Hasher64;
+use engine::keyspace::Shards;
+use engine::keyspace::digest::{digest_of_database, digest_of_value};
+use engine::rng::Rng;
+use engine::settings::Settings;
+use server::config::archive::Archive;
+
+use super::operation::PAIRS;
+use super::world::World;
+
+const LOOK_NS: u64 = 200_000_000;
+/// A checkpoint that failed is tried again within ten seconds.
+const LOOKS_MAX: usize = 300;
+
+pub fn settings(seed: u64) -> Archive {
+    let mut rng = Rng::new(seed ^ 0xa5c1);
+    let mut any = |values: [u64; 3]| values[rng.below(3) as usize];
+    let policy = Policy {
+        window_ms: any([2_000, u64::MAX, u64::MAX]),
+        base_every_ms: any([300, 2_000, u64::MAX]),
+        object_bytes: any([300, 3_000, 1 << 20]) as usize,
+        parent: String::new(),
+    };
+    let (every_ms, log_bytes) = (any([50, 150, 400]), any([0, 1 << 30, 1 << 30]));
+    Archive { location: "simulated".into(), policy, every_ms, log_bytes, cut_ms: 100 }
+}
+
+impl World {
+    pub fn audit_archive(&mut self) -> Result<(), String> {
+        if !self.plan.archives {
+            return Ok(());
+        }
+        // A cluster of older programs makes no cuts.
+        let mut looks = 0..LOOKS_MAX;
+        while !self.plan.upgrades && !self.is_archived()? {
+            if looks.next().is_none() {
+                let nodes = self.machines.iter().filter_map(|machine| machine.node());
+                let figures: Vec<_> = nodes.map(|node| node.core(0).see().archive()).collect();
+                return Err(format!("the archive stays behind: {figures:?}"));
+            }
+            self.run_for(LOOK_NS)?;
+        }
+        let store = &self.hosts.store().inner;
+        let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
+        for range in &catalogue.ranges {
+            self.outcome.gaps += usize::from(range.end == End::Gap);
+            for number in range.first.number..=range.last.number {
+                let plan = Plan::find(store, &catalogue, &Target::Cut(number))?
+                    .ok_or("a cut is missing")?;
+                self.restore_cut(&plan).map_err(|error| format!("{:?}: {error}", plan.cut))?;
+                let time_ms = plan.cut.point.time_ms;
+                let found =
+                    Plan::find(store, &catalogue, &Target::TimeMs(time_ms))?.map(|it| it.cut.point);
+                if found.is_none_or(|found| found.number < number || found.time_ms > time_ms) {
+                    return Err(format!("the time of {:?} leads to {found:?}", plan.cut));
+                }
+                self.outcome.restored += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_archived(&self) -> Result<bool, String> {
+        let store = &self.hosts.store().inner;
+        let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
+        let Some(plan) = Plan::find(store, &catalogue, &Target::Latest)? else { return Ok(false) };
+        Ok(self.restore_cut(&plan)?.held().all(|shard| {
+            let newest = self.digests.range((shard.id(), 0)..(shard.id() + 1, 0)).next_back();
+            newest.is_some_and(|(_, digest)| *digest == digest_of_database(shard, 0))
+        }))
+    }
+
+    fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
+        let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
+        let mut shards = Shards::new(plan.images.len(), hasher.clone());
+        for (id, index) in self.shards().zip(&plan.cut.indexes) {
+            let shard =
+                Replay::new(plan, id, &settings, hasher.clone()).run(&self.hosts.store().inner)?;
+            if self
+                .digests
+                .get(&(id, *index))
+                .is_some_and(|had| *had != digest_of_database(&shard, 0))
+            {
+                return Err(format!("shard {id} is restored with other data than it had"));
+            }
+            shards.put(shard);
+        }
+        let value = |key: &[u8]| {
+            shards
+                .get(shards.shard_of(key))?
+                .live_value(0, shards.hash(key), key, 0)
+                .map(digest_of_value)
+        };
+        match (0..PAIRS)
+            .find(|n| value(format!("a{n}").as_bytes()) != value(format!("b{n}").as_bytes()))
+        {
+            Some(pair) => Err(format!("half of a transaction on pair {pair} is restored")),
+            None => Ok(shards),
+        }
+    }
+}

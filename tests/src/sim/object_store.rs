@@ -1,0 +1,95 @@
+//! An object store that refuses, is away, loses replies and carries out requests late or twice.
+
+use std::sync::{Mutex, MutexGuard};
+
+use archive::Result;
+use archive::node::{NodeFiles, OpenCheckpoint, newest_checkpoint};
+use archive::store::{MemoryStore, ObjectStore};
+use engine::rng::Rng;
+use replication::ids::{Index, ShardId};
+use replication::log::SegmentSource;
+use server::storage::checkpoints::CheckpointDirectory;
+
+use super::disk::{Disk, LogSource};
+
+#[derive(Default)]
+pub struct FaultyStore {
+    pub inner: MemoryStore,
+    faults: Mutex<Option<Faults>>,
+}
+
+struct Faults {
+    rng: Rng,
+    refusals_left: u64,
+    /// A write whose sender has given up.
+    late: Option<(String, Vec<u8>)>,
+}
+
+impl FaultyStore {
+    pub fn begin_faults(&self, seed: u64) {
+        *self.faults() = Some(Faults { rng: Rng::new(!seed), refusals_left: 0, late: None });
+    }
+
+    pub fn end_faults(&self) {
+        *self.faults() = None;
+    }
+
+    fn faults(&self) -> MutexGuard<'_, Option<Faults>> {
+        self.faults.lock().expect("there is one thread")
+    }
+
+    fn request<T>(&self, write: Option<(&str, &[u8])>, act: impl Fn() -> Result<T>) -> Result<T> {
+        let Some(Faults { rng, refusals_left, late }) = &mut *self.faults() else { return act() };
+        if let Some((name, bytes)) = late.take_if(|_| rng.below(4) == 0) {
+            self.inner.create(&name, &bytes)?;
+        }
+        match rng.below(100) {
+            _ if *refusals_left > 0 => *refusals_left -= 1,
+            0 => *refusals_left = rng.below(40),
+            1..4 => drop(act()),
+            4..7 => *late = write.map(|(name, bytes)| (name.into(), bytes.into())),
+            7..10 => return act().and_then(|_| act()),
+            _ => return act(),
+        }
+        Err("the store does not answer".into())
+    }
+}
+
+impl ObjectStore for FaultyStore {
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        self.request(Some((name, bytes)), || self.inner.create(name, bytes))
+    }
+
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        self.request(None, || self.inner.get(name, first_bytes))
+    }
+
+    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+        self.request(None, || self.inner.list(prefix, after, most))
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.request(None, || self.inner.delete(name))
+    }
+}
+
+impl NodeFiles for Disk {
+    fn segments(&mut self, core: u16) -> Result<Vec<(u64, u64)>> {
+        LogSource(self.log(core)).segments()
+    }
+
+    fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()> {
+        LogSource(self.log(core)).read(segment, offset, into)
+    }
+
+    fn open_checkpoint(
+        &mut self,
+        shard: ShardId,
+        least: Index,
+    ) -> Result<Option<(Index, OpenCheckpoint)>> {
+        let Some((index, name)) = newest_checkpoint(self.files.list(), shard, least) else {
+            return Ok(None);
+        };
+        Ok(Some((index, Box::new(self.files.open(&name)?))))
+    }
+}
