@@ -8,7 +8,7 @@ use replication::log::LogIdentity;
 use crate::Result;
 
 /// A checkpoint's file. It stays readable after its removal.
-pub type OpenCheckpoint = Box<dyn CheckpointSource + Send>;
+pub type OpenCheckpoint = Box<dyn CheckpointSource + Send + Sync>;
 
 /// The files of a running node. Any may be written or removed meanwhile.
 pub trait NodeFiles {
