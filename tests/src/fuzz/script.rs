@@ -46,7 +46,11 @@ const ROUND_TRIP: &str = "
     local codecs = {[cjson.decode] = cjson.encode, [cmsgpack.unpack] = cmsgpack.pack}
     for decode, encode in pairs(codecs) do
       local ok, value = pcall(decode, ARGV[1])
-      assert(not ok or same(value, decode(encode(value)), 0))
+      if ok then
+        -- As in Redis, a key that is nested 16 deep is packed as nil.
+        local is_back, back = pcall(decode, encode(value))
+        assert(is_back and same(value, back, 0) or string.find(back, 'index is nil'))
+      end
     end
     pcall(cmsgpack.unpack_limit, ARGV[1], #ARGV[2] % 3, #ARGV[2])
     pcall(struct.size, ARGV[2])

@@ -104,7 +104,7 @@ impl Idempotence {
         if let Some(oldest) = surplus.flatten() {
             self.forget(oldest);
         }
-        self.added = self.added.wrapping_add(1);
+        self.added = self.added.saturating_add(1).min(i64::MAX as u64);
     }
 
     pub(super) fn forget_oldest(&mut self) -> Option<()> {

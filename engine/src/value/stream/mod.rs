@@ -252,7 +252,8 @@ impl Stream {
         }
         self.len += 1;
         self.last_id = entry.id;
-        self.entries_added = self.entries_added.wrapping_add(1);
+        // Replies and payloads have no higher count.
+        self.entries_added = self.entries_added.saturating_add(1).min(i64::MAX as u64);
         Some(())
     }
 
