@@ -11,10 +11,12 @@
 //!   [`resp`], the [`placement`] of shards.
 //! - [`storage`]: the data directory. [`config`]: the settings. [`process`]: its resources.
 //! - [`runtime`]: threads, sockets, files and io_uring. [`machine`]: its boundary with a core.
+//! - [`acl`]: users and their rights.
 //! - [`limits`]: every bound.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
 
+pub mod acl;
 pub mod admin;
 pub mod checkpoint;
 pub mod clients;

@@ -11,6 +11,23 @@ pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// Most words of one command, as in Redis (a signed 32-bit count); more are a protocol error.
 pub const WORDS_MAX: i64 = i32::MAX as i64;
 
+/// Passwords and selectors of a user, and key patterns, channel patterns and command rules of a
+/// selector. Each new one is compared with the others: half a million comparisons for a full list.
+pub const ACL_LIST_MAX: usize = 1024;
+/// The rules of one user: a full list with patterns of 128 bytes.
+pub const ACL_USER_BYTES_MAX: usize = 128 * ACL_LIST_MAX;
+/// Deleted users that stay known, so that another node's file does not create them anew.
+pub const ACL_DELETIONS_KEPT: usize = 1024;
+/// Bytes that ACL LOG keeps of a key, a name or a client's line.
+pub const ACL_LOGGED_BYTES_MAX: usize = 4096;
+
+/// Failed logins of an address before its logins are delayed: a person's typing errors.
+pub const LOGIN_FAILURES_FREE: u32 = 10;
+/// They are forgotten after so long without another.
+pub const LOGIN_FAILURES_KEPT_NS: u64 = 60_000_000_000;
+/// Addresses whose failures a core remembers, some 130 bytes each.
+pub const LOGIN_ADDRESSES_MAX: usize = 8192;
+
 /// Words and bytes of a command before the client has authenticated; more are a protocol error.
 pub const UNAUTHENTICATED_WORDS_MAX: i64 = 10;
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16_384;

@@ -22,6 +22,7 @@ pub enum Run {
 /// The commands that the server runs itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ServerCommand {
+    Acl,
     /// READONLY, READWRITE and ASKING, which only a cluster answers.
     Asking,
     Auth,

@@ -10,7 +10,7 @@ use super::geo::search::target_position;
 use super::migrate::{Migrate, SINGLE_KEY};
 use super::sort;
 use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS, PUBSUB};
-use super::spec::{Begin, CommandSpec, Find, KeySpec};
+use super::spec::{Begin, CommandSpec, Find, KeyFlags, KeySpec};
 use super::stream::read::streams_position;
 
 /// Positions of key arguments, nearly always few.
@@ -27,6 +27,22 @@ pub fn key_positions(spec: &CommandSpec, args: Args<'_>) -> Option<KeyPositions>
         add_positions(key_spec, args, &mut positions)?;
     }
     Some(positions)
+}
+
+/// The position of each key with its flags. A list of keys that is not valid is left out.
+pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, KeyFlags); 4]> {
+    let mut keys = SmallVec::new();
+    for key_spec in spec.keys.iter().filter(|_| !spec.has(PUBSUB)) {
+        let mut own = KeyPositions::new();
+        add_positions(key_spec, args, &mut own);
+        if matches!(key_spec.begin, Begin::Keyword("KEYS", _)) && !own.is_empty() {
+            // They stand instead of MIGRATE's single key.
+            keys.clear();
+        }
+        let flags = key_spec.flags_for(args);
+        keys.extend(own.into_iter().map(|at| (at as usize, flags)));
+    }
+    keys
 }
 
 /// Whether a command needs every shard in hand: always, or for its patterns over keys.

@@ -56,6 +56,13 @@ pub fn reads_other_keys(args: Args<'_>) -> bool {
         .is_ok_and(|options| options.by.iter().chain(&options.gets).any(reads))
 }
 
+/// The option for which Redis asks for the right to read all keys.
+pub fn option_with_pattern(args: Args<'_>) -> Option<&'static str> {
+    let options = Options::parse(args, true).ok()?;
+    let by = options.by.filter(|pattern| pattern.contains(&b'*')).map(|_| "BY");
+    by.or(options.gets.first().map(|_| "GET"))
+}
+
 /// Where the name of the target stands: behind the last STORE that is not itself a value.
 pub fn store_position(args: Args<'_>) -> Option<usize> {
     let (mut at, mut found) = (2, None);

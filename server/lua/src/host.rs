@@ -1,6 +1,7 @@
 //! The server, as a running script sees it.
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::spec::CommandSpec;
 use engine::reply::Protocol;
 
 /// The host's verdict on a script.
@@ -26,6 +27,11 @@ pub trait Host {
 
     /// Asked every few microseconds. A script that cannot pause now does so as soon as it can.
     fn pace(&mut self, can_pause: bool) -> Pace;
+
+    /// `redis.acl_check_cmd`. A host without a user allows nothing.
+    fn may_run(&self, _spec: &'static CommandSpec, _args: Args<'_>) -> bool {
+        false
+    }
 
     /// For `os.clock`.
     fn clock_s(&mut self) -> f64;

@@ -43,7 +43,7 @@ pub(crate) fn client_command(
             let line = client_line(context, connection, true) + "\n";
             connection.reply(|reply| reply.verbatim(&line));
         }
-        "list" => match ClientFilter::of_list(args) {
+        "list" => match ClientFilter::of_list(&context.users, args) {
             Ok(filter) => {
                 let question = Question::Clients(filter);
                 inquiries.ask(question, Purpose::ClientList);
@@ -52,7 +52,7 @@ pub(crate) fn client_command(
         },
         "pause" => client_pause(context, inquiries, connection, args),
         "unpause" => inquiries.ask(Question::Unpause, Purpose::Ok),
-        "kill" => client_kill(inquiries, connection, args),
+        "kill" => client_kill(context, inquiries, connection, args),
         "no-evict" => client_switch(connection, args, |c, on| c.no_evict = on),
         "no-touch" => client_switch(connection, args, |c, on| c.no_touch = on),
         "reply" => client_reply(connection, args),
@@ -112,14 +112,19 @@ fn client_unblock(inquiries: &mut Inquiries, connection: &mut Connection, args: 
     inquiries.ask(question, Purpose::Count);
 }
 
-fn client_kill(inquiries: &mut Inquiries, connection: &mut Connection, args: Args<'_>) {
+fn client_kill(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
     let (filter, purpose) = if args.len() == 3 {
         let Some(peer) = parse_address(args.at(2)) else {
             return connection.reply(|reply| reply.error("ERR No such client"));
         };
         (ClientFilter::of_peer(peer), Purpose::KillOne)
     } else {
-        match ClientFilter::of_kill(connection.client_id, args) {
+        match ClientFilter::of_kill(&context.users, connection.client_id, args) {
             Ok(filter) => (filter, Purpose::Count),
             Err(text) => return connection.reply(|reply| reply.error(&text)),
         }
@@ -136,7 +141,7 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} \
          psub={} ssub={} multi={} watch={} qbuf={} qbuf-free={} argv-mem=0 multi-mem={} \
-         rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default redir={} \
+         rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} redir={} \
          resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}",
         c.client_id,
         c.peer,
@@ -158,6 +163,7 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
         c.replies.unsent_bytes(),
         c.memory_bytes(),
         c.last_command.map_or("NULL", |spec| spec.full_name),
+        String::from_utf8_lossy(&c.login.user().name),
         c.listening.redirect_id(),
         if c.protocol == Protocol::Resp3 { 3 } else { 2 },
         String::from_utf8_lossy(&c.library_name),
@@ -189,12 +195,17 @@ fn is_plain(text: &[u8]) -> bool {
 }
 
 pub(crate) fn set_name(connection: &mut Connection, name: &[u8]) -> Result<(), String> {
+    check_name(name)?;
+    connection.name = name.to_vec();
+    Ok(())
+}
+
+pub(crate) fn check_name(name: &[u8]) -> Result<(), String> {
     if !is_plain(name) {
         return Err(
             "ERR Client names cannot contain spaces, newlines or special characters.".into()
         );
     }
-    connection.name = name.to_vec();
     Ok(())
 }
 

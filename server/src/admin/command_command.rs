@@ -2,16 +2,14 @@
 
 use engine::args::Args;
 use engine::command::glob;
-use engine::command::keys::key_positions;
-use engine::command::spec::flag::NO_MANDATORY_KEYS;
-use engine::command::spec::flag::{
-    self, ADMIN, BLOCKING, FAST, PROTECTED, PUBSUB, READONLY, WRITE,
-};
-use engine::command::spec::{Begin, CommandSpec, Find, KeySpec, category};
+use engine::command::keys::{key_positions, keys_with_flags};
+use engine::command::spec::flag::{self, NO_MANDATORY_KEYS, PROTECTED, PUBSUB};
+use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::table::{self, find_command};
 use engine::reply::Reply;
 
 use super::docs::write_docs;
+use crate::acl::commands::categories;
 use crate::connection::Connection;
 
 pub(crate) fn command_command(connection: &mut Connection, spec: &CommandSpec, args: Args<'_>) {
@@ -103,49 +101,6 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
 /// The subcommands that clients are told of: DEBUG's are for developers.
 pub fn shown_subcommands(spec: &CommandSpec) -> &'static [CommandSpec] {
     if spec.has(PROTECTED) { &[] } else { spec.subcommands }
-}
-
-/// In the order in which Redis lists them.
-const CATEGORIES: &[&str] = &[
-    "keyspace",
-    "read",
-    "write",
-    "set",
-    "sortedset",
-    "list",
-    "hash",
-    "string",
-    "bitmap",
-    "hyperloglog",
-    "geo",
-    "stream",
-    "pubsub",
-    "admin",
-    "fast",
-    "slow",
-    "blocking",
-    "dangerous",
-    "connection",
-    "transaction",
-    "scripting",
-];
-
-/// The categories of the table and those that follow from the flags, as Redis derives them.
-pub fn categories(spec: &CommandSpec) -> Vec<&'static str> {
-    let derived = [
-        (spec.has(WRITE), "write"),
-        (spec.has(READONLY), "read"),
-        (spec.has(ADMIN), "admin"),
-        (spec.has(ADMIN), "dangerous"),
-        (spec.has(PUBSUB), "pubsub"),
-        (spec.has(FAST), "fast"),
-        (!spec.has(FAST), "slow"),
-        (spec.has(BLOCKING), "blocking"),
-    ];
-    let own = category::NAMES.iter().map(|(bit, name)| (spec.categories & bit != 0, *name));
-    let names: Vec<&str> =
-        own.chain(derived).filter(|(applies, _)| *applies).map(|(_, name)| name).collect();
-    CATEGORIES.iter().copied().filter(|name| names.contains(name)).collect()
 }
 
 /// What is done to the entry in capitals (RO, RW, OW, RM), what to its value in small letters.
@@ -282,17 +237,10 @@ fn write_keys(reply: &mut Reply<'_>, args: Args<'_>, with_flags: bool) {
     if !with_flags {
         return positions.iter().for_each(|at| reply.bulk(args.at(*at as usize)));
     }
-    for key_spec in spec.keys {
-        let one = CommandSpec { keys: std::slice::from_ref(key_spec), ..*spec };
-        // A later specification may overrule this one, as KEYS of MIGRATE does.
-        let own = key_positions(&one, args)
-            .filter(|own| own.first().is_some_and(|at| positions.contains(at)));
-        for at in own.unwrap_or_default() {
-            reply.array(2);
-            reply.bulk(args.at(at as usize));
-            let flags = key_spec.flags_for(args);
-            reply.set(flags.len());
-            flags.iter().for_each(|flag| reply.simple(&shown_flag(flag)));
-        }
+    for (at, flags) in keys_with_flags(spec, args) {
+        reply.array(2);
+        reply.bulk(args.at(at));
+        reply.set(flags.len());
+        flags.iter().for_each(|flag| reply.simple(&shown_flag(flag)));
     }
 }

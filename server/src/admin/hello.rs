@@ -4,8 +4,9 @@ use engine::args::Args;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
 
-use super::client::set_name;
-use super::session::{REDIS_VERSION, check_password};
+use super::client::{check_name, set_name};
+use super::login::log_in;
+use super::session::REDIS_VERSION;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::replica::Replication;
@@ -57,7 +58,7 @@ impl Hello<'_> {
 }
 
 pub(crate) fn hello(
-    context: &Context,
+    context: &mut Context,
     replication: &Replication,
     connection: &mut Connection,
     args: Args<'_>,
@@ -94,13 +95,16 @@ pub(crate) fn hello(
     });
 }
 
-fn try_hello(context: &Context, connection: &mut Connection, args: Args<'_>) -> Result<(), String> {
+fn try_hello(
+    context: &mut Context,
+    connection: &mut Connection,
+    args: Args<'_>,
+) -> Result<(), String> {
     let words: Vec<&[u8]> = args.iter_from(0).collect();
     let Hello { protocol, login, name } = Hello::parse(&words)?;
-    if let Some((user, password)) = login {
-        let expected = context.config.requirepass.as_deref();
-        check_password(expected, Some(user), password).map_err(str::to_owned)?;
-        connection.authenticated = true;
+    name.map_or(Ok(()), check_name)?;
+    if let Some(login) = login {
+        log_in(context, connection, args.at(0), login)?;
     }
     if context.is_unauthenticated(connection) {
         return Err(HELLO_UNAUTHENTICATED.into());

@@ -240,7 +240,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
         stats.writes,
         stats.query_limits_hit,
         stats.output_limits_hit,
-    )
+    ) + &super::acl_command::info_denials(stats)
 }
 
 fn info_cpu() -> String {

@@ -3,12 +3,14 @@
 //! A handler takes the parts that it needs. It replies, or it leaves a question for all cores with
 //! `Inquiries::ask`; [`answers`] sums up what they say.
 //!
-//! - [`session`]: PING, SELECT, AUTH. [`hello`]. [`transaction`]: MULTI, WATCH. [`wait`]: WAIT.
+//! - [`session`]: PING, SELECT. [`hello`]. [`transaction`]: MULTI, WATCH. [`wait`]: WAIT.
+//! - [`login`]: AUTH. [`rights`]: the check of each command. [`acl_command`]. [`users`].
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
 //! - [`nodes`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
 
+pub mod acl_command;
 pub mod answers;
 pub mod archive;
 pub mod client;
@@ -22,15 +24,18 @@ pub mod graph;
 pub mod hello;
 pub mod info;
 pub mod latency;
+pub mod login;
 pub mod lolwut;
 pub mod memory_command;
 pub mod migrate;
 pub mod nodes;
 pub mod pause;
 pub mod replication;
+pub mod rights;
 pub mod save;
 pub mod sentinel;
 pub mod session;
 pub mod slowlog;
 pub mod transaction;
+pub mod users;
 pub mod wait;

@@ -11,6 +11,7 @@ use engine::error::{CommandError, CommandResult, wrong_arity};
 use engine::reply::{Protocol, Reply};
 use replication::group::NodeId;
 
+use super::rights::{Way, check_rights};
 use super::session::REDIS_VERSION;
 use crate::clients::Clients;
 use crate::connection::Connection;
@@ -68,6 +69,9 @@ pub(crate) fn run(
     }
     if connection.is_subscribed() && connection.protocol == Protocol::Resp2 {
         return Err(refused_while_subscribed(name));
+    }
+    if name == "sentinel" && args.len() > 1 && args.is(1, "failover") {
+        check_rights(context, connection, find_command(args.tail(1))?, args.tail(1), Way::Direct)?;
     }
     let mut topology = replication.topology(context, connection.local);
     topology.leader.take_if(|_| replication.takes_no_part());
@@ -195,7 +199,7 @@ fn check_failover(
     replication: &Replication,
     watched: &Watched<'_>,
 ) -> CommandResult {
-    if context.config.requirepass.is_some() && !context.config.discovery.sentinel_auth {
+    if !context.users.is_open() && !context.config.discovery.sentinel_auth {
         return Err(CommandError::new(
             "NOPERM This port has no password. Send FAILOVER to the leader",
         ));

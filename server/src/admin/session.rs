@@ -1,4 +1,4 @@
-//! Commands of one connection: PING, SELECT, AUTH and their kin.
+//! Commands of one connection: PING, SELECT and their kin.
 
 use engine::args::Args;
 use engine::command::parse;
@@ -101,17 +101,6 @@ pub(crate) fn select(connection: &mut Connection, args: Args<'_>) {
     }
 }
 
-pub(crate) fn auth(context: &Context, connection: &mut Connection, args: Args<'_>) {
-    let (user, password) = match args.len() {
-        2 => (None, args.at(1)),
-        3 => (Some(args.at(1)), args.at(2)),
-        _ => return connection.reply(|reply| reply.error("ERR syntax error")),
-    };
-    let result = check_password(context.config.requirepass.as_deref(), user, password);
-    connection.authenticated |= result.is_ok();
-    connection.reply_result(result.map_err(str::to_owned));
-}
-
 pub(crate) fn time(context: &Context, connection: &mut Connection) {
     let now_us = context.now.unix_us;
     connection.reply(|reply| {
@@ -119,31 +108,4 @@ pub(crate) fn time(context: &Context, connection: &mut Connection) {
         reply.bulk_integer(now_us / 1_000_000);
         reply.bulk_integer(now_us % 1_000_000);
     });
-}
-
-const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the \
-    default user. Are you sure your configuration is correct?";
-
-/// Whether these are the right name and password; the error otherwise.
-pub fn check_password(
-    expected: Option<&[u8]>,
-    user: Option<&[u8]>,
-    password: &[u8],
-) -> Result<(), &'static str> {
-    let Some(expected) = expected else {
-        return match user {
-            Some(user) if user != b"default" => Err(WRONG_PASSWORD),
-            Some(_) => Ok(()),
-            None => Err(NO_PASSWORD_SET),
-        };
-    };
-    let right =
-        user.is_none_or(|user| user == b"default") && same_in_constant_time(expected, password);
-    if right { Ok(()) } else { Err(WRONG_PASSWORD) }
-}
-
-/// Compares without telling by its time how much is right.
-fn same_in_constant_time(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
 }

@@ -94,10 +94,10 @@ impl Clients {
     ) {
         context.stats.connections_received += 1;
         let client_id = self.next_client_id(context);
-        let open = context.config.requirepass.is_none();
-        let mut connection = Connection::new(conn, client_id, peer, local, open, context.now);
+        let login = context.first_login();
+        let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
-        connection.authenticated |=
+        connection.login.is_proven |=
             connection.is_sentinel && !context.config.discovery.sentinel_auth;
         // The first cores take the remainder: the runtime prefers them too.
         let clients_max = context
@@ -106,7 +106,7 @@ impl Clients {
             .saturating_sub(context.id.into())
             .div_ceil(context.config.cores);
         let full = self.connections.served() >= clients_max;
-        let closed = context.config.is_closed_to(peer.ip());
+        let closed = context.config.is_closed_to(&context.users, peer.ip());
         let refused = full || closed || context.draining;
         if refused {
             context.stats.connections_refused += 1;

@@ -4,7 +4,7 @@
 //! loop that runs commands empties that after each command and each input. So no change of state
 //! runs a command, and a woken client runs before the next command of any other.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use engine::args::{Args, OwnedArgs};
 use engine::keyspace::Shards;
@@ -63,6 +63,8 @@ pub struct WaitingRoom {
     /// Of those with a timeout, soonest first: monotonic nanoseconds and ticket.
     deadlines: BTreeSet<(u64, u64)>,
     paused: Vec<ConnId>,
+    /// Delayed logins, by the end of the delay and the client's id.
+    logins: BTreeMap<(u64, u64), ConnId>,
     /// Clients whose reason is looked at in each turn.
     polled: Vec<ConnId>,
     /// Clients that wait for the next trip, with the shards that they need.
@@ -96,6 +98,9 @@ impl WaitingRoom {
                 self.deadlines.extend(deadline_ns.map(|at_ns| (at_ns, *ticket)));
             }
             Waiting::Pause { .. } => self.paused.push(conn),
+            Waiting::Login { until_ns, .. } => {
+                self.logins.insert((*until_ns, connection.client_id), conn);
+            }
             Waiting::Release { .. }
             | Waiting::Publishing(_)
             | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
@@ -117,6 +122,9 @@ impl WaitingRoom {
                 if let Some(at_ns) = deadline_ns {
                     self.deadlines.remove(&(*at_ns, *ticket));
                 }
+            }
+            Waiting::Login { until_ns, .. } => {
+                self.logins.remove(&(*until_ns, connection.client_id));
             }
             Waiting::Pause { .. } => self.paused.retain(|conn| *conn != connection.id),
             _ => {}
@@ -179,12 +187,21 @@ impl WaitingRoom {
     }
 
     pub fn next_deadline_ns(&self) -> Option<u64> {
-        self.deadlines.first().map(|(at_ns, _)| *at_ns)
+        let login = self.logins.first_key_value().map(|(key, _)| key);
+        self.deadlines.first().into_iter().chain(login).map(|(at_ns, _)| *at_ns).min()
+    }
+
+    /// Wakes the logins whose delay is over.
+    #[inline]
+    pub fn wake_logins(&mut self, now_ns: u64) {
+        while let Some(first) = self.logins.first_entry().filter(|it| it.key().0 <= now_ns) {
+            self.woken.push_back(Woken::Client(first.remove()));
+        }
     }
 
     /// Takes a ticket whose time is over.
     pub fn take_overdue(&mut self, now_ns: u64) -> Option<u64> {
-        self.next_deadline_ns().filter(|at_ns| *at_ns <= now_ns)?;
+        self.deadlines.first().filter(|(at_ns, _)| *at_ns <= now_ns)?;
         self.deadlines.pop_first().map(|(_, ticket)| ticket)
     }
 

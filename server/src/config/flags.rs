@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use clap::builder::OsStringValueParser;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches};
 use engine::command::glob;
 
 use crate::limits::MEMBER_ENTRY;
 use crate::runtime::limits::CORES_MAX;
 
+use super::access::USER;
 use super::cluster::{Cluster, Token};
 use super::fixed::FIXED;
 use super::join::Join;
@@ -67,7 +68,9 @@ impl Flags {
         };
         let named = names.chain(FIXED.iter().map(|fixed| fixed.name)).filter_map(words);
         let file = matches.get_one::<OsString>("config").map(PathBuf::from);
-        let named: Named = named.collect();
+        let users = matches.get_many::<OsString>(USER).into_iter().flatten();
+        let named: Named =
+            named.chain(users.map(|line| (USER.into(), line.clone().into_vec()))).collect();
         let is_there = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
         let of_environment = named.iter().filter(|(name, _)| is_there(name)).cloned().collect();
         Flags { file, named, of_environment, passed_over: Vec::new() }
@@ -80,7 +83,7 @@ impl Flags {
         tell_passed_over("command line", &self.passed_over);
         if let Some(path) = &self.file {
             let named = read_file(path)?;
-            let secrets = [PASSWORD, settings::PASSPHRASE, settings::TOKEN];
+            let secrets = [PASSWORD, USER, settings::PASSPHRASE, settings::TOKEN];
             if named.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
                 warn_if_public(path);
             }
@@ -90,6 +93,7 @@ impl Flags {
         settings::take_all(&mut config, self.named).map_err(ConfigError)?;
         config.of_environment = self.of_environment;
         config.take_told_cluster().map_err(ConfigError)?;
+        config.access.read_users(&config.dir).map_err(ConfigError)?;
         check(&config)?;
         Ok(config)
     }
@@ -132,6 +136,13 @@ fn command() -> clap::Command {
              read too",
         ))
         .args(topics)
+        .arg(
+            flag(USER)
+                .value_name("NAME RULE…")
+                .action(ArgAction::Append)
+                .help_heading("Users")
+                .help("A user to begin with; may be repeated"),
+        )
         .args(FIXED.iter().map(|fixed| flag(fixed.name).hide(true)))
 }
 
@@ -143,7 +154,7 @@ fn flag(name: &'static str) -> Arg {
 /// Whether there is such a flag, and how many words it takes.
 fn words_of(name: &str) -> Option<Words> {
     let setting = settings::find(name).filter(|setting| setting.is_told());
-    match setting.is_some_and(|setting| setting.form.ends_with('…')) {
+    match name == USER || setting.is_some_and(|setting| setting.form.ends_with('…')) {
         true => Some(Words::Some),
         false => (name == "config" || setting.is_some()).then_some(Words::One),
     }
@@ -248,6 +259,12 @@ fn parse_file(text: &str) -> Result<Named, String> {
         })?;
     let mut named = Vec::new();
     for (name, value) in table {
+        if name == USER {
+            let lines: Vec<String> =
+                value.try_into().map_err(|_| "user is a list of texts, one for each user")?;
+            named.extend(lines.into_iter().map(|line| (USER.to_owned(), line.into_bytes())));
+            continue;
+        }
         if !is_told(&name) && !settings::is_known(&name) {
             let known = settings::rows().filter(|setting| setting.is_told());
             return Err(match nearest(&name, known.map(|setting| setting.name)) {
@@ -286,15 +303,9 @@ fn bytes_of(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
 
 fn check(config: &Config) -> Result<(), ConfigError> {
     let refuse = |text: String| Err(ConfigError(text));
-    let open = config.bind.iter().find(|address| !address.is_loopback());
-    if let Some(address) = open
-        && config.requirepass.is_none()
-        && config.protected_mode
-    {
-        return refuse(format!(
-            "bind {address} would let anyone on the network in: set --requirepass, or say \
-             --protected-mode no if the network itself is closed"
-        ));
+    // Stored users may protect the server: then the start asks once it has loaded them.
+    if !config.dir.join("node.toml").exists() {
+        config.check_protection().map_err(ConfigError)?;
     }
     if config.is_member() && config.client_ports().any(|port| port == config.peer_port && port != 0)
     {

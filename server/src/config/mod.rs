@@ -4,6 +4,7 @@
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`]: the nodes that this one is one of. `growth`: a lone server becomes the first.
 //! - [`tls`]: the ports that speak TLS.
+//! - [`access`]: users and logins.
 //! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
 //! - [`settings`]: a row for each setting, of which all else is made.
 //! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
@@ -12,6 +13,7 @@
 //! - [`rewrite`]: the file with the values that hold now. [`nearest`]: what a wrong name may mean.
 //! - [`memory_text`], [`output_limits`]: values that have a form of their own.
 
+pub mod access;
 pub mod archive;
 pub mod cluster;
 pub mod discovery;
@@ -37,6 +39,7 @@ use engine::settings::{EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
 use replication::version::Versions;
 
+use crate::acl::table::Users;
 use crate::limits::{
     CLIENTS_MAX, GROUP_ELECTION_TICKS, QUERY_BUFFER_BYTES_MAX, QUERY_BUFFER_BYTES_POSSIBLE,
     SLOWLOG_ENTRIES_MAX,
@@ -144,6 +147,7 @@ pub struct Config {
     pub checkpoint_log_bytes: u64,
     /// Need not be text.
     pub requirepass: Option<Vec<u8>>,
+    pub access: access::Access,
     pub protected_mode: bool,
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
     pub disable_thp: bool,
@@ -232,6 +236,7 @@ impl Default for Config {
             checkpoint_bytes_per_second: crate::limits::CHECKPOINT_BYTES_PER_SECOND,
             checkpoint_log_bytes: crate::limits::CHECKPOINT_LOG_BYTES,
             requirepass: None,
+            access: access::Access::default(),
             protected_mode: true,
             disable_thp: true,
             maxclients: CLIENTS_MAX,
@@ -284,11 +289,26 @@ impl Config {
         self.query_buffer_bytes_max.min(QUERY_BUFFER_BYTES_POSSIBLE)
     }
 
+    /// The users that there are without any record.
+    pub fn users(&self) -> Users {
+        Users::new(&self.access.users, self.requirepass.as_deref(), self.access.rescue)
+    }
+
+    /// Refuses to listen to a network from which the configuration would let anyone in.
+    pub fn check_protection(&self) -> Result<(), String> {
+        match self.bind.iter().find(|address| !address.is_loopback()) {
+            Some(address) if self.protected_mode && self.users().is_open() => Err(format!(
+                "bind {address} would let anyone on the network in: set --requirepass, or say \
+                 --protected-mode no if the network itself is closed"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether `protected-mode` keeps a client out. The start refuses to listen where it would, and
     /// the password may be taken away afterwards.
-    pub fn is_closed_to(&self, client: IpAddr) -> bool {
-        let is_open = self.requirepass.is_none();
-        is_open && self.protected_mode && !client.to_canonical().is_loopback()
+    pub fn is_closed_to(&self, users: &Users, client: IpAddr) -> bool {
+        users.is_open() && self.protected_mode && !client.to_canonical().is_loopback()
     }
 
     /// The name by which an operator has said that this node is reached.

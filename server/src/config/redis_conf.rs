@@ -2,13 +2,13 @@
 //! not is named in the log, and refused where passing over it would let somebody in, or leave data
 //! elsewhere than its author thinks.
 
+use super::access::{USER, join_rules};
 use super::nearest::nearest;
 use super::{fixed, settings};
 
 /// Of settings that only say how Redis keeps its files, or copies them: passed over by their
 /// beginnings.
 const PASSED_OVER: &[(&str, &str)] = &[
-    ("acl", "there are no users yet"),
     ("active-defrag-", ""),
     ("aof", "the log takes the place of the AOF"),
     ("appenddirname", "the log takes the place of the AOF"),
@@ -70,12 +70,10 @@ const PASSED_OVER: &[(&str, &str)] = &[
 
 /// Settings that are not passed over: whoever has them relies on them.
 const RELIED_ON: &[(&str, &str)] = &[
-    ("aclfile", "there are no users yet; requirepass is there"),
     ("loadmodule", "there are no modules"),
     ("rename-command", "commands cannot be renamed or switched off"),
     ("replicaof", "this server follows no Redis; --nodes or --join form a cluster"),
     ("slaveof", "this server follows no Redis; --nodes or --join form a cluster"),
-    ("user", "there are no users yet; requirepass is there"),
 ];
 
 /// Settings that are several words.
@@ -92,8 +90,6 @@ pub struct Found {
     pub settings: Vec<(String, String)>,
     /// A sentence's part each.
     pub passed_over: Vec<String>,
-    /// The hash of a password is there.
-    has_hash: bool,
 }
 
 /// Whether a text is of this form rather than TOML: `name value`, without `=`.
@@ -119,11 +115,7 @@ pub fn parse(
     let mut found = Found::default();
     parse_into(&mut found, text, is_setting, read, INCLUDES_MAX)?;
     check_ports(&found)?;
-    let has_password = found.settings.iter().any(|(name, _)| name == "requirepass");
-    match std::mem::take(&mut found.has_hash) && !has_password {
-        true => Err("there is a hash of a password only: add requirepass with the password".into()),
-        false => Ok(found),
-    }
+    Ok(found)
 }
 
 /// Redis listens on no port where both are 0.
@@ -148,7 +140,7 @@ fn parse_into(
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let in_line = |why: &str| format!("line {number}, '{line}': {why}");
+        let in_line = |why: &str| format!("line {number}, '{}': {why}", without_secrets(line));
         let words = split(line).ok_or_else(|| in_line("a quote is not closed"))?;
         let Some((name, values)) = words.split_first() else { continue };
         let (name, value) = (name.to_lowercase(), values.join(" "));
@@ -164,11 +156,11 @@ fn parse_into(
             }
             continue;
         }
-        // CONFIG REWRITE writes the hash of `requirepass` too, in a line of its own.
-        let is_hash = |word: &&str| name == "user" && word.starts_with('#');
-        let (hashes, rest) = value.split(' ').partition::<Vec<_>, _>(is_hash);
-        found.has_hash |= !hashes.is_empty();
-        match take(&name, &rest.join(" "), is_setting).map_err(|why| in_line(&why))? {
+        if name == USER {
+            found.settings.push((name, join_rules(values)));
+            continue;
+        }
+        match take(&name, &value, is_setting).map_err(|why| in_line(&why))? {
             None if values.len() != 1 && !OF_SEVERAL.contains(&name.as_str()) => {
                 return Err(in_line("one value is expected; in quotes if it has spaces or a #"));
             }
@@ -197,7 +189,7 @@ pub fn take(
     }
     let says_nothing = value.is_empty() || name.ends_with("of") && value == "no one";
     if let Some((_, why)) = RELIED_ON.iter().find(|(known, _)| *known == name) {
-        return match says_nothing || name == "user" && is_usual_user(value) {
+        return match says_nothing {
             true => Ok(Some("")),
             false => Err(format!("{why}. Leave it out")),
         };
@@ -228,23 +220,18 @@ pub fn take(
     Ok(Some(instead))
 }
 
-/// Whether this is the one user that there is without users, who may do everything.
-fn is_usual_user(value: &str) -> bool {
-    const MAY_ALL: [&str; 10] = [
-        "on",
-        "nopass",
-        "~*",
-        "&*",
-        "+@all",
-        "allkeys",
-        "allchannels",
-        "allcommands",
-        "sanitize-payload",
-        "resetchannels",
+/// A line as an error may repeat it.
+fn without_secrets(line: &str) -> &str {
+    let name = line.split_whitespace().next().unwrap_or_default();
+    let secret = [
+        USER,
+        settings::PASSWORD,
+        settings::PASSPHRASE,
+        settings::TOKEN,
+        "masterauth",
+        "primaryauth",
     ];
-    let mut words = value.split_whitespace();
-    let is_default = words.next() == Some("default");
-    is_default && words.all(|word| MAY_ALL.contains(&word))
+    if secret.iter().any(|it| it.eq_ignore_ascii_case(name)) { name } else { line }
 }
 
 /// The words of a line as Redis finds them: in double quotes with escapes, in single ones without.
@@ -342,7 +329,7 @@ mod tests {
     #[test]
     fn what_its_author_relies_on_is_not_passed_over() {
         for (text, why) in [
-            ("port 1\nuser default off", "line 2, 'user default off': there are no users yet"),
+            ("port 1\nuser a \">secret", "line 2, 'user': a quote is not closed"),
             ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
             ("replicaof 10.0.0.1 6379", "follows no Redis"),
             ("databases 32", "16 databases"),
@@ -351,24 +338,13 @@ mod tests {
             ("requirepass my'word", "a quote is not closed"),
             ("requirepass foo # my password", "one value is expected"),
             ("port 0", "there is no unixsocket"),
-            ("user default on nopass ~cache:* +@all", "there are no users yet"),
-            ("user worker on nopass ~* &* +@all", "there are no users yet"),
             ("include c.conf", "line 1, 'include c.conf': there is no such file"),
             ("include itself.conf", "without an end"),
         ] {
             let refused = found(text).unwrap_err();
             assert!(refused.contains(why), "{refused}");
         }
-        for nothing in [
-            "replicaof \"\"\naclfile \"\"\nreplicaof no one",
-            "user default on nopass sanitize-payload ~* &* +@all",
-        ] {
-            assert_eq!(found(nothing), Ok(Found::default()));
-        }
-        let hashed = "user default on sanitize-payload #9f86d081884c7d65 ~* &* +@all\n";
-        assert!(found(hashed).unwrap_err().contains("add requirepass"));
-        let settings = found(&format!("{hashed}requirepass test")).unwrap().settings;
-        assert_eq!(settings, [("requirepass".into(), "test".into())]);
+        assert_eq!(found("replicaof \"\"\nreplicaof no one"), Ok(Found::default()));
         let ports = found("include a.conf none-*.conf\nport 3").unwrap().settings;
         assert_eq!(ports, [1, 2, 3].map(|port| ("port".to_owned(), port.to_string())));
     }

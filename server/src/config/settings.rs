@@ -17,6 +17,7 @@ mod values;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use super::access::USER;
 use super::fixed::{self, FIXED, Fixed};
 use super::{Config, Durability};
 
@@ -68,6 +69,11 @@ pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result
                 Ok(())
             }
             Some(setting) => setting.take(config, value),
+            None if name == USER => {
+                let line = value.to_str().ok_or("a `user` line must be text")?;
+                config.access.lines += &format!("{USER} {}\n", line.replace(['\n', '\r'], " "));
+                Ok(())
+            }
             None => fixed::take(&name, &value.to_string_lossy()),
         };
         taken.map_err(|why| match name.as_str() {

@@ -6,6 +6,7 @@ use engine::args::Args;
 use engine::number::parse_i64;
 
 use super::Connection;
+use crate::acl::table::Users;
 use crate::machine::io::Now;
 
 /// A client has to fit everything that is set.
@@ -18,6 +19,7 @@ pub struct ClientFilter {
     /// The asking client, if it is to be spared.
     spared: Option<u64>,
     class: Option<Class>,
+    user: Option<Vec<u8>>,
     /// Connected for so many seconds or longer.
     age_s_min: Option<u64>,
 }
@@ -62,15 +64,17 @@ impl ClientFilter {
             && is(&self.local, connection.local)
             && self.spared != Some(connection.client_id)
             && self.class.is_none_or(|class| class == Class::of(connection))
+            && self.user.as_ref().is_none_or(|name| *name == connection.login.user().name)
             && self.age_s_min.is_none_or(|min| age_s >= min)
     }
 
-    /// CLIENT LIST [TYPE kind] [ID id …].
-    pub fn of_list(args: Args<'_>) -> Result<ClientFilter, String> {
+    /// CLIENT LIST [TYPE kind | USER name | ID id …].
+    pub fn of_list(users: &Users, args: Args<'_>) -> Result<ClientFilter, String> {
         let mut filter = ClientFilter::default();
         match args.len() {
             2 => {}
             4 if args.is(2, "type") => filter.class = Some(Class::parse(args.at(3))?),
+            4 if args.is(2, "user") => filter.user = Some(known_user(users, args.at(3))?),
             4.. if args.is(2, "id") => {
                 let ids = args.iter_from(3).map(|text| {
                     let id = parse_i64(text).and_then(|id| u64::try_from(id).ok());
@@ -84,7 +88,7 @@ impl ClientFilter {
     }
 
     /// CLIENT KILL with options; `asking` is spared unless SKIPME says no.
-    pub fn of_kill(asking: u64, args: Args<'_>) -> Result<ClientFilter, String> {
+    pub fn of_kill(users: &Users, asking: u64, args: Args<'_>) -> Result<ClientFilter, String> {
         let syntax = || "ERR syntax error".to_owned();
         let mut filter = ClientFilter { spared: Some(asking), ..ClientFilter::default() };
         if !args.len().is_multiple_of(2) {
@@ -104,9 +108,7 @@ impl ClientFilter {
             } else if args.is(at, "type") {
                 filter.class = Some(Class::parse(value)?);
             } else if args.is(at, "user") {
-                if value != b"default" {
-                    return Err(format!("ERR No such user '{}'", text()));
-                }
+                filter.user = Some(known_user(users, value)?);
             } else if args.is(at, "maxage") {
                 let age = parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
                 let age = u64::try_from(age).ok().filter(|age| *age > 0);
@@ -123,6 +125,11 @@ impl ClientFilter {
         }
         Ok(filter)
     }
+}
+
+fn known_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, String> {
+    let unknown = || format!("ERR No such user '{}'", String::from_utf8_lossy(name));
+    users.get(name).map(|user| user.name.clone()).ok_or_else(unknown)
 }
 
 pub fn parse_address(text: &[u8]) -> Option<SocketAddr> {

@@ -3,6 +3,7 @@
 
 pub mod filter;
 pub mod listener;
+pub mod login;
 pub mod patience;
 pub mod publication;
 pub mod query;
@@ -24,6 +25,7 @@ use crate::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MA
 use crate::machine::io::{ConnId, Now};
 use crate::resp::parser::Parser;
 use listener::Listening;
+use login::Login;
 use query::Query;
 use replies::Replies;
 use subscriptions::{Kind, Subscriptions};
@@ -57,6 +59,8 @@ pub struct Transaction {
     pub waits: bool,
     pub has_script: bool,
     pub edits_system: bool,
+    /// The database of the last SELECT among them.
+    pub db: Option<u16>,
 }
 
 impl Transaction {
@@ -89,7 +93,7 @@ pub struct Connection {
     pub waiting: Waiting,
     pub db: u16,
     pub protocol: Protocol,
-    pub authenticated: bool,
+    pub login: Login,
     pub transaction: Option<Transaction>,
     pub watched: Watched,
     /// What it listens to; `None` for nothing.
@@ -163,7 +167,7 @@ impl Connection {
         client_id: u64,
         peer: SocketAddr,
         local: SocketAddr,
-        authenticated: bool,
+        login: Login,
         now: Now,
     ) -> Connection {
         Connection {
@@ -177,7 +181,7 @@ impl Connection {
             waiting: Waiting::Nothing,
             db: 0,
             protocol: Protocol::Resp2,
-            authenticated,
+            login,
             transaction: None,
             watched: Watched::default(),
             subscriptions: None,
@@ -218,6 +222,11 @@ impl Connection {
             bytes_out: 0,
             noted_bytes: 0,
         }
+    }
+
+    /// The database of its next command, which may follow a SELECT in its transaction.
+    pub fn queued_db(&self) -> u16 {
+        self.transaction.as_ref().and_then(|transaction| transaction.db).unwrap_or(self.db)
     }
 
     /// Whether it is another node's client.

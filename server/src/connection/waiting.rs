@@ -26,6 +26,8 @@ pub enum Waiting {
     Release { command: OwnedArgs },
     /// Its command waits until CLIENT PAUSE is over.
     Pause { command: OwnedArgs },
+    /// Its login waits, because others from its address have failed.
+    Login { command: OwnedArgs, until_ns: u64 },
     /// What its transaction published is heard once everything before is released.
     Publishing(Vec<Publication>),
     /// Its command, if there is one, waits for something between this node and the primary.
@@ -65,6 +67,7 @@ impl Waiting {
             | Waiting::Key(BlockedCommand { command, .. })
             | Waiting::Release { command }
             | Waiting::Pause { command }
+            | Waiting::Login { command, .. }
             | Waiting::Tunnel { command: Some(command), .. } => command.memory_bytes(),
             _ => 0,
         }

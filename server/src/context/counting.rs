@@ -69,6 +69,13 @@ impl Context {
         self.measures.calls.refuse(spec);
     }
 
+    /// As [`Context::count_refused`], for a command that was not counted as begun.
+    #[cold]
+    pub(crate) fn count_rejected(&mut self, spec: &'static CommandSpec, text: &[u8]) {
+        self.count_error(text);
+        self.measures.calls.reject(spec);
+    }
+
     pub(crate) fn log_slow(&mut self, connection: &Connection, slow: SlowCommand) {
         self.measures.slowlog.push(slow, connection, self.id, self.config.cores);
     }

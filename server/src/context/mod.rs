@@ -14,8 +14,12 @@ use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
 
+use crate::acl::failures::Failures;
+use crate::acl::log::Log;
+use crate::acl::table::Users;
 use crate::config::Config;
 use crate::connection::Connection;
+use crate::connection::login::Login;
 use crate::machine::host::Host;
 use crate::machine::io::{Now, Output};
 use crate::mesh::lead::Word;
@@ -49,6 +53,10 @@ pub struct Context {
     /// For the runtime, and for other cores.
     pub outputs: Vec<Output<Message, StorageOperation>>,
     pub outbox: Outbox,
+
+    pub users: Users,
+    pub failed_logins: Failures,
+    pub acl_log: Log,
 
     pub stats: CoreStats,
     pub measures: Measures,
@@ -96,6 +104,9 @@ impl Context {
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),
+            users: config.users(),
+            failed_logins: Failures::default(),
+            acl_log: Log::default(),
             stats: CoreStats::default(),
             measures: Measures::new(&config),
             turn_meter: TurnMeter::default(),
@@ -148,7 +159,12 @@ impl Context {
     /// Whether a client has yet to give the password. As in Redis it need not once there is none.
     #[inline]
     pub(crate) fn is_unauthenticated(&self, connection: &Connection) -> bool {
-        !connection.authenticated && self.config.requirepass.is_some()
+        !connection.login.is_proven && !self.users.is_open()
+    }
+
+    /// The login of a new connection.
+    pub(crate) fn first_login(&self) -> Login {
+        Login::new(self.users.default_user(), self.users.is_open())
     }
 
     #[inline]

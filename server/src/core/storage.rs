@@ -243,6 +243,7 @@ impl Core {
     pub(crate) fn do_housekeeping(&mut self) {
         self.end_pause_if_over();
         self.run_ready();
+        self.waiting.wake_logins(self.context.now.mono_ns);
         self.start_gathering();
         self.run_ready();
         self.end_overdue_waits();

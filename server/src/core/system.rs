@@ -9,6 +9,7 @@ use engine::system::{Edit, SYSTEM_SHARD, Section};
 use replication::fault::{Fault, is_planted};
 
 use super::Core;
+use crate::admin::users;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::system::Unconfirmed;
@@ -97,6 +98,7 @@ fn publish(core: &mut Core) {
         replication.system.due_ns = u64::MAX;
         return;
     }
+    users::store_configured(context, store, replication);
     let own = store.shards.get_mut(PLACE).map(|held| held.released_records().clone());
     let known = &context.system.released;
     let newer = (own.into_iter().chain(replication.system.offered.take()))
@@ -145,4 +147,7 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
 pub(super) fn on_records(core: &mut Core, is_late: bool) {
     let revision = core.context.system.released.revision();
     tracing::debug!(core = core.context.id, revision, is_late, "new system records");
+    for conn in users::renew(&mut core.context, &mut core.clients, is_late) {
+        core.kill_connection(conn);
+    }
 }

@@ -22,6 +22,7 @@ pub enum Purpose {
         sections: Vec<String>,
     },
     ClientList,
+    AclLog,
     /// Answers the sum of counts.
     Count,
     /// The same, at most this.

@@ -4,18 +4,20 @@ use std::borrow::Cow;
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
-use engine::command::export;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
     ALLOW_BUSY, BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, SYSTEM,
 };
 use engine::command::table::{self, find_command, unknown_or_arity};
+use engine::command::{export, parse};
 use engine::error::CommandError;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_planted};
 
 use crate::admin::debug::check_protected;
+use crate::admin::login::wait_before;
 use crate::admin::pause::is_paused;
+use crate::admin::rights::{Way, check_rights, may_run};
 use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::connection::waiting::Waiting;
@@ -53,8 +55,9 @@ impl Core {
         if session::is_inner(connection, args) {
             return;
         }
-        let (spec, in_multi) =
-            (self.check(connection, args).ok(), connection.transaction.is_some());
+        let spec = self.check(connection, args).ok();
+        let spec = spec.filter(|spec| may_run(connection, spec, args, connection.db));
+        let in_multi = connection.transaction.is_some();
         let own = &mut connection.listening;
         own.set_caching(own.is_caching_given && (in_multi || own.keeps_caching));
         own.keeps_caching = spec.is_some_and(CommandSpec::keeps_caching);
@@ -72,11 +75,11 @@ impl Core {
             Ok(spec) => spec,
             Err(_) if session::is_inner(connection, args) => {
                 // What is replayed may be on its way to the next primary already.
-                let now = self.context.now;
+                let context = &self.context;
                 if is_planted(Fault::ReplayOvertaken) {
-                    return session::obey(connection, args, now);
+                    return session::obey(context, connection, args);
                 }
-                return connection.behind_tunnel(|c| session::obey(c, args, now));
+                return connection.behind_tunnel(|c| session::obey(context, c, args));
             }
             Err(_) if is_of_a_browser(args.at(0)) => {
                 return connection.behind_tunnel(|connection| {
@@ -96,8 +99,10 @@ impl Core {
             }
         };
         connection.last_command = Some(spec);
-        if spec.has(SHARD_CURSOR) {
-            connection.export_id = export::read_id(args).or(connection.export_id);
+        if (connection.login.is_limited() || spec.has(SHARD_CURSOR | NO_AUTH))
+            && !self.screen(connection, spec, args)
+        {
+            return;
         }
         if self.context.pause.is_on()
             && is_paused(&self.context, &self.scripts, connection, spec, args)
@@ -110,11 +115,42 @@ impl Core {
         self.admit(connection, spec, args);
     }
 
-    /// A command on the Sentinel port. It never waits, and never reaches a key.
+    /// The steps that few commands need: rights, an export's id, a login's delay. False: the
+    /// command does not go on now.
+    #[inline(never)]
+    fn screen(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> bool {
+        if let Err(CommandError(text)) =
+            check_rights(&mut self.context, connection, spec, args, Way::Direct)
+        {
+            self.context.measures.calls.reject(spec);
+            self.refuse(connection, args, text);
+            return false;
+        }
+        if spec.has(SHARD_CURSOR) {
+            connection.export_id = export::read_id(args).or(connection.export_id);
+        }
+        let Some(delay) = wait_before(&mut self.context, connection, spec, args) else {
+            return true;
+        };
+        self.waiting.enter(connection, delay);
+        false
+    }
+
+    /// A command on the Sentinel port. It never reaches a key.
     #[cold]
-    fn run_as_sentinel(&mut self, connection: &mut Connection, args: Args<'_>) {
+    pub(super) fn run_as_sentinel(&mut self, connection: &mut Connection, args: Args<'_>) {
         let result = if sentinel::is_shared(args) {
-            self.check(connection, args).map(|spec| self.run_here(connection, spec, args, &[]))
+            self.check(connection, args).map(|spec| {
+                match wait_before(&mut self.context, connection, spec, args) {
+                    Some(delay) => self.waiting.enter(connection, delay),
+                    None => self.run_here(connection, spec, args, &[]),
+                }
+            })
         } else {
             sentinel::run(&mut self.context, &mut self.replication, connection, args)
         };
@@ -235,7 +271,10 @@ impl Core {
         {
             return Err(refused_while_subscribed(spec.full_name));
         }
-        if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe()) {
+        if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe())
+            // The lack of a right is told first, by `screen`.
+            && may_run(connection, spec, args, connection.queued_db())
+        {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
         }
         if !self.scripts.blocking.is_empty() && !spec.has(ALLOW_BUSY) && !connection.is_sentinel {
@@ -310,6 +349,9 @@ impl Core {
             transaction.waits |= spec.waits_for_nodes();
             transaction.has_script |= spec.is_script();
             transaction.edits_system |= spec.has(SYSTEM);
+            if matches!(spec.run, Run::Server(ServerCommand::Select)) {
+                transaction.db = parse::database(args.at(1)).ok().or(transaction.db);
+            }
             transaction.add(command);
         }
         connection.reply(|reply| reply.simple("QUEUED"));

@@ -514,9 +514,7 @@ impl Core {
             false => ClientClass::Normal,
             true => ClientClass::Pubsub,
         };
-        let (limit, why) = match connection.authenticated
-            || self.context.config.requirepass.is_none()
-        {
+        let (limit, why) = match !self.context.is_unauthenticated(connection) {
             true => {
                 (self.context.config.output_limits.of(class), "client-output-buffer-limit reached")
             }

@@ -19,6 +19,7 @@ use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::{Protocol, Reply};
 use smallvec::SmallVec;
 
+use crate::admin::rights::{Way, check_rights};
 use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_hold};
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
@@ -477,6 +478,12 @@ impl Core {
     pub(super) fn exec_one(&mut self, connection: &mut Connection, command: &OwnedArgs) {
         let args = command.as_args();
         let Ok(spec) = find_command(args) else { return };
+        if let Err(CommandError(why)) =
+            check_rights(&mut self.context, connection, spec, args, Way::Exec)
+        {
+            self.context.count_rejected(spec, &why);
+            return connection.reply(|reply| reply.error(why));
+        }
         self.pubsub.show_command(&self.context, connection, spec, args);
         if connection.replies.unsent_bytes() > REPLY_BYTES_MAX {
             // Each reply may have been short, or told what a write has taken away.

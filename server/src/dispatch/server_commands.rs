@@ -3,6 +3,7 @@
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
 use engine::keyspace::Shard;
 use engine::keyspace::shard::ShardStats;
@@ -11,6 +12,8 @@ use engine::reply::Protocol;
 use replication::log::LogWriter;
 
 use super::slice::NOT_IN_SCRIPTS;
+use super::users;
+use crate::admin::acl_command::{acl_command, write_log};
 use crate::admin::answers::{client_lines, refusal_of, sum_of};
 use crate::admin::archive::archive_command;
 use crate::admin::client::{client_command, client_line};
@@ -22,15 +25,18 @@ use crate::admin::failover::failover;
 use crate::admin::hello::hello;
 use crate::admin::info::{info, info_text};
 use crate::admin::latency::{latency_command, write_events, write_histograms};
+use crate::admin::login::auth;
 use crate::admin::lolwut::lolwut;
 use crate::admin::memory_command::{memory_command, write_memory};
 use crate::admin::nodes::{answer_members, describe_nodes, nodes_command};
 use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
+use crate::admin::rights::note_refusal;
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
-use crate::admin::session::{auth, module_command, ping, read_mode, select, shutdown, time};
+use crate::admin::session::{module_command, ping, read_mode, select, shutdown, time};
 use crate::admin::slowlog::{slowlog_command, write_entries};
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
+use crate::config::settings::PASSWORD;
 use crate::connection::replies::Hold;
 use crate::connection::waiting::{Heard, NodeWait, Waiting};
 use crate::connection::{Connection, ReplyMode};
@@ -61,6 +67,8 @@ impl Core {
             Command::Ping => ping(connection, args),
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
             Command::Select => select(connection, args),
+            Command::Acl if spec.has(SYSTEM) => users::change(self, connection, name, args),
+            Command::Acl => acl_command(context, inquiries, connection, name, args),
             Command::Auth => auth(context, connection, args),
             Command::Hello => hello(context, replication, connection, args),
             Command::Quit => {
@@ -167,7 +175,7 @@ impl Core {
         connection.no_evict = false;
         connection.no_touch = false;
         connection.reads_replica = false;
-        connection.authenticated = self.context.config.requirepass.is_none();
+        connection.login = self.context.first_login();
         connection.reply(|reply| reply.simple("RESET"));
     }
 
@@ -302,6 +310,7 @@ impl Core {
                 Answer::Count(u64::from(unblocked))
             }
             Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
+            Question::AclLog { count } => Answer::AclLog(context.acl_log.newest(*count)),
             Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
             Question::RunningFunction => self.scripts.long.running_function(context),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
@@ -336,6 +345,9 @@ impl Core {
                 for (name, value) in changes {
                     // Checked by the asking core before it asked.
                     let _ = context.config.set_bytes(name, value);
+                    if name == PASSWORD {
+                        context.users.set_requirepass(context.config.requirepass.as_deref());
+                    }
                 }
                 let seconds = context.config.tcp_keepalive_s;
                 if seconds != before_s {
@@ -351,6 +363,8 @@ impl Core {
             Question::ResetStats => self.reset_stats(),
             Question::Pause { until_ns, all } => context.pause.extend(*until_ns, *all),
             Question::Unpause => self.end_pause(),
+            Question::Refused(refusal) => note_refusal(context, refusal),
+            Question::ResetAclLog => context.acl_log.reset(),
             Question::ResetSlowlog => context.measures.slowlog.reset(),
             Question::Debug(setting) => apply_debug_setting(context, *setting),
             Question::Subscriptions(change) => pubsub.note_subscriptions(change),
@@ -459,6 +473,7 @@ impl Core {
                     sections,
                 ));
             }
+            Purpose::AclLog => write_log(context, reply, answers),
             Purpose::Slowlog { count } => write_entries(reply, answers, *count),
             Purpose::Latency(view) => write_events(context, reply, answers, view),
             Purpose::Histograms { names } => write_histograms(reply, answers, names),

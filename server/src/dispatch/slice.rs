@@ -15,6 +15,7 @@ use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
 use crate::admin::debug::check_protected;
+use crate::admin::rights::{Way, check_rights, may_run};
 use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
 use crate::core::{Core, system};
@@ -118,6 +119,14 @@ impl Slice<'_> {
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
         use ServerCommand::{Eval, Function, Publish, Script, Select};
         let Core { context, pubsub, .. } = &mut *self.core;
+        if self.job.run.is_none()
+            && let Err(CommandError(why)) =
+                check_rights(context, self.connection, spec, args, Way::Exec)
+        {
+            context.count_rejected(spec, &why);
+            Reply::new(&mut self.job.replies, self.connection.protocol).error(why);
+            return Ok(());
+        }
         match spec.run {
             Run::Server(Eval) => {
                 if self.job.run.is_none() {
@@ -299,6 +308,12 @@ impl Slice<'_> {
                 return Ok(());
             }
         };
+        let (context, way) = (&mut self.core.context, Way::Script(script.db));
+        if let Err(CommandError(why)) = check_rights(context, self.connection, spec, args, way) {
+            context.count_rejected(spec, &why);
+            Reply::new(reply, self.connection.protocol).error(why);
+            return Ok(());
+        }
         self.prepare(spec, args, can_pause)?;
         self.core.pubsub.feed_monitors(&self.core.context, Origin::Lua, script.db, spec, args);
         // As in Redis, a script that has written goes on to its end.
@@ -337,6 +352,10 @@ impl Host for Slice<'_> {
 
     fn pace(&mut self, can_pause: bool) -> Pace {
         self.timer.pace(&self.core.context, can_pause)
+    }
+
+    fn may_run(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        self.job.script.is_some_and(|script| may_run(self.connection, spec, args, script.db))
     }
 
     fn clock_s(&mut self) -> f64 {

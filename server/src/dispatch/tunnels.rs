@@ -10,6 +10,7 @@ use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
 use crate::connection::Connection;
+use crate::connection::login::Login;
 use crate::connection::query::Query;
 use crate::connection::tunnel::queue::{Kind, Passed, write_transaction};
 use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
@@ -328,7 +329,8 @@ impl Core {
         }
         context.stats.connections_received += 1;
         let (id, address) = (clients.next_client_id(context), arrival.address);
-        let mut connection = Connection::new(conn, id, address, address, true, context.now);
+        let login = Login::new(context.users.default_user(), true);
+        let mut connection = Connection::new(conn, id, address, address, login, context.now);
         connection.speaker = Some(arrival.node);
         connection.farewell = Some(CLOSE);
         let (out, _) = connection.replies.begin();

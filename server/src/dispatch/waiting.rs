@@ -111,6 +111,13 @@ impl Core {
                 | Waiting::Tunnel { command: Some(command), .. } => {
                     self.run_words(&mut connection, command.as_args());
                 }
+                Waiting::Login { command, .. } => {
+                    connection.login.has_waited = true;
+                    match connection.is_sentinel {
+                        true => self.run_as_sentinel(&mut connection, command.as_args()),
+                        false => self.run_words(&mut connection, command.as_args()),
+                    }
+                }
                 Waiting::Publishing(publications) => {
                     self.pubsub.send_publications(&mut self.context, publications)
                 }
@@ -123,7 +130,8 @@ impl Core {
     /// Whether a client goes on now, or in a later turn. `None`: it waits for an event of its own.
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
         Some(match connection.waiting {
-            Waiting::Pause { .. } => !self.replication.holds_commands(),
+            Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
+            Waiting::Login { .. } | Waiting::Pause { .. } => !self.replication.holds_commands(),
             Waiting::Release { .. } => {
                 !connection.has_unreleased(&self.store.released)
                     && !self.replication.holds_commands()
@@ -194,6 +202,11 @@ impl Core {
     /// shards too, and this one may not leave with it now.
     pub(crate) fn on_wake(&mut self, ticket: u64, shard: u16, may_leave: bool) -> bool {
         let Some(conn) = self.waiting.holder_of(ticket) else { return true };
+        let is_limited =
+            self.clients.connections.get_mut(conn).is_some_and(|it| it.login.is_limited());
+        if is_limited && super::users::refuse_woken(self, conn) {
+            return true;
+        }
         let Some(connection) = self.clients.connections.get_mut(conn) else { return true };
         let Waiting::Key(blocked) = &mut connection.waiting else { return true };
         let args = blocked.command.as_args();

@@ -49,6 +49,9 @@ pub trait Host: Send {
         None
     }
 
+    /// Random bytes that nobody can foresee, unlike those of a core's own generator.
+    fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()>;
+
     fn read_text(&self, path: &Path) -> io::Result<String>;
 
     /// Replaces a file by one with this text: durable and whole, or as it was.

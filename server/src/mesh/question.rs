@@ -9,6 +9,7 @@ use super::archive::ArchiveOrder;
 use super::lead::FailoverOrder;
 use super::members::MembersOrder;
 use super::scripts::RunningFunction;
+use crate::acl::log::{Entry, Refusal};
 use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::machine::founding::GrowthOrder;
@@ -49,6 +50,12 @@ pub enum Question {
     Slowlog {
         count: usize,
     },
+    /// A client of another core was refused a command or a login.
+    Refused(Arc<Refusal>),
+    AclLog {
+        count: usize,
+    },
+    ResetAclLog,
     SlowlogLen,
     ResetSlowlog,
     Events,
@@ -81,6 +88,7 @@ pub enum Answer {
     Client(Client),
     Count(u64),
     Function(Box<RunningFunction>),
+    AclLog(Vec<Entry>),
     Slowlog(Vec<SlowEntry>),
     Events(Vec<(&'static str, Event)>),
     Histograms(Vec<(String, Histogram)>),

@@ -22,6 +22,9 @@ pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
         Run::Server(ServerCommand::Config) if spec.name == "set" => {
             at >= 3 && at % 2 == 1 && SECRET_SETTINGS.iter().any(|name| args.is(at - 1, name))
         }
+        _ if matches!(spec.full_name, "acl|setuser" | "acl|getuser" | "acl|deluser") => at > 1,
+        // The command that is tried may be any of these.
+        _ if spec.full_name == "acl|dryrun" => at > 3,
         _ => false,
     }
 }

@@ -66,6 +66,8 @@ impl Snapshot {
         a.connections_received += b.connections_received;
         a.connections_refused += b.connections_refused;
         a.clients_evicted += b.clients_evicted;
+        a.denied.iter_mut().zip(b.denied).for_each(|(sum, count)| *sum += count);
+        a.logins_delayed += b.logins_delayed;
         a.query_limits_hit += b.query_limits_hit;
         a.output_limits_hit += b.output_limits_hit;
         a.bytes_in += b.bytes_in;

@@ -3,6 +3,7 @@
 use replication::log::Lack;
 
 use super::errors::ErrorCounts;
+use crate::acl::check::Reason;
 
 #[derive(Clone, Debug, Default)]
 pub struct CoreStats {
@@ -15,6 +16,9 @@ pub struct CoreStats {
     /// Clients disconnected at the limit of their query buffer, and of their output buffer.
     pub query_limits_hit: u64,
     pub output_limits_hit: u64,
+    /// Refusals by ACL, for each reason.
+    pub denied: [u64; Reason::NAMES.len()],
+    pub logins_delayed: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
     /// Receives from clients, and sends to them.

@@ -1,7 +1,7 @@
 //! The real machine behind [`Host`]. Any core; blocks, since who asks wants to wait.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -79,6 +79,10 @@ impl Host for Machine {
 
     fn tls_figures(&self) -> Option<TlsFigures> {
         self.tls.as_deref().map(Acceptor::figures)
+    }
+
+    fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()> {
+        File::open("/dev/urandom")?.read_exact(bytes)
     }
 
     fn read_text(&self, path: &Path) -> io::Result<String> {

@@ -1,12 +1,13 @@
 //! From flags to running cores: settings, the data directory, recovery, threads.
 //!
-//! - [`reception`]: clients that come before it is ready.
+//! - [`reception`]: clients that come before it is ready. `door`: their logins.
 //! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
 //!   id. [`asking`]: whom they ask, and [`talks`]: with whoever connects.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores. `tls`: certificates, and the layer around each core.
 
 pub mod asking;
+mod door;
 pub mod founding;
 pub mod joining;
 pub mod own_address;
@@ -104,6 +105,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     let directory = config.dir.clone();
     let removed = Arc::new(AtomicUsize::new(0));
     let starts = prepared.into_starts(&config, chance[0], &removed, &tls);
+    door::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
         let mut starts = starts.lock().map_err(|_| "another core's start failed")?;
@@ -152,6 +154,7 @@ fn open_directory(
         let begun = identity.begin_start(&config.dir, incarnation, chance[1] as u32);
         begun.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()))?;
     }
+    config.access.take_rescue(&config.dir)?;
     Ok(Opened { lock, hearing, prepared })
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use super::asking::LOOK_PERIOD;
+use super::door::Door;
 use super::talks::{Talk, Talks};
 use crate::admin::hello::{Hello, hello_early};
 use crate::admin::session::REDIS_VERSION;
@@ -21,7 +22,7 @@ use crate::storage::progress;
 
 pub struct Reception {
     talks: Talks,
-    password: Option<Vec<u8>>,
+    door: Door,
     /// What it says it is: a node leads once it is ready.
     role: &'static str,
     mode: &'static str,
@@ -40,10 +41,9 @@ impl Reception {
             || config.join.is_some()
             || Identity::load(&config.dir).is_ok_and(|identity| identity.is_member());
         let role = if is_node { "slave" } else { "master" };
-        let password = config.requirepass.clone();
         Ok(Reception {
             talks: Talks::over(listeners).with_tls(config.tls.port, tls),
-            password,
+            door: Door::new(config),
             role,
             mode: config.discovery.mode(),
         })
@@ -61,10 +61,10 @@ impl Reception {
         why: &str,
         mut obey: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
-        let (password, role, mode) = (self.password.as_deref(), self.role, self.mode);
+        let (door, role, mode) = (&self.door, self.role, self.mode);
         let reply = |words: &[&[u8]]| obey(words).unwrap_or_else(|| answer(words, why, role, mode));
         let mut reply = reply;
-        self.talks.hear(|talk: &mut Talk| talk.obey(password, &mut reply))
+        self.talks.hear(|talk: &mut Talk| talk.obey(door, &mut reply))
     }
 
     /// Hears them on a thread of its own while the data are read. Without a thread they wait.

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 use engine::args::Args;
 use replication::link::proof::Exchange;
 
+use super::door::Door;
+use crate::acl::user::User;
 use crate::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
-use crate::admin::session::check_password;
 use crate::config::Config;
 use crate::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
 use crate::resp::is_of_a_browser;
@@ -43,8 +44,8 @@ pub struct Talk {
     heard: Instant,
     /// What has come and was not taken.
     pub received: Vec<u8>,
-    /// The other side has given the password.
-    pub authenticated: bool,
+    /// The user that a client acts as.
+    user: Option<Arc<User>>,
     /// What both sides have said before they trust each other, by the port for nodes.
     pub exchange: Option<Box<Exchange>>,
 }
@@ -120,14 +121,7 @@ impl Talks {
             _ => None,
         };
         let (heard, received) = (Instant::now(), Vec::new());
-        self.open.push(Talk {
-            stream,
-            session,
-            heard,
-            received,
-            authenticated: false,
-            exchange: None,
-        });
+        self.open.push(Talk { stream, session, heard, received, user: None, exchange: None });
         Ok(())
     }
 
@@ -183,14 +177,11 @@ impl Talk {
 
     /// Replies to a client of a server that waits, by `reply` once it has given the password.
     /// False: the talk is over.
-    pub fn obey(
-        &mut self,
-        password: Option<&[u8]>,
-        mut reply: impl FnMut(&[&[u8]]) -> String,
-    ) -> Result<bool> {
+    pub fn obey(&mut self, door: &Door, mut reply: impl FnMut(&[&[u8]]) -> String) -> Result<bool> {
         if self.received.starts_with(&HELLO_BEGIN) {
             return self.say(format!("-ERR {TLS_AT_PLAIN_PORT}\r\n").as_bytes()).map(|()| false);
         }
+        self.user = self.user.take().or_else(|| door.anonymous());
         while let Some(words) = self.next_command()? {
             if is_of_a_browser(&words[0]) {
                 return Ok(false);
@@ -202,7 +193,7 @@ impl Talk {
                     return Ok(false);
                 }
                 [first, ..] if first.eq_ignore_ascii_case(b"hello") => {
-                    match self.greet(password, &words) {
+                    match self.greet(door, &words) {
                         Ok(()) => reply(&words),
                         Err(why) => format!("-{why}"),
                     }
@@ -210,20 +201,20 @@ impl Talk {
                 [first, rest @ .., given]
                     if first.eq_ignore_ascii_case(b"auth") && rest.len() <= 1 =>
                 {
-                    // Where none is set, any is right: an operator's tools may always give one.
-                    let user = rest.first().copied();
-                    match password.map_or(Ok(()), |_| check_password(password, user, given)) {
-                        Ok(()) => {
-                            self.authenticated = true;
+                    match door.log_in(rest.first().copied(), given) {
+                        Ok(user) => {
+                            self.user = Some(user);
                             "+OK".into()
                         }
                         Err(why) => format!("-{why}"),
                     }
                 }
-                _ if password.is_some() && !self.authenticated => {
-                    "-NOAUTH Authentication required.".into()
+                words => {
+                    match door.refusal(self.user.as_deref(), self.stream.peer_addr()?.ip(), words) {
+                        Some(why) => format!("-{why}"),
+                        None => reply(words),
+                    }
                 }
-                words => reply(words),
             };
             self.say(format!("{reply}\r\n").as_bytes())?;
         }
@@ -231,18 +222,11 @@ impl Talk {
     }
 
     /// HELLO, which may have the password.
-    fn greet(
-        &mut self,
-        password: Option<&[u8]>,
-        words: &[&[u8]],
-    ) -> std::result::Result<(), String> {
+    fn greet(&mut self, door: &Door, words: &[&[u8]]) -> std::result::Result<(), String> {
         if let Some((user, given)) = Hello::parse(words)?.login {
-            if password.is_some() {
-                check_password(password, Some(user), given)?;
-            }
-            self.authenticated = true;
+            self.user = Some(door.log_in(Some(user), given)?);
         }
-        match password.is_some() && !self.authenticated {
+        match self.user.is_none() {
             true => Err(HELLO_UNAUTHENTICATED.into()),
             false => Ok(()),
         }

@@ -519,7 +519,7 @@ fn directory_of(text: &str) -> Result<DirectoryId, String> {
 }
 
 /// Keys of the hash function and of chance: clients must not be able to guess them.
-pub(crate) fn random_seeds() -> Result<[u64; 4], StartError> {
+pub fn random_seeds() -> Result<[u64; 4], StartError> {
     use std::io::Read;
     let mut bytes = [0u8; 32];
     std::fs::File::open("/dev/urandom")

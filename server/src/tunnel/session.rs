@@ -8,8 +8,10 @@ use engine::number::parse_i64;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_planted};
 
+use crate::acl::user::DEFAULT;
 use crate::connection::tunnel::words::{CLIENT, END, MODE, SAY, SESSION, write_command};
 use crate::connection::{Connection, ReplyMode};
+use crate::context::Context;
 use crate::machine::io::Now;
 
 pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
@@ -37,6 +39,11 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
     };
     let (name, version) = (&connection.library_name[..], &connection.library_version[..]);
     let words = [SESSION, db.as_bytes(), protocol, &connection.name, name, version, flags];
+    let (user, mut words) = (connection.login.user(), words.to_vec());
+    let generation = user.generation.to_string();
+    if user.name != DEFAULT || connection.login.is_limited() {
+        words.extend([&user.name, generation.as_bytes()]);
+    }
     write_command(&mut out, words.into_iter());
     out
 }
@@ -56,10 +63,10 @@ pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
 }
 
 /// Does what such a command says.
-pub fn obey(connection: &mut Connection, args: Args<'_>, now: Now) {
+pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
     let done = match (args.at(0), args.len()) {
-        (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, now),
-        (SESSION, 7) => set_session(connection, args),
+        (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, context.now),
+        (SESSION, 7 | 9) => set_session(context, connection, args),
         (MODE, 2) if connection.replays_own() => {
             connection.reply_mode =
                 if args.at(1) == b"on" { ReplyMode::On } else { ReplyMode::Off };
@@ -85,7 +92,7 @@ pub fn obey(connection: &mut Connection, args: Args<'_>, now: Now) {
     };
     connection.commands_total -= 1;
     if done.is_none() {
-        // Another version's, perhaps: what it means is not known.
+        // Another version's, perhaps: what it means is not known. Or its user is deleted.
         connection.closing = true;
     }
 }
@@ -102,7 +109,9 @@ fn set_client(connection: &mut Connection, args: Args<'_>, now: Now) -> Option<(
     Some(())
 }
 
-fn set_session(connection: &mut Connection, args: Args<'_>) -> Option<()> {
+fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -> Option<()> {
+    let generation = args.get(8).map_or(Some(0), parse_i64)? as u64;
+    connection.login.set_user(context.users.get_again(args.get(7).unwrap_or(DEFAULT), generation)?);
     connection.db = engine::command::parse::database(args.at(1)).ok()?;
     connection.protocol = if args.at(2) == b"3" { Protocol::Resp3 } else { Protocol::Resp2 };
     connection.name = args.at(3).to_vec();

@@ -87,6 +87,10 @@ impl Host for Still {
 
     fn note_removed(&self, _: bool) {}
 
+    fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     fn read_text(&self, _path: &Path) -> io::Result<String> {
         Err(io::ErrorKind::Unsupported.into())
     }

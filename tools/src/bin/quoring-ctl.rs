@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use tools::ctl::{export, grow, import, log, nodes, status, tls, token, verify};
+use tools::ctl::{export, grow, import, log, nodes, rescue, status, tls, token, verify};
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]
@@ -128,6 +128,11 @@ enum Action {
         #[arg(long)]
         yes_i_accept_losing_acknowledged_writes: bool,
     },
+    /// Make a login that may do everything during a node's next start
+    Rescue {
+        /// The node's --dir
+        directory: PathBuf,
+    },
     /// Say whether every log of a data directory is sound
     Verify {
         /// The server's --dir
@@ -144,7 +149,10 @@ struct At {
     /// Its port for clients, as HOST:PORT
     #[arg(long, default_value = AT_DEFAULT, env = "QUORING_AT")]
     at: String,
-    /// The server's --requirepass; better in the environment as QUORING_PASSWORD, or as
+    /// The user to log in as, if not `default`
+    #[arg(long, env = "QUORING_USER")]
+    user: Option<String>,
+    /// The user's password; better in the environment as QUORING_PASSWORD, or as
     /// QUORING_REQUIREPASS, which the server reads too
     #[arg(long)]
     password: Option<String>,
@@ -163,7 +171,8 @@ impl At {
         let given = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let password = self.password.or_else(|| given("QUORING_PASSWORD"));
         let password = password.or_else(|| given("QUORING_REQUIREPASS"));
-        Ok(status::Server { host: host.into(), port, password, tls: self.tls.connector()? })
+        let user = self.user.filter(|name| !name.is_empty());
+        Ok(status::Server { host: host.into(), port, user, password, tls: self.tls.connector()? })
     }
 }
 
@@ -222,6 +231,7 @@ fn main() -> ExitCode {
         Action::Repair { directory, yes_i_accept_losing_acknowledged_writes } => {
             verify::repair(&directory, yes_i_accept_losing_acknowledged_writes, &mut out)
         }
+        Action::Rescue { directory } => rescue::rescue(&directory, &mut out),
         Action::Verify { directory } => verify::verify(&directory, &mut out),
     };
     let result = result.and_then(|sound| Ok(out.flush().map(|()| sound)?));

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 const CIRCLE_FILES_MAX: usize = 3;
 
 /// Plain data that every module may use.
-const COMMON: &[&str] = &["limits", "machine", "placement"];
+const COMMON: &[&str] = &["acl", "limits", "machine", "placement"];
 
 /// Each module of `server/src`, from the bottom up, and the paths that it may use. The parts of a
 /// core use neither `core` nor anything that does I/O.
 const ARROWS: &[(&str, &str)] = &[
     ("limits", "runtime::limits"),
+    ("acl", ""),
     ("machine", ""),
     ("placement", ""),
     ("process", ""),

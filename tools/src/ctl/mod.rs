@@ -6,6 +6,7 @@
 //! - [`grow`]: a lone server becomes a cluster.
 //! - [`import`]: an RDB file into a running server. [`export`]: the way back.
 //! - [`owner`]: root writes as the user whose directory it is. [`tls`]: flags for TLS.
+//! - [`rescue`]: a login for an operator who is locked out.
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
 
 pub mod cluster;
@@ -16,6 +17,7 @@ pub mod import;
 pub mod log;
 pub mod nodes;
 pub mod owner;
+pub mod rescue;
 pub mod status;
 pub mod tls;
 pub mod token;

@@ -24,8 +24,19 @@ pub(super) const WANTS_PASSWORD: &str =
 pub struct Server {
     pub host: String,
     pub port: u16,
+    pub user: Option<String>,
     pub password: Option<String>,
     pub tls: Option<Connector>,
+}
+
+impl Server {
+    /// The words of AUTH, if there is anything to log in with.
+    pub(super) fn login(&self) -> Option<Vec<&str>> {
+        match (self.user.as_deref(), self.password.as_deref()) {
+            (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
+            (None, password) => Some(vec!["AUTH", password?]),
+        }
+    }
 }
 
 /// Prints the status. Returns whether all is well: false if writes are refused or the last
@@ -233,8 +244,8 @@ fn ask(server: &Server) -> Result<String> {
 pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
     let name = format!("{}:{}", server.host, server.port);
     let mut reader = BufReader::new(connect(server, ANSWER_WAIT)?);
-    if let Some(password) = &server.password {
-        let reply = exchange(&mut reader, &["AUTH", password]);
+    if let Some(login) = server.login() {
+        let reply = exchange(&mut reader, &login);
         reply.map_err(say_late).with_context(|| format!("{name}: AUTH"))?;
     }
     let reply = exchange(&mut reader, words).map_err(say_late);

@@ -3,6 +3,7 @@
 //!
 //! A new command is one row and one function. `row.rs` explains the notation.
 
+mod acl;
 mod admin;
 mod bitmap;
 mod cluster;
@@ -60,6 +61,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     script::COMMANDS,
     pubsub::COMMANDS,
     admin::COMMANDS,
+    acl::COMMANDS,
     debug::COMMANDS,
     redis::COMMANDS,
     cluster::COMMANDS,
@@ -104,6 +106,14 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
 /// Finds a subcommand of a container by its name in any case.
 pub fn find_subcommand(spec: &CommandSpec, name: &[u8]) -> Option<&'static CommandSpec> {
     spec.subcommands.iter().find(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Whether `support.txt` lists this full name, as it does with the commands of Redis and Valkey that
+/// have no row.
+pub fn is_absent(name: &[u8]) -> bool {
+    let lists =
+        include_str!("support.txt").split("\n\n").skip(1).flat_map(|block| block.lines().skip(1));
+    lists.flat_map(str::split_whitespace).any(|listed| listed.as_bytes() == name)
 }
 
 /// Writes a container's HELP, in the frame that Redis gives it.

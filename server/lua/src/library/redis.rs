@@ -173,11 +173,15 @@ fn set_repl(frame: &mut Frame<'_>) -> Results {
     }
 }
 
-/// The one user may run every command.
 fn acl_check_cmd(frame: &mut Frame<'_>) -> Results {
     collect_words(frame)?;
-    match find_command(frame.session.words.as_args()) {
-        Ok(_) => frame.give(Value::Boolean(true)),
+    let args = frame.session.words.as_args();
+    match find_command(args) {
+        Ok(spec) if spec.arity_fits(args.len()) => {
+            let may_run = frame.host.may_run(spec, args);
+            frame.give(Value::Boolean(may_run))
+        }
+        Ok(_) => Err(raise(frame, "Wrong number of args for redis.acl_check_cmd()")),
         Err(_) => Err(raise(frame, "Invalid command passed to redis.acl_check_cmd()")),
     }
 }

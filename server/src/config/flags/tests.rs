@@ -144,7 +144,7 @@ fn what_is_written_back_reads_as_it_was() {
 fn clients_of_other_machines_need_a_password_or_an_operator_s_word() {
     let closed_to = |config: &Config| {
         ["127.0.0.1", "::1", "::ffff:127.0.0.2", "10.0.0.1", "::ffff:10.0.0.1", "fe80::1"]
-            .map(|client| config.is_closed_to(client.parse().unwrap()))
+            .map(|client| config.is_closed_to(&config.users(), client.parse().unwrap()))
     };
     let mut config = from_flags(&["--bind", "0.0.0.0", "--requirepass", "secret"]).unwrap();
     assert_eq!(closed_to(&config), [false; 6]);

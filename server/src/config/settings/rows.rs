@@ -7,7 +7,8 @@ use super::Set::{Bytes, Text};
 use super::cluster_rows::{CLUSTERS, DISCOVERY};
 use super::tls_rows::TLS;
 use super::values::{
-    addresses, classes, memory, number, percentiles, put, segment_bytes, switch, word, yes_no,
+    addresses, classes, grants_channels, memory, number, percentiles, put, segment_bytes, switch,
+    word, yes_no,
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::output_limits::ClientMemory;
@@ -24,6 +25,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("The server", SERVER),
     ("Clients", CLIENTS),
     ("TLS", TLS),
+    ("Users", ACCESS),
     ("Durability and disk", DISK),
     ("Memory", MEMORY),
     ("Clusters", CLUSTERS),
@@ -107,7 +109,7 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "requirepass",
         "PASSWORD",
-        "Clients must give it",
+        "Password of the user `default`",
         |c| String::from_utf8_lossy(c.requirepass.as_deref().unwrap_or_default()).into_owned(),
         Bytes(|c, v| {
             c.set_password(v.as_encoded_bytes());
@@ -184,6 +186,40 @@ static CLIENTS: &[Setting] = &[
         "Longest argument of a command, and longest string",
         |c| c.proto_max_bulk_len.to_string(),
         Text(|c, v| put(&mut c.proto_max_bulk_len, memory(v, 1 << 20, u64::from(u32::MAX / 4)))),
+    )
+    .changes(Always),
+];
+
+static ACCESS: &[Setting] = &[
+    Setting::new(
+        "aclfile",
+        "FILE",
+        "Users to begin with; the file of ACL LOAD and ACL SAVE",
+        |c| c.access.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+        Bytes(|c, v| put(&mut c.access.file, Ok((!v.is_empty()).then(|| v.into())))),
+    ),
+    Setting::new(
+        "acl-pubsub-default",
+        "resetchannels|allchannels",
+        "Channels of a new user",
+        |c| if c.access.reading.grants_channels { "allchannels" } else { "resetchannels" }.into(),
+        Text(|c, v| put(&mut c.access.reading.grants_channels, grants_channels(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "acllog-max-len",
+        "COUNT",
+        "Entries that ACL LOG keeps",
+        |c| c.access.log_entries_max.to_string(),
+        Text(|c, v| put(&mut c.access.log_entries_max, number(v, 0, i64::MAX))),
+    )
+    .changes(Always),
+    Setting::new(
+        "auth-delay-max",
+        "MILLISECONDS",
+        "Longest delay of a login from an address whose logins fail; 0: none",
+        |c| c.access.delay_ms_max.to_string(),
+        Text(|c, v| put(&mut c.access.delay_ms_max, number(v, 0, 10_000))),
     )
     .changes(Always),
 ];

@@ -43,6 +43,14 @@ pub fn switch(value: &str) -> Result<bool, SetError> {
     }
 }
 
+pub fn grants_channels(value: &str) -> Result<bool, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "allchannels" => Ok(true),
+        "resetchannels" => Ok(false),
+        _ => Err("argument(s) must be one of the following: allchannels, resetchannels".into()),
+    }
+}
+
 pub fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.into()
 }

@@ -9,6 +9,9 @@
 //! The flags are `e` (NO-EVICT), `t` (NO-TOUCH) or `-`. Those of a subscriber end with the bits of
 //! its node's `notify-keyspace-events` as a decimal number.
 //!
+//! The user's name and generation follow the flags, except for a `default` that may do everything.
+//! A program without users disconnects such a client, whose rights it could not check.
+//!
 //! Neither has a reply. Where a node has become the primary itself, what its clients had waiting is
 //! read again from their own input, with these beside `\0session`:
 //!

@@ -42,8 +42,8 @@ impl Session {
     pub fn open(server: &Server) -> Result<Session> {
         let stream = connect(server, ANSWER_WAIT)?;
         let mut session = Session(BufReader::new(stream));
-        if let Some(password) = &server.password {
-            session.send(&["AUTH", password])?;
+        if let Some(login) = server.login() {
+            session.send(&login)?;
             session.read_line('+')?;
         }
         Ok(session)

@@ -73,8 +73,8 @@ impl Pipeline {
             megabytes_per_second,
             next_batch_at: Instant::now(),
         };
-        if let Some(password) = &server.password {
-            pipeline.send(&[b"AUTH", password.as_bytes()])?;
+        if let Some(login) = server.login() {
+            pipeline.send(&login.into_iter().map(str::as_bytes).collect::<Vec<_>>())?;
         }
         pipeline.finish().map(|()| pipeline)
     }

@@ -1,0 +1,115 @@
+//! Users and their rights.
+
+use super::row::commands;
+use crate::command::call::ServerCommand::{Acl, Help};
+
+commands! {
+    "acl" "" {
+        summary: "Manages users and their rights.",
+        group: "server", since: "6.0.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "cat" "[category]" {
+                summary: "Lists the categories, or the commands of one.",
+                group: "server", since: "6.0.0", cost: "O(1)",
+                arity: -2, flags: [NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Session,
+                help: ["CAT [<category>]", "    Lists the categories, or the commands of one."],
+            }
+            "deluser" "username..." {
+                summary: "Deletes users and disconnects their clients.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of users",
+                arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE SYSTEM], acl: [], keys: [],
+                run: Server(Acl), place: Primary,
+                help: [
+                    "DELUSER <username> [<username> ...]",
+                    "    Deletes users and disconnects their clients.",
+                ],
+            }
+            "dryrun" "username command [arg...]" {
+                summary: "Tells whether a user may run a command.",
+                group: "server", since: "7.0.0", cost: "O(1)",
+                arity: -4, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Node,
+                help: [
+                    "DRYRUN <username> <command> [<arg> ...]",
+                    "    Tells whether a user may run a command.",
+                ],
+            }
+            "genpass" "[bits:int]" {
+                summary: "Returns a random password, of 256 bits by default.",
+                group: "server", since: "6.0.0", cost: "O(1)",
+                arity: -2, flags: [NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Session,
+                help: [
+                    "GENPASS [<bits>]",
+                    "    Returns a random password, of 256 bits by default.",
+                ],
+            }
+            "getuser" "username" {
+                summary: "Returns the rules of a user.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of rules",
+                arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Node,
+                help: ["GETUSER <username>", "    Returns the rules of a user."],
+            }
+            "help" "" {
+                summary: "Shows the forms of ACL.",
+                group: "server", since: "6.0.0", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "list" "" {
+                summary: "Returns all users as the lines of an ACL file.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of users",
+                arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Node,
+                help: ["LIST", "    Returns all users as the lines of an ACL file."],
+            }
+            "load" "" {
+                summary: "Replaces all users by those of the ACL file.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of users",
+                arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE SYSTEM], acl: [], keys: [],
+                run: Server(Acl), place: Primary,
+                help: ["LOAD", "    Replaces all users by those of the ACL file."],
+            }
+            "log" "[count:int | RESET]:operation" {
+                summary: "Returns or forgets the latest refusals.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of entries",
+                arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Node,
+                help: ["LOG [<count> | RESET]", "    Returns or forgets the latest refusals."],
+            }
+            "save" "" {
+                summary: "Writes all users to the ACL file.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of users",
+                arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Node,
+                tips: ["request_policy:all_nodes", "response_policy:all_succeeded"],
+                help: ["SAVE", "    Writes all users to the ACL file."],
+            }
+            "setuser" "username [rule...]" {
+                summary: "Creates or changes a user.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of users",
+                arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE SYSTEM], acl: [], keys: [],
+                run: Server(Acl), place: Primary,
+                help: ["SETUSER <username> [<rule> ...]", "    Creates or changes a user."],
+            }
+            "users" "" {
+                summary: "Lists the names of all users.",
+                group: "server", since: "6.0.0", cost: "O(N), N the number of users",
+                arity: 2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Node,
+                help: ["USERS", "    Lists the names of all users."],
+            }
+            "whoami" "" {
+                summary: "Returns the user of the connection.",
+                group: "server", since: "6.0.0", cost: "O(1)",
+                arity: 2, flags: [NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Acl), place: Session,
+                help: ["WHOAMI", "    Returns the user of the connection."],
+            }
+        },
+    }
+}

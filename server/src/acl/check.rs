@@ -1,0 +1,167 @@
+//! The check of one command against a user.
+
+use engine::args::Args;
+use engine::command::keys::keys_with_flags;
+use engine::command::spec::flag::{self, NO_AUTH, PATTERN_KEYS, PUBSUB, READONLY};
+use engine::command::spec::{CommandSpec, KeyFlags, category};
+use engine::command::{parse, sort};
+use engine::error::CommandError;
+
+use super::commands::name_of;
+use super::selector::{READ, Selector, WRITE};
+use super::user::User;
+
+/// Of a refusal. Among several selectors the greatest is reported, as in Valkey.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    Database,
+    Command,
+    Key,
+    Channel,
+    Password,
+    Certificate,
+}
+
+impl Reason {
+    /// The names in ACL LOG and in INFO, in the order of the variants.
+    pub const NAMES: [(&str, &str); 6] = [
+        ("database", "db"),
+        ("command", "cmd"),
+        ("key", "key"),
+        ("channel", "channel"),
+        ("auth", "auth"),
+        ("tls-cert", "tls_cert"),
+    ];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Denial {
+    pub reason: Reason,
+    /// The position of the word that is refused; 0 for the command itself.
+    pub at: usize,
+}
+
+/// A command of the right arity, in a database.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    pub spec: &'static CommandSpec,
+    pub args: Args<'a>,
+    pub db: u16,
+}
+
+impl<'a> Request<'a> {
+    pub fn check(self, user: &User) -> Result<(), Denial> {
+        let mut greatest = None;
+        for selector in user.all_selectors() {
+            let Some(denial) = self.denial_by(selector) else { return Ok(()) };
+            greatest = greatest.max(Some(denial));
+        }
+        greatest.map_or(Ok(()), Err)
+    }
+
+    /// The patterns of SORT may name any key, so they need the right to read all.
+    pub fn check_patterns(self, user: &User) -> Result<(), CommandError> {
+        let suffices = |it: &Selector| it.has_all_keys(READ) && self.denial_by(it).is_none();
+        if self.spec.has(PATTERN_KEYS)
+            && let Some(option) = sort::option_with_pattern(self.args)
+            && !user.all_selectors().any(suffices)
+        {
+            return Err(CommandError::from_text(format!(
+                "ERR {option} option of SORT denied due to insufficient ACL permissions."
+            )));
+        }
+        Ok(())
+    }
+
+    /// The command, key, channel or database that is refused.
+    pub fn object(self, denial: Denial) -> &'a [u8] {
+        match denial.reason {
+            Reason::Command => name_of(self.spec).as_bytes(),
+            _ => self.args.at(denial.at),
+        }
+    }
+
+    /// The sentence for the client.
+    pub fn explain(self, user: &User, denial: Denial) -> Vec<u8> {
+        match denial.reason {
+            Reason::Key => b"No permissions to access a key".into(),
+            Reason::Channel => b"No permissions to access a channel".into(),
+            Reason::Database => b"No permissions to access database".into(),
+            _ => self.explain_fully(user, denial),
+        }
+    }
+
+    /// The sentence of ACL DRYRUN.
+    pub fn explain_fully(self, user: &User, denial: Denial) -> Vec<u8> {
+        let (before, behind): (&[u8], &[u8]) = match denial.reason {
+            Reason::Key => (b"access the '", b"' key"),
+            Reason::Channel => (b"access the '", b"' channel"),
+            Reason::Database => (b"access database ", b""),
+            _ => (b"run the '", b"' command"),
+        };
+        let object = self.object(denial);
+        [b"User ", &user.name[..], b" has no permissions to ", before, object, behind].concat()
+    }
+
+    fn denial_by(self, selector: &Selector) -> Option<Denial> {
+        let of = |reason| move |at| Denial { reason, at };
+        let may_run = self.spec.has(NO_AUTH) || selector.commands.allow(self.spec, self.args);
+        self.refused_database(selector)
+            .map(of(Reason::Database))
+            .or((!may_run).then_some(0).map(of(Reason::Command)))
+            .or_else(|| self.refused_key(selector).map(of(Reason::Key)))
+            .or_else(|| self.refused_channel(selector).map(of(Reason::Channel)))
+    }
+
+    fn refused_database(self, selector: &Selector) -> Option<usize> {
+        let Request { spec, args, db } = self;
+        if selector.has_all_databases() {
+            return None;
+        }
+        let has_data = spec.has(READONLY | flag::WRITE)
+            || spec.categories & category::KEYSPACE != 0
+            || !spec.keys.is_empty() && !spec.has(PUBSUB);
+        let (mut named, uses_current) = match spec.full_name {
+            "flushall" | "exportbegin" | "exportread" => return Some(0),
+            "select" | "swapdb" => (1..args.len(), false),
+            "move" => (2..3, true),
+            // Of its options only the word behind DB can be a number.
+            "copy" => (3..args.len(), true),
+            _ => (0..0, has_data),
+        };
+        named
+            .find(|at| parse::database(args.at(*at)).is_ok_and(|db| !selector.has_database(db)))
+            .or((uses_current && !selector.has_database(db)).then_some(0))
+    }
+
+    fn refused_key(self, selector: &Selector) -> Option<usize> {
+        if selector.has_all_keys(READ | WRITE) {
+            return None;
+        }
+        if matches!(self.spec.full_name, "exportbegin" | "exportread") {
+            return (!selector.has_all_keys(READ)).then_some(0);
+        }
+        keys_with_flags(self.spec, self.args)
+            .into_iter()
+            .find(|(at, flags)| !selector.has_key(self.args.at(*at), access_of(flags)))
+            .map(|(at, _)| at)
+    }
+
+    fn refused_channel(self, selector: &Selector) -> Option<usize> {
+        let (end, is_pattern) = match self.spec.full_name {
+            "publish" | "spublish" => (2, false),
+            "subscribe" | "ssubscribe" => (self.args.len(), false),
+            "psubscribe" => (self.args.len(), true),
+            _ => return None,
+        };
+        (1..end).find(|at| !selector.has_channel(self.args.at(*at), is_pattern))
+    }
+}
+
+fn access_of(flags: KeyFlags) -> u8 {
+    flags.iter().fold(0, |access, flag| match *flag {
+        "ACCESS" => access | READ,
+        "INSERT" | "UPDATE" | "DELETE" => access | WRITE,
+        _ => access,
+    })
+}

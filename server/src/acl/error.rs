@@ -1,0 +1,73 @@
+//! The faults of ACL rules, in Redis's words.
+
+use engine::error::{CommandError, c_text};
+
+/// The reason why a rule is refused.
+pub type Why = &'static str;
+
+pub const SYNTAX: Why = "Syntax error";
+pub const UNKNOWN_NAME: Why = "Unknown command or category name in ACL";
+pub const ARGUMENT_OF_SUBCOMMAND: Why = "Allowing first-arg of a subcommand is not supported";
+pub const BEHIND_ALL_KEYS: Why = "Adding a pattern after the * pattern (or the 'allkeys' flag) is \
+    not valid and does not have any effect. Try 'resetkeys' to start with an empty list of \
+    patterns";
+pub const BEHIND_ALL_CHANNELS: Why = "Adding a pattern after the * pattern (or the 'allchannels' \
+    flag) is not valid and does not have any effect. Try 'resetchannels' to start with an empty \
+    list of channels";
+pub const NO_SUCH_PASSWORD: Why =
+    "The password you are trying to remove from the user does not exist";
+pub const NO_HASH: Why = "The password hash must be exactly 64 characters and contain only \
+    lowercase hexadecimal characters";
+pub const NO_SUCH_DATABASE: Why = "The provided database ID is out of range";
+pub const UNMATCHED: Why = "Unmatched parenthesis in selector definition";
+pub const TOO_MANY: Why = "A user has at most 1024 passwords, selectors, or rules of one kind";
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct RuleError {
+    pub rule: Vec<u8>,
+    pub why: Why,
+}
+
+impl RuleError {
+    /// For the server's log. Other rules than these may be mistyped passwords.
+    pub fn without_secrets(&self) -> String {
+        match self.rule.first() {
+            Some(b'+' | b'-' | b'~' | b'&' | b'%') => {
+                format!("Error in applying operation '{}': {}", self.rule.escape_ascii(), self.why)
+            }
+            _ => self.why.into(),
+        }
+    }
+}
+
+impl From<RuleError> for CommandError {
+    fn from(RuleError { rule, why }: RuleError) -> CommandError {
+        let (before, behind) = match why {
+            UNMATCHED => ("ERR Unmatched parenthesis in acl selector starting at '", "'.".into()),
+            _ => ("ERR Error in ACL SETUSER modifier '", format!("': {why}")),
+        };
+        quoting(before, &rule, &behind)
+    }
+}
+
+/// An error that repeats a client's word.
+pub fn quoting(before: &str, word: &[u8], behind: &str) -> CommandError {
+    CommandError::from_text([before.as_bytes(), c_text(word), behind.as_bytes()].concat())
+}
+
+/// Adds an item to one of a user's lists, if there is room.
+pub(super) fn push_bounded<T>(list: &mut Vec<T>, item: T) -> Result<(), Why> {
+    if list.len() >= crate::limits::ACL_LIST_MAX {
+        return Err(TOO_MANY);
+    }
+    list.push(item);
+    Ok(())
+}
+
+/// Refuses a name or pattern that a line of rules could not hold.
+pub(super) fn check_word(word: &[u8]) -> Result<(), Why> {
+    match word.iter().any(|byte| matches!(byte, 0 | b'\t'..=b'\r' | b' ')) {
+        true => Err(SYNTAX),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,36 @@
+//! Lines of the form `user NAME RULE…`, as the ACL file and the configuration have them.
+
+use std::collections::BTreeMap;
+
+use super::error::check_word;
+use super::selector::Reading;
+use super::user::{User, words_of};
+use crate::limits::ACL_USER_BYTES_MAX;
+
+/// The users of a text, or its first fault behind `source` and the line. No error has a password.
+pub fn parse(source: &str, text: &str, reading: Reading) -> Result<Vec<User>, String> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let mut users = BTreeMap::new();
+    for (number, line) in (1..).zip(text.split(['\n', '\r']).map(str::trim_ascii)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let user = parse_line(line, reading).map_err(|why| format!("{source}:{number}: {why}"))?;
+        if let Some(first) = users.insert(user.name.clone(), user) {
+            let name = first.name.escape_ascii();
+            return Err(format!("{source}:{number}: Duplicate user '{name}' found"));
+        }
+    }
+    Ok(users.into_values().collect())
+}
+
+fn parse_line(line: &str, reading: Reading) -> Result<User, String> {
+    if line.len() > ACL_USER_BYTES_MAX {
+        return Err(format!("a line may have {ACL_USER_BYTES_MAX} bytes"));
+    }
+    let mut words = words_of(line.as_bytes());
+    let name = words.next().filter(|first| first.eq_ignore_ascii_case(b"user")).and(words.next());
+    let name = name.filter(|name| check_word(name).is_ok());
+    let name = name.ok_or("should start with user keyword followed by the username")?;
+    User::new(name, reading).with_rules(words, reading).map_err(|error| error.without_secrets())
+}

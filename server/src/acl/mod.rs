@@ -1,0 +1,19 @@
+//! Users and their rights, as Redis's ACL has them. Plain data and pure functions.
+//!
+//! - [`user`]: passwords and selectors. [`selector`]: one set of rights, with its [`commands`].
+//! - [`check`]: a command against a user. [`log`]: the refusals. [`failures`]: failed logins.
+//! - [`record`]: a user as it is stored. [`table`]: a core's users. [`changes`]: new records.
+//! - [`file`]: users of the configuration. [`password`]: hashes. [`error`]: faults in rules.
+
+pub mod changes;
+pub mod check;
+pub mod commands;
+pub mod error;
+pub mod failures;
+pub mod file;
+pub mod log;
+pub mod password;
+pub mod record;
+pub mod selector;
+pub mod table;
+pub mod user;

@@ -1,0 +1,76 @@
+//! A user's record in the system keyspace. `engine/src/effect/FORMAT.md` has the format.
+
+use engine::system::Edit;
+
+use super::password::Hash;
+use super::selector::Reading;
+use super::user::{User, words_of};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    pub generation: u64,
+    pub password_changes: u64,
+    pub replaced_requirepass: Option<Hash>,
+    /// `None`: it is deleted. The record stays, so that no node's file brings it back.
+    pub user: Option<User>,
+}
+
+impl Record {
+    pub fn of(user: User) -> Record {
+        Record { user: Some(user), ..Record::default() }
+    }
+
+    pub fn edit(&self, name: &[u8]) -> Edit {
+        (name.into(), Some(self.encode().into()))
+    }
+
+    /// The generation in the record of a deleted user.
+    pub fn deletion_in(bytes: &[u8]) -> Option<u64> {
+        str::from_utf8(bytes.strip_suffix(b" 0 -")?).ok()?.parse().ok()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let replaced = self.replaced_requirepass.map_or("-".into(), |hash| hash.to_string());
+        let mut parts =
+            vec![format!("{} {} {replaced}", self.generation, self.password_changes).into_bytes()];
+        parts.extend(self.user.as_ref().map(User::describe));
+        parts.join(&b' ')
+    }
+
+    /// A record that this program cannot read is a user who is off and may do nothing.
+    pub fn decode(name: &[u8], bytes: &[u8]) -> Record {
+        Record::try_decode(name, bytes)
+            .unwrap_or_else(|| Record::of(User::new(name, Reading::default())))
+    }
+
+    fn try_decode(name: &[u8], bytes: &[u8]) -> Option<Record> {
+        let mut words = words_of(bytes).peekable();
+        let mut number = || str::from_utf8(words.next()?).ok()?.parse::<u64>().ok();
+        let (generation, password_changes) = (number()?, number()?);
+        let replaced_requirepass = Hash::parse(words.next()?);
+        let mut record = Record { generation, password_changes, replaced_requirepass, user: None };
+        if words.peek().is_some() {
+            let reading = Reading { is_stored: true, ..Reading::default() };
+            let user = User::new(name, reading).with_rules(words, reading).ok()?;
+            record.user.insert(user).generation = generation;
+        }
+        Some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_as_the_format_says() {
+        let vector = b"2 0 - on nopass sanitize-payload ~a:* resetchannels -@all +get";
+        let newer_command = [&vector[..], b" -newer"].concat();
+        for bytes in [&vector[..], b"7 0 -", &newer_command] {
+            assert_eq!(Record::decode(b"u", bytes).encode(), bytes);
+        }
+        assert_eq!((Record::deletion_in(b"7 0 -"), Record::deletion_in(vector)), (Some(7), None));
+        let newer_rule = Record::decode(b"u", &[&vector[..], b" newer"].concat());
+        assert_eq!(newer_rule.user, Some(User::new(b"u", Reading::default())));
+    }
+}

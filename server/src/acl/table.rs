@@ -1,0 +1,184 @@
+//! The users that a core knows. A record counts before the configuration, name by name.
+//!
+//! `requirepass` is a setting of each node. It is the password of `default`, unless a command has
+//! set that user's passwords while `requirepass` was the same.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use engine::system::{Bytes, Edit, Records, Section};
+
+use super::password::{Hash, Passwords};
+use super::record::Record;
+use super::user::{DEFAULT, RESCUE, RESCUE_GENERATION, User};
+
+pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+
+#[derive(Clone)]
+pub struct Users {
+    /// This core has had its turn to store the configuration's users.
+    pub has_stored_configured: bool,
+    configured: BTreeMap<Vec<u8>, Arc<User>>,
+    stored: BTreeMap<Bytes, Stored>,
+    /// With `requirepass` applied.
+    default: Arc<User>,
+    /// Without a password, except at the node that `quoring-ctl rescue` was used on.
+    rescue: Arc<User>,
+    pub(super) requirepass: Option<Hash>,
+    /// The `password_changes` of `default` at the last CONFIG SET of `requirepass`.
+    requirepass_set_at: Option<u64>,
+}
+
+#[derive(Clone)]
+struct Stored {
+    record: Bytes,
+    user: Option<Arc<User>>,
+}
+
+impl Users {
+    pub fn new(configured: &[User], requirepass: Option<&[u8]>, rescue: Option<Hash>) -> Users {
+        let mut rescue = User::unlimited(RESCUE, Passwords::OneOf(rescue.into_iter().collect()));
+        rescue.generation = RESCUE_GENERATION;
+        let mut users = Users {
+            configured: configured
+                .iter()
+                .map(|it| (it.name.clone(), Arc::new(it.clone())))
+                .collect(),
+            stored: BTreeMap::new(),
+            has_stored_configured: configured.is_empty(),
+            default: Arc::new(User::unlimited(DEFAULT, Passwords::Any)),
+            rescue: Arc::new(rescue),
+            requirepass: requirepass.map(Hash::of),
+            requirepass_set_at: None,
+        };
+        users.renew_default();
+        users
+    }
+
+    pub fn default_user(&self) -> &Arc<User> {
+        &self.default
+    }
+
+    /// Whether a connection needs no login.
+    pub fn is_open(&self) -> bool {
+        self.default.is_open()
+    }
+
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
+        match self.stored.get(name) {
+            _ if name == DEFAULT => Some(&self.default),
+            Some(stored) => stored.user.as_ref(),
+            None => self.configured.get(name),
+        }
+    }
+
+    /// The user of an earlier login, unless it was deleted since.
+    pub fn get_again(&self, name: &[u8], generation: u64) -> Option<&Arc<User>> {
+        match generation {
+            RESCUE_GENERATION => Some(&self.rescue),
+            _ => self.get(name).filter(|user| user.generation == generation),
+        }
+    }
+
+    /// Sorted by name.
+    pub fn all(&self) -> Vec<&Arc<User>> {
+        let mut names: Vec<_> =
+            self.stored.keys().map(|name| &name[..]).chain(self.unstored_names()).collect();
+        names.sort_unstable();
+        names.dedup();
+        names.into_iter().filter_map(|name| self.get(name)).collect()
+    }
+
+    /// The password is hashed whether there is such a user or not.
+    pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
+        let given = Hash::of(password);
+        let mut named = (name == RESCUE).then_some(&self.rescue).into_iter().chain(self.get(name));
+        named.find(|user| user.passwords.accept(&given) & user.is_enabled)
+    }
+
+    /// Only the records that have changed are read anew.
+    pub fn set_records(&mut self, records: &Records) {
+        let mut before = std::mem::take(&mut self.stored).into_iter().peekable();
+        let entry = |(name, record): (&Bytes, &Bytes)| {
+            while before.next_if(|(old, _)| old < name).is_some() {}
+            before.next_if(|(old, it)| old == name && it.record == *record).unwrap_or_else(|| {
+                let user = Record::decode(name, record).user.map(Arc::new);
+                (name.clone(), Stored { record: record.clone(), user })
+            })
+        };
+        self.stored = records.table(Section::Users).iter().map(entry).collect();
+        self.renew_default();
+    }
+
+    /// CONFIG SET: it replaces the passwords that `default` has now.
+    pub fn set_requirepass(&mut self, password: Option<&[u8]>) {
+        self.requirepass = password.map(Hash::of);
+        self.requirepass_set_at = Some(self.default_record().password_changes);
+        self.renew_default();
+    }
+
+    /// Names and records of the configuration's users that have no record yet.
+    pub fn configured_records(&self, records: &Records) -> Vec<Edit> {
+        let new =
+            self.configured.iter().filter(|(name, _)| records.get(Section::Users, name).is_none());
+        new.map(|(name, user)| Record::of(User::clone(user)).edit(name)).collect()
+    }
+
+    /// Users whose record says something else than the configuration.
+    pub fn overruled_names(&self) -> Vec<String> {
+        let differs = |user: &&Arc<User>| {
+            let stored = self.stored.get(&user.name[..]).map(|stored| stored.user.as_deref());
+            stored.is_some_and(|stored| stored.map(User::describe) != Some(user.describe()))
+        };
+        self.configured
+            .values()
+            .filter(differs)
+            .map(|it| it.name.escape_ascii().to_string())
+            .collect()
+    }
+
+    pub(super) fn is_configured(&self, name: &[u8]) -> bool {
+        self.configured.contains_key(name)
+    }
+
+    /// Users that exist without a record.
+    pub(super) fn unstored_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.configured.keys().map(Vec::as_slice).chain([DEFAULT])
+    }
+
+    /// The record in these bytes, or the one that the name has without any.
+    pub(super) fn record(&self, name: &[u8], bytes: Option<&[u8]>) -> Record {
+        match (bytes, self.configured.get(name)) {
+            (Some(bytes), _) => Record::decode(name, bytes),
+            (None, Some(user)) => Record::of(User::clone(user)),
+            (None, None) if name == DEFAULT => Record::of(User::unlimited(name, Passwords::Any)),
+            (None, None) => Record::default(),
+        }
+    }
+
+    /// The user of a record of `default`, as it is on this node.
+    pub(super) fn apply_requirepass(&self, record: &Record) -> User {
+        let mut user =
+            record.user.clone().unwrap_or_else(|| User::new(DEFAULT, Default::default()));
+        let is_newer = self.requirepass_set_at == Some(record.password_changes);
+        match self.requirepass {
+            Some(hash) if is_newer || record.replaced_requirepass != Some(hash) => {
+                user.passwords = Passwords::OneOf(vec![hash]);
+            }
+            None if is_newer => user.passwords = Passwords::Any,
+            _ => {}
+        }
+        user
+    }
+
+    fn default_record(&self) -> Record {
+        self.record(DEFAULT, self.stored.get(DEFAULT).map(|stored| &stored.record[..]))
+    }
+
+    fn renew_default(&mut self) {
+        let user = self.apply_requirepass(&self.default_record());
+        if user != *self.default {
+            self.default = Arc::new(user);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! A user, and the rules of ACL SETUSER.
+//!
+//! Invariant: [`User::describe`] gives rules that make an equal user of a new one.
+
+use super::error::{NO_HASH, NO_SUCH_PASSWORD, RuleError, SYNTAX, UNMATCHED, Why, push_bounded};
+use super::password::{Hash, Passwords};
+use super::selector::{Reading, Selector};
+
+/// The user of a new connection.
+pub const DEFAULT: &[u8] = b"default";
+
+/// The user that `quoring-ctl rescue` leaves, and a generation that no stored user reaches.
+pub const RESCUE: &[u8] = b"rescue";
+pub const RESCUE_GENERATION: u64 = i64::MAX as u64;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    pub name: Vec<u8>,
+    /// Differs from that of a deleted user of this name, whose logins do not hold for this one.
+    pub generation: u64,
+    pub is_enabled: bool,
+    pub passwords: Passwords,
+    /// Only shown: RESTORE checks every payload.
+    skips_sanitizing: bool,
+    pub root: Selector,
+    pub selectors: Vec<Selector>,
+}
+
+impl User {
+    /// It is off, and may do nothing.
+    pub fn new(name: &[u8], reading: Reading) -> User {
+        User {
+            name: name.to_vec(),
+            generation: 0,
+            is_enabled: false,
+            passwords: Passwords::OneOf(Vec::new()),
+            skips_sanitizing: false,
+            root: Selector::new(reading),
+            selectors: Vec::new(),
+        }
+    }
+
+    pub fn unlimited(name: &[u8], passwords: Passwords) -> User {
+        let new = User::new(name, Reading::default());
+        User { is_enabled: true, passwords, root: Selector::everything(), ..new }
+    }
+
+    pub fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
+        [&self.root].into_iter().chain(&self.selectors)
+    }
+
+    pub fn is_limited(&self) -> bool {
+        !self.all_selectors().any(Selector::has_everything)
+    }
+
+    /// Whether anyone can log in as this user.
+    pub fn is_open(&self) -> bool {
+        self.is_enabled && self.passwords == Passwords::Any
+    }
+
+    /// The user after these rules. A selector may stand in several words.
+    pub fn with_rules<'a>(
+        mut self,
+        words: impl Iterator<Item = &'a [u8]>,
+        reading: Reading,
+    ) -> Result<User, RuleError> {
+        for rule in join_selectors(words)? {
+            self.apply(&rule, reading).map_err(|why| RuleError { rule, why })?;
+        }
+        Ok(self)
+    }
+
+    pub fn flags(&self) -> Vec<&'static str> {
+        let mut flags = vec![if self.is_enabled { "on" } else { "off" }];
+        flags.extend((self.passwords == Passwords::Any).then_some("nopass"));
+        flags.push(if self.skips_sanitizing {
+            "skip-sanitize-payload"
+        } else {
+            "sanitize-payload"
+        });
+        flags
+    }
+
+    pub fn describe(&self) -> Vec<u8> {
+        let mut parts: Vec<Vec<u8>> = self.flags().into_iter().map(Vec::from).collect();
+        parts.extend(self.passwords.hashes().iter().map(|hash| format!("#{hash}").into_bytes()));
+        parts.push(self.root.describe());
+        parts.extend(self.selectors.iter().map(|it| [&b"("[..], &it.describe(), b")"].concat()));
+        parts.join(&b' ')
+    }
+
+    /// As in ACL LIST and in the ACL file.
+    pub fn line(&self) -> Vec<u8> {
+        [&b"user"[..], &self.name, &self.describe()].join(&b' ')
+    }
+
+    fn apply(&mut self, rule: &[u8], reading: Reading) -> Result<(), Why> {
+        let rest = rule.get(1..).unwrap_or_default();
+        match rule.to_ascii_lowercase().as_slice() {
+            b"" => {}
+            b"on" => self.is_enabled = true,
+            b"off" => self.is_enabled = false,
+            b"sanitize-payload" => self.skips_sanitizing = false,
+            b"skip-sanitize-payload" => self.skips_sanitizing = true,
+            b"nopass" => self.passwords = Passwords::Any,
+            b"resetpass" => self.passwords = Passwords::OneOf(Vec::new()),
+            b"clearselectors" => self.selectors.clear(),
+            b"reset" => {
+                *self = User { generation: self.generation, ..User::new(&self.name, reading) }
+            }
+            [b'>', ..] => self.add_password(Hash::of(rest))?,
+            [b'#', ..] => self.add_password(Hash::parse(rest).ok_or(NO_HASH)?)?,
+            [b'<', ..] => self.remove_password(Hash::of(rest))?,
+            [b'!', ..] => self.remove_password(Hash::parse(rest).ok_or(NO_HASH)?)?,
+            [b'(', .., b')'] => self.add_selector(&rest[..rest.len() - 1], reading)?,
+            _ => self.root.apply(rule, reading)?,
+        }
+        Ok(())
+    }
+
+    fn add_password(&mut self, hash: Hash) -> Result<(), Why> {
+        match &mut self.passwords {
+            Passwords::Any => self.passwords = Passwords::OneOf(vec![hash]),
+            Passwords::OneOf(hashes) if hashes.contains(&hash) => {}
+            Passwords::OneOf(hashes) => push_bounded(hashes, hash)?,
+        }
+        Ok(())
+    }
+
+    fn remove_password(&mut self, hash: Hash) -> Result<(), Why> {
+        let Passwords::OneOf(hashes) = &mut self.passwords else { return Err(NO_SUCH_PASSWORD) };
+        hashes.remove(hashes.iter().position(|it| *it == hash).ok_or(NO_SUCH_PASSWORD)?);
+        Ok(())
+    }
+
+    fn add_selector(&mut self, rules: &[u8], reading: Reading) -> Result<(), Why> {
+        let mut selector = Selector::new(reading);
+        for rule in words_of(rules) {
+            selector.apply(rule, reading)?;
+            // In a line of rules it would end the selector, and give the rest to the root.
+            if rule.ends_with(b")") {
+                return Err(SYNTAX);
+            }
+        }
+        push_bounded(&mut self.selectors, selector)
+    }
+}
+
+pub fn words_of(line: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+    line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty())
+}
+
+pub fn sets_passwords(rule: &[u8]) -> bool {
+    matches!(
+        rule.to_ascii_lowercase().as_slice(),
+        b"nopass" | b"resetpass" | b"reset" | [b'>' | b'<' | b'#' | b'!', ..]
+    )
+}
+
+fn join_selectors<'a>(
+    mut words: impl Iterator<Item = &'a [u8]>,
+) -> Result<Vec<Vec<u8>>, RuleError> {
+    let mut rules = Vec::new();
+    while let Some(first) = words.next() {
+        let mut rule = first.to_vec();
+        while rule.starts_with(b"(") && !rule.ends_with(b")") {
+            rule.push(b' ');
+            rule.extend(
+                words.next().ok_or_else(|| RuleError { rule: first.into(), why: UNMATCHED })?,
+            );
+        }
+        rules.push(rule);
+    }
+    Ok(rules)
+}

@@ -1,0 +1,91 @@
+//! The settings of users and logins.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::acl::file;
+use crate::acl::password::Hash;
+use crate::acl::selector::Reading;
+use crate::acl::user::User;
+
+/// The name of the setting that may stand many times, once for each user.
+pub const USER: &str = "user";
+
+/// The file of the data directory in which `quoring-ctl rescue` leaves the hash of a password.
+pub const RESCUE_FILE: &str = "RESCUE";
+
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// `aclfile`.
+    pub file: Option<PathBuf>,
+    /// The `user` lines, until the start has read them.
+    pub lines: String,
+    /// Those of the file or the lines, as of the start.
+    pub users: std::sync::Arc<[User]>,
+    pub reading: Reading,
+    pub log_entries_max: usize,
+    pub delay_ms_max: u64,
+    pub rescue: Option<Hash>,
+}
+
+impl Default for Access {
+    fn default() -> Access {
+        Access {
+            file: None,
+            lines: String::new(),
+            users: [].into(),
+            reading: Reading::default(),
+            log_entries_max: 128,
+            delay_ms_max: 500,
+            rescue: None,
+        }
+    }
+}
+
+impl Access {
+    /// As in Redis, a relative `aclfile` is looked for in the data directory. The working
+    /// directory comes next.
+    pub fn read_users(&mut self, directory: &Path) -> Result<(), String> {
+        let lines = std::mem::take(&mut self.lines);
+        let Some(path) = &mut self.file else {
+            self.users = file::parse("`user` lines", &lines, self.reading)?.into();
+            return Ok(());
+        };
+        if !lines.is_empty() {
+            return Err("there are both `user` lines and an aclfile: move the lines into it".into());
+        }
+        if directory.join(&path).exists() {
+            *path = directory.join(&path);
+        }
+        let source = path.display().to_string();
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| format!("cannot read the aclfile {source}: {error}"))?;
+        self.users = file::parse(&source, &text, self.reading)?.into();
+        Ok(())
+    }
+
+    /// Takes the password that `quoring-ctl rescue` has left. It holds for this start alone.
+    pub fn take_rescue(&mut self, directory: &Path) -> Result<(), String> {
+        let path = directory.join(RESCUE_FILE);
+        let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
+        let digits = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            read => read.map_err(|error| failed(&error))?,
+        };
+        let hash = Hash::parse(digits.trim_ascii());
+        self.rescue = Some(hash.ok_or_else(|| failed(&"damaged; run quoring-ctl rescue again"))?);
+        std::fs::remove_file(&path).map_err(|error| failed(&error))?;
+        tracing::warn!("the user `rescue` may do everything on this node until the next start");
+        Ok(())
+    }
+}
+
+/// Joins the words of a `user` line of a redis.conf, where a password in quotes may have spaces.
+pub fn join_rules(words: &[String]) -> String {
+    let rule = |word: &String| match word.as_bytes() {
+        [b'>', password @ ..] => format!("#{}", Hash::of(password)),
+        [b'<', password @ ..] => format!("!{}", Hash::of(password)),
+        _ => word.clone(),
+    };
+    words.iter().map(rule).collect::<Vec<_>>().join(" ")
+}

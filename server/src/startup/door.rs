@@ -1,0 +1,76 @@
+//! Logins at a server that is not ready. It knows the users of its configuration alone.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use engine::args::OwnedArgs;
+use engine::command::table::find_command;
+use engine::system::Records;
+
+use crate::acl::check::Request;
+use crate::acl::table::{Users, WRONG_PASSWORD};
+use crate::acl::user::{DEFAULT, User};
+use crate::config::Config;
+use crate::storage::identity;
+
+const NOT_LOADED: &str = "LOADING This node has yet to load its users";
+
+pub struct Door {
+    users: Users,
+    /// The directory may hold users that overrule those of the configuration.
+    has_data: bool,
+}
+
+impl Door {
+    pub fn new(config: &Config) -> Door {
+        Door { users: config.users(), has_data: config.dir.join(identity::FILE).exists() }
+    }
+
+    /// The user of a client that has not logged in, if it need not.
+    pub fn anonymous(&self) -> Option<Arc<User>> {
+        Some(self.users.default_user()).filter(|user| user.is_open()).cloned()
+    }
+
+    /// Where no password is set, any is right: an operator's tools may always give one. Clients
+    /// try again after LOADING, and give up after WRONGPASS.
+    pub fn log_in(&self, name: Option<&[u8]>, password: &[u8]) -> Result<Arc<User>, &'static str> {
+        let name = name.unwrap_or(DEFAULT);
+        let user = self.users.authenticate(name, password).cloned().or_else(|| self.anonymous());
+        let may_be_right = self.has_data || self.users.get(name).is_none();
+        user.ok_or(if may_be_right { NOT_LOADED } else { WRONG_PASSWORD })
+    }
+
+    /// The error for a command that this client may not run.
+    pub fn refusal(&self, user: Option<&User>, peer: IpAddr, words: &[&[u8]]) -> Option<String> {
+        let Some(user) = user else { return Some("NOAUTH Authentication required.".into()) };
+        let command = OwnedArgs::from_words(words.iter().copied());
+        let args = command.as_args();
+        let spec = find_command(args).ok().filter(|spec| spec.arity_fits(args.len()))?;
+        let request = Request { spec, args, db: 0 };
+        match request.check(user) {
+            Err(_) if self.has_data => Some(NOT_LOADED.into()),
+            Err(denial) => {
+                Some(format!("NOPERM {}", String::from_utf8_lossy(&request.explain(user, denial))))
+            }
+            // The right may have been taken away.
+            Ok(()) if spec.name == "shutdown" && self.has_data => {
+                (!peer.to_canonical().is_loopback()).then(|| NOT_LOADED.into())
+            }
+            Ok(()) => None,
+        }
+    }
+}
+
+/// Compares the stored users with the configuration, once the data are loaded.
+pub fn check_users(config: &Config, records: &Records) -> Result<(), String> {
+    let mut users = config.users();
+    users.set_records(records);
+    let names = users.overruled_names().join(", ");
+    if !names.is_empty() {
+        tracing::warn!(
+            "these stored users differ from the configuration, and stay as they are: {names}. \
+             ACL SETUSER or ACL LOAD changes them"
+        );
+    }
+    if users.is_open() { config.check_protection() } else { Ok(()) }
+}

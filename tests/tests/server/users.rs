@@ -1,0 +1,201 @@
+//! Users and logins on the real binary. The replies were seen at Valkey 9.1 and Redis 8.2.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tests::harness::cases::{converse, everywhere, with_cores};
+use tests::harness::server::ctl;
+use tests::harness::{Client, Server};
+
+const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const NO_AUTH: &str = "NOAUTH Authentication required.";
+const NO_KEY: &str = "NOPERM No permissions to access a key";
+const NO_DATABASE: &str = "NOPERM No permissions to access database";
+/// Of `abc`, from FIPS 180-2.
+const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+
+/// Starts a server, converses with it, and kills it.
+#[track_caller]
+fn during_one_start(directory: &Path, flags: &[&str], script: &str) {
+    let server = Server::start(directory, &[&["--cores", "2"], flags].concat()).unwrap();
+    converse(&mut server.client().unwrap(), script);
+    server.kill().unwrap();
+}
+
+#[test]
+fn rules_are_shown_and_hold() {
+    let script = format!(
+        "ACL SETUSER u reset on >abc %R~a* %W~a* &c db=1,0 +get +@all -@hash +hget -@hash (%R~r +get); \
+         ACL SETUSER u off ~* ~b; ACL SETUSER u off +nothing => ERR Error in ACL SETUSER modifier \
+         '+nothing': Unknown command or category name in ACL; ACL USERS => default u; \
+         ACL GETUSER u => flags on sanitize-payload passwords {HASH} commands +@all +hget -@hash \
+         keys ~a* channels &c databases db=0,1 selectors commands -@all +get keys %R~r channels ; \
+         ACL DRYRUN u SET r 1 => User u has no permissions to access the 'r' key; \
+         HELLO 2 AUTH u ab => {WRONG}; HELLO 2 AUTH u abc; ACL WHOAMI => u; GET r => nil; \
+         MGET a r => {NO_KEY}; \
+         EVAL return{{redis.acl_check_cmd('get','r'),redis.acl_check_cmd('del','r')}} 0 => 1 nil; \
+         ACL SETUSER u clearselectors; \
+         MOVE a 2 => {NO_DATABASE}; COPY a a DB 1 DB 2 => {NO_DATABASE}; \
+         SWAPDB 0 2 => {NO_DATABASE}; FLUSHALL => {NO_DATABASE}; SELECT 1 => OK; \
+         SORT a BY r* => ERR BY option of SORT denied due to insufficient ACL permissions.; \
+         SORT_RO a GET r* => ERR GET option of SORT denied due to insufficient ACL permissions.; \
+         ACL SETUSER u alldbs; EXPORTBEGIN => {NO_KEY}; ACL SETUSER u ~* -@all +@read; \
+         EXPORTBEGIN => NOPERM User u has no permissions to run the 'exportbegin' command; \
+         RESET; ACL WHOAMI => default; ACL DELUSER u u none => 1"
+    );
+    everywhere(|address| converse(&mut Client::connect(address).unwrap(), &script));
+}
+
+#[test]
+fn open_connections_follow_their_user() {
+    everywhere(|address| {
+        let [mut admin, mut writer, mut keeps, mut loses] =
+            [(); 4].map(|()| Client::connect(address).unwrap());
+        converse(&mut admin, "ACL SETUSER u reset on >p ~* &* +@all -unwatch => OK");
+        converse(&mut writer, "AUTH u p => OK");
+        converse(&mut keeps, "AUTH u p; SUBSCRIBE a1");
+        converse(&mut loses, "AUTH u p; PSUBSCRIBE a1");
+        converse(&mut admin, "ACL SETUSER u off resetpass resetchannels &a*; PUBLISH a1 m");
+        assert!(loses.read().is_err() && keeps.read().is_ok());
+        converse(&mut writer, "WATCH k; MULTI; DISCARD; SET k 1 => OK; MULTI; INCR k; EXEC => 2");
+        converse(&mut writer, "MULTI; INCR k; EVAL return(redis.call('get','k')) 0");
+        converse(&mut admin, "ACL SETUSER u -incr => OK");
+        assert!(writer.run("EXEC").unwrap().flat().ends_with("the command or subcommand 2"));
+        assert!(admin.run("CLIENT LIST USER u").unwrap().flat().contains(" user=u "));
+        converse(&mut admin, "CLIENT KILL USER u TYPE pubsub => 1");
+        converse(&mut admin, "MULTI; ACL DELUSER u; ACL SETUSER u on nopass +@all; EXEC => 1 OK");
+        assert!(writer.read().is_err() && keeps.read().is_err());
+        converse(&mut admin, "AUTH u any; ACL DELUSER u => 1");
+        assert!(admin.read().is_err());
+    });
+}
+
+#[test]
+fn requirepass_and_commands_take_turns() {
+    let directory = tempfile::tempdir().unwrap();
+    for (password, script) in [
+        ("a", "AUTH a => OK; ACL SETUSER default -flushall => OK; AUTH a => OK".into()),
+        ("", "PING => PONG".into()),
+        ("b", format!("AUTH a => {WRONG}; AUTH b; ACL SETUSER default <b >c; AUTH b => {WRONG}")),
+        ("b", format!("AUTH b => {WRONG}; AUTH c => OK; CONFIG SET requirepass b; AUTH b => OK")),
+        ("", format!("PING => {NO_AUTH}; AUTH c; CONFIG SET requirepass ; RESET; PING => PONG")),
+        (
+            "d",
+            format!("AUTH c => {WRONG}; AUTH d; ACL SETUSER default nopass; RESET; PING => PONG"),
+        ),
+    ] {
+        during_one_start(directory.path(), &["--requirepass", password], &script);
+    }
+}
+
+#[test]
+fn aclfile_fills_in_once_and_is_loaded_and_saved() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, data) = (directory.path().join("users.acl"), directory.path().join("data"));
+    let flags = ["--aclfile", file.to_str().unwrap()];
+    let write = |text: &str| std::fs::write(&file, text).unwrap();
+    write("\u{feff}# ours\r\nuser a\ton >abc\r\n\r\nuser b on nopass -module|load");
+    during_one_start(&data, &flags, "ACL DELUSER b => 1; ACL SETUSER c => OK; AUTH a abc => OK");
+    write("user a on >new\nuser b on nopass\nuser d\n");
+    let script = format!(
+        "ACL USERS => a c d default; AUTH a new => {WRONG}; ACL LOAD => OK; \
+         ACL USERS => a b d default; ACL SETUSER a <new >abc => OK; ACL SAVE => OK"
+    );
+    during_one_start(&data, &flags, &script);
+    let first = format!("user a on sanitize-payload #{HASH} resetchannels -@all\n");
+    assert!(std::fs::read_to_string(&file).unwrap().starts_with(&first));
+    during_one_start(&data, &[], "ACL USERS => a b d default");
+    write("user a\nuser b on hunter2\n");
+    let said = Server::refuses(&data, &flags).unwrap();
+    assert!(said.contains("users.acl:2: Syntax error") && !said.contains("hunter2"), "{said}");
+}
+
+#[test]
+fn users_come_from_both_forms_of_file_and_from_flags() {
+    for text in
+        ["user default off\nuser a on \">abc\" +ping", "user = ['default off', 'a on >abc +ping']"]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, data) = (directory.path().join("settings"), directory.path().join("data"));
+        std::fs::write(&file, text).unwrap();
+        let flags = ["--config", file.to_str().unwrap(), "--user", "b", "on", ">p", "-@all"];
+        let script = format!("PING => {NO_AUTH}; AUTH a abc; PING => PONG; AUTH b p => OK");
+        during_one_start(&data, &flags, &script);
+    }
+}
+
+#[test]
+fn deleted_users_are_forgotten_except_those_of_the_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.acl");
+    let names: Vec<_> =
+        (0..server::limits::ACL_DELETIONS_KEPT).map(|it| format!("u{it}")).collect();
+    std::fs::write(&file, format!("user kept\nuser {}", names.join("\nuser "))).unwrap();
+    let (data, script) =
+        (directory.path().join("data"), "ACL SETUSER old; ACL DELUSER old kept => 2");
+    during_one_start(&data, &["--aclfile", file.to_str().unwrap()], script);
+    let script = format!("ACL DELUSER {} => 1024; ACL DELUSER none => 0", names.join(" "));
+    during_one_start(&data, &["--user", "kept"], &script);
+    during_one_start(
+        &data,
+        &["--user", "kept", "--user", "old", "--user", "u0"],
+        "ACL USERS => default old",
+    );
+}
+
+#[test]
+fn rescue_holds_for_one_start() {
+    let directory = tempfile::tempdir().unwrap();
+    during_one_start(directory.path(), &[], "ACL SETUSER default off => OK");
+    let (_, said) = ctl(&["rescue".as_ref(), directory.path().as_os_str()]).unwrap();
+    let auth = said.lines().last().unwrap();
+    let script =
+        format!("PING => {NO_AUTH}; {auth}; ACL SETUSER a on >p +@all => OK; PING => PONG");
+    during_one_start(directory.path(), &[], &script);
+    let server = Server::start(directory.path(), &[]).unwrap();
+    converse(&mut server.client().unwrap(), &format!("{auth} => {WRONG}"));
+    let at = server.address().to_string();
+    let status = ctl(&["status", "--at", &at, "--user", "a", "--password", "p"].map(AsRef::as_ref));
+    assert!(status.unwrap().0);
+}
+
+#[test]
+fn failed_logins_are_counted_and_delay_the_next() {
+    everywhere(|address| {
+        let mut clients = [(); 2].map(|()| Client::connect(address).unwrap());
+        for attempt in 0..15 {
+            converse(&mut clients[attempt % 2], &format!("AUTH nobody p => {WRONG}"));
+        }
+        let ([client, _], began) = (&mut clients, Instant::now());
+        client.send_raw(b"INCR n\r\nAUTH default any\r\nINCR n\r\n").unwrap();
+        assert_eq!([(); 3].map(|()| client.read().unwrap().flat()), ["1", "OK", "2"]);
+        assert!(began.elapsed() >= Duration::from_millis(16));
+        let log = client.run("ACL LOG").unwrap().flat();
+        assert!(
+            log.starts_with("count 15 reason auth context toplevel object AUTH username nobody")
+        );
+        let info = client.run("INFO stats").unwrap().flat();
+        assert!(info.contains("denied_auth:15\r") && info.contains("delayed_logins:6\r"), "{info}");
+        converse(client, "ACL LOG RESET => OK; ACL LOG => ; MULTI; AUTH default any");
+        assert!(client.run("EXEC").unwrap().flat().starts_with("ERR Too many logins"));
+    });
+}
+
+#[test]
+fn passwords_are_shown_nowhere() {
+    with_cores(&["--slowlog-log-slower-than", "0", "--slowlog-max-len", "99"], |server| {
+        let [mut client, mut monitor] = [(); 2].map(|()| server.client().unwrap());
+        converse(&mut monitor, "MONITOR => OK");
+        converse(
+            &mut client,
+            "ACL SETUSER u on >hunter2 +@all; AUTH u hunter2; HELLO 2 AUTH u hunter22; \
+             ACL DRYRUN u AUTH hunter2; CONFIG SET requirepass hunter2; AUTH hunter22; ECHO end",
+        );
+        let lines = (0..99).map(|_| monitor.read().unwrap().flat());
+        let mut shown: String = lines.take_while(|line| !line.contains("end")).collect();
+        for command in ["SLOWLOG GET 99", "ACL LOG", "ACL LIST", "CLIENT LIST", "INFO everything"] {
+            shown += &client.run(command).unwrap().flat();
+        }
+        assert!(shown.contains("(redacted)") && !shown.contains("hunter"), "{shown}");
+    });
+}
