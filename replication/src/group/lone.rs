@@ -11,8 +11,10 @@ const LONE_TERM: Term = Term(1);
 impl GroupStart {
     /// The group behind a lone server's last entry, which is decided.
     pub fn behind_lone(last: Index, members: Members) -> GroupStart {
+        // Before the first entry every node has term 0.
+        let term = if last == Index(0) { 0 } else { LONE_TERM.0 };
         GroupStart {
-            base: Base { index: last.0, term: LONE_TERM.0, members, ended: None },
+            base: Base { index: last.0, term, members, ended: None },
             applied: last,
             committed: last,
             vote: Vote { term: LONE_TERM, voted_for: None },

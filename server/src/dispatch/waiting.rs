@@ -178,7 +178,7 @@ impl Core {
 
     /// False if whoever is next cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
-        if self.replication.has_left_lead() || self.replication.handover.is_growing() {
+        if self.replication.has_left_lead() || self.replication.growth.is_at_rest {
             return false;
         }
         let mut woken = HashSet::new();
@@ -296,9 +296,11 @@ impl Core {
     /// Whether a shard may leave for a client of another core. While an operation over several
     /// cores runs here it goes home first; while the lead is handed over nothing new begins.
     pub(super) fn may_lend(&self, shard: u16) -> bool {
+        let handover = &self.replication.handover;
         self.context.is_home(usize::from(shard))
             && !self.gatherings.is_running()
-            && !self.replication.handover.holds_commands()
+            // Trips wait for these clients, and growth waits for the trips.
+            && (!handover.holds_commands() || handover.is_growing())
     }
 
     pub(super) fn lend(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {

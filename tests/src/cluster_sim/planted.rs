@@ -53,8 +53,8 @@ planted! {
     witness_forgotten WitnessForgotten 1581
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 32
-    grows_undrained GrowsUndrained 0
-    grows_undecided GrowsUndecided 0
+    grows_undrained GrowsUndrained 7
+    grows_undecided GrowsUndecided 29
     aside_unchecked AsideUnchecked 224
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 0

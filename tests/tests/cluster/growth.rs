@@ -211,6 +211,26 @@ fn kill_9_around_the_change_loses_nothing_and_the_old_flags_start_it() {
     }
 }
 
+/// Where `node.toml` cannot be written, each attempt goes as far as that and can be repeated.
+#[test]
+fn clients_that_block_over_cores_do_not_keep_the_server_from_draining() {
+    let (directory, port) = (tempdir().unwrap(), Port::reserve().unwrap());
+    let server = Server::start(directory.path(), &LONE).unwrap();
+    std::fs::create_dir(directory.path().join("node.toml.new")).unwrap();
+    let mut client = server.client().unwrap();
+    converse(&mut client, "RPUSH a 1 2 3 => 3");
+    for keys in ["a b", "a b", "b a", "b a"].repeat(2) {
+        let (mut mover, command) = (server.client().unwrap(), format!("BLMOVE {keys} LEFT LEFT 0"));
+        // It ends with the server.
+        std::thread::spawn(move || while mover.run(&command).is_ok() {});
+    }
+    let drained =
+        (0..12).filter(|_| client.run(&grow(&port)).unwrap().flat().contains("node.toml"));
+    // A busy machine may stand still for a second.
+    assert!(drained.count() >= 11);
+    converse(&mut client, "EVAL return(redis.call('LLEN','a')+redis.call('LLEN','b')) 0 => 3");
+}
+
 #[test]
 fn refusals_change_nothing_and_the_token_is_shown_nowhere() {
     let (directory, port) = (tempdir().unwrap(), Port::reserve().unwrap());
@@ -232,7 +252,11 @@ fn refusals_change_nothing_and_the_token_is_shown_nowhere() {
     converse(&mut monitor, "CONFIG SET slowlog-log-slower-than 0 => OK; MONITOR => OK");
     refused(&mut client, "NODES GROW", "takes the token");
     refused(&mut client, "NODES GROW short", "8 characters");
-    refused(&mut client, &format!("NODES GROW {TOKEN}"), "loopback only");
+    let (file, at) = (directory.path().join("token"), format!("--at={}", server.address()));
+    std::fs::write(&file, TOKEN).unwrap();
+    let (_, said) =
+        ctl(&["grow".as_ref(), at.as_ref(), "--token-file".as_ref(), file.as_ref()]).unwrap();
+    assert!(said.contains("loopback only") && !said.contains(TOKEN), "{said}");
     let taken = TcpListener::bind(("127.0.0.1", port.number)).unwrap();
     refused(&mut client, &grow(&port), "another --peer-port");
     drop(taken);

@@ -41,6 +41,8 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
     let mut words = vec!["NODES", "GROW", &token];
     words.extend(options.advertise.iter().flat_map(|host| ["ADVERTISE", host]));
     words.extend(port.iter().flat_map(|port| ["PEER-PORT", port]));
+    // Another server's error would repeat the words of a command that it does not know.
+    command(server, &["NODES"])?;
     tell(server, &words, &mut std::io::sink())?;
     let (began, mut said) = (Instant::now(), Vec::new());
     loop {

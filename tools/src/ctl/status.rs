@@ -249,7 +249,9 @@ pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
         reply.map_err(say_late).with_context(|| format!("{name}: AUTH"))?;
     }
     let reply = exchange(&mut reader, words).map_err(say_late);
-    reply.with_context(|| format!("{name}: {}", words.join(" ")))
+    // The token follows these words.
+    let shown = if words.starts_with(&["NODES", "GROW"]) { &words[..2] } else { words };
+    reply.with_context(|| format!("{name}: {}", shown.join(" ")))
 }
 
 /// What the system calls a late answer tells nobody anything.

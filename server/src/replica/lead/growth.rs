@@ -57,6 +57,7 @@ impl Growth {
             let was_busy = std::mem::take(&mut self.was_busy);
             let report = IdleReport { attempt, round, was_busy };
             self.reports.push(report);
+            self.is_at_rest = !was_busy;
             self.round += 1;
             tell_others(context, GrowthStep::Idle(report));
         }
@@ -136,6 +137,7 @@ impl Replication {
                 }
             }
         }
+        self.growth.is_at_rest = false;
         self.handover.enter(Stage::Idle);
         context.was_pressed = true;
     }
@@ -147,6 +149,7 @@ impl Replication {
         is_idle: bool,
     ) -> Option<Result<Founding, String>> {
         self.growth.was_busy |= !is_idle;
+        self.growth.is_at_rest &= is_idle;
         let all_idle =
             is_idle && (self.growth.report_idle(context) || is_planted(Fault::GrowsUndrained));
         let founding = self.growth.founding?;

@@ -207,6 +207,8 @@ pub struct Growth {
     attempt: u32,
     round: u32,
     was_busy: bool,
+    /// Its last report may end the rounds, so it serves no blocked client either.
+    pub(crate) is_at_rest: bool,
     /// Of all cores. One may come before the first core's word to hold.
     reports: Vec<IdleReport>,
     /// The entries of all own shards, counted behind the empty ones.
