@@ -31,6 +31,16 @@ impl Config {
         if self.is_tls_only() { self.tls.port } else { self.port }
     }
 
+    /// An operator who has turned on TLS may take all traffic for encrypted.
+    pub fn warn_of_plain_links(&self) {
+        if self.tls.port != 0 && self.has_port_for_nodes() {
+            tracing::warn!(
+                "TLS covers clients only: links between nodes are not encrypted, and carry data \
+                 and the commands that followers pass on"
+            );
+        }
+    }
+
     pub fn has_sentinel_tls(&self) -> bool {
         self.tls.for_sentinel.unwrap_or(self.is_tls_only())
     }

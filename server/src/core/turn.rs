@@ -4,6 +4,7 @@
 use replication::buggify::{Point, is_taken};
 
 use super::{Core, archive, system};
+use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchanged;
 use crate::admin::transaction::on_unwatch;
 use crate::limits::MESH_WAITING_MAX;
@@ -39,6 +40,12 @@ impl Machine for Core {
 
     fn on_end_ahead(&mut self, conn: ConnId) {
         self.stop_waiting_of_ended(conn);
+    }
+
+    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
+        if let Some(connection) = self.clients.connections.get_mut(conn) {
+            log_in_by_certificate(&mut self.context, connection, names);
+        }
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {

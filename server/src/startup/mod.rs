@@ -79,6 +79,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
         (lock, hearing) = (Some(opened.lock), Some(opened.hearing));
         opened.prepared
     };
+    config.warn_of_plain_links();
     warn_of_torn_ends(&prepared.recovered.tails);
     if let Some(lock) = &mut lock {
         adopt_copy(lock, &config.dir, &prepared.recovered.tails)?;

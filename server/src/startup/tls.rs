@@ -51,12 +51,6 @@ impl TlsStart {
         let TlsStart { acceptor: Some(acceptor), ports, handshakes_max } = self else {
             return runtime::run(config, make, on_ready);
         };
-        if !config.peer_listen.is_empty() {
-            tracing::warn!(
-                "TLS covers clients only: links between nodes are not encrypted, and carry data \
-                 and the commands that followers pass on"
-            );
-        }
         let wrap = move |core| Layer::new(core, acceptor.clone(), ports.clone(), handshakes_max);
         runtime::run(config, move |core| make(core).map(&wrap), on_ready)
     }

@@ -24,7 +24,7 @@ fn nodes_without_a_plain_port_answer_while_they_wait_and_pass_writes_on() -> Res
     let connect = |port| Client::connect_with(at(port), Some(&ca.connector("client")?));
     let mut cluster = Cluster::prepare(3, &[])?;
     for place in 0..3 {
-        let more = format!("--sentinel-port {}", sentinel[place].number);
+        let more = format!("--sentinel-port {} --tls-auth-clients-user CN", sentinel[place].number);
         cluster.more = ca.server_flags(tls[place].number, &more);
         cluster.launch_node(place, Command::new(binary()?))?;
         if place == 0 {
@@ -39,6 +39,13 @@ fn nodes_without_a_plain_port_answer_while_they_wait_and_pass_writes_on() -> Res
     for port in &tls {
         connect(port)?.await_reply("SETRANGE a 499999 x", "500000")?;
         assert_eq!(connect(port)?.run("GET a")?.flat().len(), 500_000);
+    }
+    let rules = "ACL SETUSER client on +@all ~own:*";
+    connect(&tls[0])?.await_reply(rules, "OK")?;
+    for port in &tls {
+        let mut client = connect(port)?;
+        client.await_reply("SET own:a 1", "OK")?;
+        assert!(client.run("SET a 1")?.flat().starts_with("NOPERM"));
     }
     let (mut asker, question) = (connect(&sentinel[0])?, "SENTINEL MASTERS");
     asker.await_reply(question, "127.0.0.1")?;

@@ -193,6 +193,31 @@ fn refused_certificates_are_explained_with_a_command_that_works() -> Result<()> 
 }
 
 #[test]
+fn a_certificate_logs_its_user_in() -> Result<()> {
+    let secured = Secured::start("--requirepass word")?;
+    let (mut admin, tls) = (secured.client("server")?, secured.ca.connector("client")?);
+    admin.run("AUTH word")?;
+    for (field, rules, user) in [
+        ("off", "client on", "NOAUTH"),
+        ("CN", "client on", "client"),
+        ("CN", "client off", "NOAUTH"),
+        ("URI", "c on", "NOAUTH"),
+        ("URI", "spiffe://a/d on", "spiffe://a/d"),
+        ("URI", "spiffe://a/b on", "spiffe://a/b"),
+    ] {
+        assert_eq!(admin.run(&format!("CONFIG SET tls-auth-clients-user {field}"))?, Value::ok());
+        assert_eq!(admin.run(&format!("ACL SETUSER {rules} +@all"))?, Value::ok());
+        // The second session is a resumed one.
+        for _ in 0..2 {
+            let mut client = Client::connect_with(secured.address(), Some(&tls))?;
+            assert_has(client.run("ACL WHOAMI")?.flat(), user);
+        }
+    }
+    assert_has(admin.run("ACL LOG")?.flat(), "tls-cert");
+    Ok(())
+}
+
+#[test]
 fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
     let (ca, port, directory) = (Authority::create()?, Port::reserve()?, tempfile::tempdir()?);
     ca.openssl("x509 -in server.crt -outform DER -out der")?;
