@@ -67,6 +67,9 @@ impl Drives for Core {
                 crate::storage::archive::run(&mut step);
                 Box::new(LogDone::Archived(step))
             })),
+            StorageOperation::Rehearse(least) => Operation::Job(Box::new(move || {
+                Box::new(LogDone::Rehearsed(crate::storage::archive::rehearsal::spawn(&least)))
+            })),
             StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
                 let (found, unknown) = look_up(&order.names, &order.own);
                 Box::new(LogDone::LookedUp { found, unknown })

@@ -483,6 +483,9 @@ pub const SCRIPT_GRACE_NS: u64 = 50_000_000;
 /// The default of `script-stall-limit`: below the default election timeout.
 pub const SCRIPT_STALL_MS: u64 = 200;
 
+/// Most shards: their numbers are 16 bits wide, and a slot belongs to one shard.
+pub const SHARDS_MAX: i64 = 4096;
+
 /// Data that rests gets every so many cuts: 1,440 objects a day.
 pub const ARCHIVE_IDLE_CUTS: u64 = 60;
 

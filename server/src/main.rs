@@ -11,6 +11,7 @@ use server::config::log_filter::log_filter;
 use server::runtime::log_output::LogOutput;
 use server::runtime::supervisor;
 use server::startup::{self, Banner};
+use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
 use tracing_subscriber::EnvFilter;
 
@@ -52,6 +53,9 @@ fn start(flags: Flags) -> Result<(), StartError> {
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
         tracing::warn!("transparent huge pages stay on, writes may be slow at times: {error}");
+    }
+    if let Ok(least) = std::env::var(rehearsal::VARIABLE) {
+        return Ok(rehearsal::run(&config, &least)?);
     }
     let keeps = config.durability != Durability::None;
     startup::run(config, |running, banner| {

@@ -8,11 +8,13 @@
 //! - [`walker`]: the walk; [`text`]: long strings in it; [`output`]: records become blocks.
 //! - [`record`], [`contents`]: the format. [`load`], [`parts`]: reading it back.
 //! - [`export`]: the same walk for a client, which reads it with [`values`].
+//! - [`packer`]: checkpoints for a new directory.
 
 pub mod contents;
 pub mod export;
 pub mod load;
 pub mod output;
+pub mod packer;
 pub mod parts;
 pub mod record;
 #[cfg(test)]

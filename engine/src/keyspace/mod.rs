@@ -23,6 +23,7 @@ pub mod key;
 pub mod list;
 pub mod notices;
 pub mod rebuild;
+mod restored;
 pub mod set;
 pub mod shard;
 pub mod shards;

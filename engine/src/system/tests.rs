@@ -69,7 +69,7 @@ fn checkpoint_has_the_records_of_its_begin() {
     (0..100).for_each(|n| edit(&mut shard, &n.to_string(), Some(&[n; 900])).unwrap());
     shard.close_entry();
     let (expected, (index, contents)) = (shard.system.records().clone(), shard.begin_checkpoint());
-    let mut loader = Loader::new(0, 4, Hasher64::new([1; 4]), limits.clone(), contents, 1 << 20);
+    let mut loader = Loader::new(0, 4, Hasher64::new([1; 4]), limits, contents, 1 << 20);
     for slice in (0..100).rev() {
         edit(&mut shard, &slice.to_string(), None).unwrap();
         assert!(shard.walk_checkpoint(&limits, 1000) == Progress::Done || slice > 0);

@@ -2,7 +2,7 @@
 
 use crc32c::{crc32c, crc32c_append};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::Result;
 use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES};
@@ -62,11 +62,10 @@ pub fn seal(name: &str, head: &impl Serialize, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Head and body.
-pub fn open<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<(H, Vec<u8>)> {
-    let (head, mut reader) = Reader::begin(name, bytes)?;
+pub fn body(name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
+    let (IgnoredAny, mut reader) = Reader::begin(name, bytes)?;
     let body = reader.section()?;
-    if reader.rest.is_empty() { Ok((head, body)) } else { Err(reader.damage()) }
+    if reader.rest.is_empty() { Ok(body) } else { Err(reader.damage()) }
 }
 
 pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {

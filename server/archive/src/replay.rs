@@ -5,7 +5,6 @@ use engine::effect::apply::apply_batch;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::settings::Settings;
-use serde::de::IgnoredAny;
 
 use crate::Result;
 use crate::object::{self, Kind, Record};
@@ -34,7 +33,7 @@ impl<'a> Replay<'a> {
     pub fn run(mut self, store: &dyn ObjectStore) -> Result<Box<Shard>> {
         let parts = self.plan.images[usize::from(self.shard)].parts.iter().cloned();
         for name in parts.chain(self.plan.log_objects()) {
-            let (IgnoredAny, body) = object::open(&name, &store.require(&name)?)?;
+            let body = object::body(&name, &store.require(&name)?)?;
             self.take(&body).map_err(|error| format!("{name}: {error}"))?;
         }
         self.finish()
@@ -59,7 +58,7 @@ impl<'a> Replay<'a> {
                 }
                 (Kind::Contents, None) if index <= self.through && !self.shards.holds(place) => {
                     let contents = Contents::decode(bytes).map_err(|error| error.to_string())?;
-                    let (hasher, limits) = (self.shards.hasher(), self.settings.encoding.clone());
+                    let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
                     let (count, bytes) =
                         (self.shards.count(), self.plan.images[place].payload_bytes);
                     self.loader = Some(Loader::new(shard, count, hasher, limits, contents, bytes));

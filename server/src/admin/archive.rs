@@ -1,4 +1,4 @@
-//! ARCHIVE MARK and ARCHIVE BASE.
+//! ARCHIVE and its subcommands.
 
 use engine::args::Args;
 
@@ -21,6 +21,7 @@ pub(crate) fn archive_command(
         _ if !context.config.archive.is_on() => {
             Err("ERR This server runs without --archive".into())
         }
+        None if args.is(1, "rehearse") => Ok(ArchiveOrder::Rehearse),
         None => Ok(ArchiveOrder::Base),
         Some(Ok(name)) if is_name(name) => Ok(ArchiveOrder::Mark(name.into())),
         Some(_) => Err(format!("ERR The name of a mark is text of 1 to {MARK_BYTES_MAX} bytes")),

@@ -34,6 +34,7 @@ pub struct Archiving {
     is_stepping: bool,
     next_step_ns: u64,
     need: Need,
+    rehearsed_ns: u64,
 
     next_cut_ns: u64,
     /// The changes of all shards at the last cut, and the cuts left out since.
@@ -152,6 +153,30 @@ impl Archiving {
         self.report(&step);
         self.idle = Some(step);
         need
+    }
+
+    pub fn is_rehearsal_due(&self, context: &Context) -> bool {
+        let since_ns = self.rehearsed_ns.max(context.config.started_ns);
+        let passed_ms = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000;
+        context.config.archive.rehearse_every_ms.is_some_and(|every_ms| passed_ms >= every_ms)
+    }
+
+    /// False if one is under way.
+    pub fn start_rehearsal(&mut self, context: &mut Context) -> bool {
+        let starts = !std::mem::replace(&mut self.figures.rehearses, true);
+        context
+            .outputs
+            .extend(starts.then(|| Output::Log(StorageOperation::Rehearse(self.archived.clone()))));
+        starts
+    }
+
+    pub fn on_rehearsed(&mut self, context: &Context, result: Result<(), String>) {
+        match &result {
+            Ok(()) => tracing::info!("rehearsal: the archive restores what this node has"),
+            Err(error) => tracing::error!("the rehearsal of a restore has failed: {error}"),
+        }
+        (self.figures.rehearses, self.rehearsed_ns) = (false, context.now.mono_ns);
+        self.figures.rehearsed = Some((context.now.unix_ms / 1000, result));
     }
 
     fn report(&mut self, step: &ArchiveStep) {

@@ -13,6 +13,7 @@ pub struct Archive {
     pub location: String,
     pub policy: Policy,
     pub every_ms: u64,
+    pub rehearse_every_ms: Option<u64>,
     /// Of each core's log, beside what a start needs.
     pub log_bytes: u64,
     /// A second, except in simulations.
@@ -31,6 +32,7 @@ impl Default for Archive {
             location: String::new(),
             policy,
             every_ms: 5000,
+            rehearse_every_ms: None,
             log_bytes: 8 << 30,
             cut_ms: 1000,
         }

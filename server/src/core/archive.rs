@@ -50,6 +50,7 @@ pub(crate) fn on_order(core: &mut Core, order: &ArchiveOrder, asker: Asker) -> A
     let own = &mut core.checkpoints.archiving;
     match order {
         _ if !core.context.is_coordinator() => {}
+        ArchiveOrder::Rehearse => rehearse(core),
         ArchiveOrder::Base => own.wants_base = true,
         ArchiveOrder::Mark(name) => {
             own.marks.push_back((name.clone(), asker));
@@ -75,7 +76,11 @@ pub(super) fn on_news(core: &mut Core, news: ArchiveNews) {
         ArchiveNews::Archived(indexes) => {
             (checkpoints.archiving.archived, checkpoints.may_release) = (indexes, true);
         }
-        ArchiveNews::CheckpointWanted(_) if context.draining => {}
+        ArchiveNews::CheckpointWanted(_) | ArchiveNews::AllCheckpointsWanted
+            if context.draining => {}
+        ArchiveNews::AllCheckpointsWanted => {
+            _ = checkpoints.ask_checkpoints(context, &core.store, None)
+        }
         ArchiveNews::CheckpointWanted(shard) => checkpoints.ask_checkpoint_of(shard),
     }
 }
@@ -91,6 +96,15 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
         own.figures.catalogue.last_cut.as_ref().filter(|cut| cut.indexes != own.archived)
     {
         tell_all(core, &ArchiveNews::Archived(cut.indexes.clone()));
+    }
+    if core.checkpoints.archiving.is_rehearsal_due(&core.context) {
+        rehearse(core);
+    }
+}
+
+fn rehearse(core: &mut Core) {
+    if core.checkpoints.archiving.start_rehearsal(&mut core.context) {
+        tell_all(core, &ArchiveNews::AllCheckpointsWanted);
     }
 }
 

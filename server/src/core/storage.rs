@@ -187,7 +187,10 @@ impl Core {
             LogDone::LogPiece { order, bytes } => {
                 return replication.on_log_read(context, store, &order, bytes);
             }
-            LogDone::Archived(_) | LogDone::Exchanged(_) | LogDone::GrowthPrepared(_) => {
+            LogDone::Archived(_)
+            | LogDone::Rehearsed(_)
+            | LogDone::Exchanged(_)
+            | LogDone::GrowthPrepared(_) => {
                 unreachable!("it concerns no log")
             }
             LogDone::LookedUp { found, unknown } => {

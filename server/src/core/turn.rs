@@ -87,6 +87,9 @@ impl Machine for Core {
             }
             Input::Log(LogDone::GrowthPrepared(done)) => super::growth::on_prepared(self, *done),
             Input::Log(LogDone::Archived(step)) => archive::on_step(self, step),
+            Input::Log(LogDone::Rehearsed(result)) => {
+                self.checkpoints.archiving.on_rehearsed(&self.context, result)
+            }
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }

@@ -10,6 +10,7 @@ pub enum ArchiveNews {
     /// The log before these indexes is not needed for the archive.
     Archived(Vec<u64>),
     CheckpointWanted(u16),
+    AllCheckpointsWanted,
 }
 
 #[derive(Clone, Debug)]
@@ -25,4 +26,5 @@ pub struct Polled {
 pub enum ArchiveOrder {
     Mark(String),
     Base,
+    Rehearse,
 }

@@ -9,6 +9,9 @@ pub struct ArchiveFigures {
     pub written: Written,
     pub is_leader: bool,
     pub makes_base: bool,
+    pub rehearses: bool,
+    /// The end of the last rehearsal.
+    pub rehearsed: Option<(i64, Result<(), String>)>,
     /// Of the last step.
     pub error: Option<String>,
     pub errors: u64,
@@ -54,6 +57,19 @@ impl ArchiveFigures {
             written.entry_bytes,
             written.stored_bytes,
             error.unwrap_or_default().replace(char::is_control, " "),
+        ) + &self.info_rehearsal()
+    }
+
+    fn info_rehearsal(&self) -> String {
+        let (status, time, error) = match &self.rehearsed {
+            None => ("none", -1, ""),
+            Some((time, Ok(()))) => ("ok", *time, ""),
+            Some((time, Err(error))) => ("failed", *time, error.as_str()),
+        };
+        format!(
+            "archive_rehearsal_in_progress:{}\r\narchive_rehearsal_status:{status}\r\n\
+             archive_rehearsal_time:{time}\r\narchive_rehearsal_error:{error}\r\n",
+            u8::from(self.rehearses)
         )
     }
 }

@@ -225,5 +225,5 @@ impl SystemLeases {
 }
 
 fn duration_ns(context: &Context) -> u64 {
-    SYSTEM_LEASE_TIMEOUTS * u64::from(context.config.election_timeout_ms) * 1_000_000
+    SYSTEM_LEASE_TIMEOUTS * context.config.election_timeout_ms * 1_000_000
 }

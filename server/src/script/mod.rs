@@ -15,6 +15,7 @@ pub mod job;
 mod libraries;
 pub mod log;
 pub mod long_jobs;
+pub mod offline;
 pub mod source;
 pub mod timer;
 pub mod top_level;

@@ -32,11 +32,7 @@ impl<'a> TopLevel<'a> {
         sandbox: &mut Sandbox,
         source: &[u8],
     ) -> Result<Registered, CommandError> {
-        let code = Bytecode::compile(split_head(source)?.1)
-            .map_err(|why| refusal("Error compiling function: user_function", &why))?;
-        check(self.pace(false) == Pace::Go, TIMEOUT)?;
-        let ended = sandbox.open_library(&code, self).ok_or(CommandError::new(TIMEOUT))?;
-        ended.map_err(|why| refusal("Error registering functions: ", &why))
+        run_top_level(sandbox, source, self)
     }
 }
 
@@ -65,6 +61,18 @@ impl Host for TopLevel<'_> {
     fn log(&mut self, level: u8, text: &[u8]) {
         self.log.write(self.context, level, text);
     }
+}
+
+pub(super) fn run_top_level(
+    sandbox: &mut Sandbox,
+    source: &[u8],
+    host: &mut dyn Host,
+) -> Result<Registered, CommandError> {
+    let code = Bytecode::compile(split_head(source)?.1)
+        .map_err(|why| refusal("Error compiling function: user_function", &why))?;
+    check(host.pace(false) == Pace::Go, TIMEOUT)?;
+    let ended = sandbox.open_library(&code, host).ok_or(CommandError::new(TIMEOUT))?;
+    ended.map_err(|why| refusal("Error registering functions: ", &why))
 }
 
 /// The library's name, and its body from the end of the first line on.

@@ -135,6 +135,7 @@ fn open_directory(
     tls: &TlsStart,
 ) -> Result<Opened, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
+    config.archive.policy.parent = crate::storage::new_directory::parent_of(&config.dir)?;
     // Whoever had the directory before is no more.
     let alone_since = Instant::now();
     let mut reception = Reception::open(config, tls.acceptor.clone())?;

@@ -18,6 +18,7 @@ pub mod checkpoint_files;
 pub mod checkpoints;
 pub mod error;
 pub mod identity;
+pub mod new_directory;
 pub mod newest;
 pub mod orders;
 pub mod origin;

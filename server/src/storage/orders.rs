@@ -42,6 +42,8 @@ pub enum StorageOperation {
     Exchange(Box<Exchange>),
     /// One at a time.
     Archive(Box<ArchiveStep>),
+    /// Compare the archive with checkpoints that reach these indexes.
+    Rehearse(Vec<u64>),
     PrepareGrowth(Box<Preparation>),
 }
 
@@ -83,6 +85,7 @@ pub enum LogDone {
     },
     Exchanged(Box<Exchange>),
     Archived(Box<ArchiveStep>),
+    Rehearsed(Result<(), String>),
     GrowthPrepared(Box<Result<Prepared, String>>),
     /// Names were looked up: where they lead, and those that have no address.
     LookedUp {

@@ -30,7 +30,14 @@ pub fn settings(seed: u64) -> Archive {
         parent: String::new(),
     };
     let (every_ms, log_bytes) = (any([50, 150, 400]), any([0, 1 << 30, 1 << 30]));
-    Archive { location: "simulated".into(), policy, every_ms, log_bytes, cut_ms: 100 }
+    Archive {
+        location: "simulated".into(),
+        policy,
+        every_ms,
+        log_bytes,
+        cut_ms: 100,
+        ..Archive::default()
+    }
 }
 
 impl World {

@@ -218,6 +218,7 @@ impl Disk {
             StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => UnderWay::Archive(step),
+            StorageOperation::Rehearse(_) => unreachable!("no workload rehearses"),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),
             StorageOperation::PrepareGrowth(order) => UnderWay::PrepareGrowth(order),
         };

@@ -58,9 +58,9 @@ fn export_and_import_carry_libraries() {
     load(&mut from.client().unwrap(), "carried", "return 7");
     let file = directory.path().join("dump.rdb");
     for (act, server) in [("export", &from), ("import", &to)] {
-        let port = server.address().port().to_string();
+        let at = server.address().to_string();
         let (is_done, said) =
-            ctl(&[act, file.to_str().unwrap(), "-p", &port].map(OsStr::new)).unwrap();
+            ctl(&[act, file.to_str().unwrap(), "--at", &at].map(OsStr::new)).unwrap();
         assert!(is_done, "{said}");
     }
     assert_eq!(to.client().unwrap().run("FCALL carried 0").unwrap(), Value::Integer(7));

@@ -21,6 +21,7 @@ mod protocol;
 mod pubsub;
 mod reads;
 mod removed;
+mod restores;
 mod rights;
 mod scripts;
 mod sessions;

@@ -7,7 +7,14 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use tools::ctl::{export, grow, import, log, nodes, rescue, status, tls, token, verify};
+use server::config::archive::parse_duration;
+use tools::ctl::archive::location::Location;
+use tools::ctl::{
+    archive, export, grow, import, log, nodes, rescue, restore, status, tls, token, verify,
+};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]
@@ -28,7 +35,7 @@ enum Action {
         #[arg(long)]
         full: bool,
     },
-    /// Load the keys of an RDB file into a running server
+    /// Load the keys of an RDB file into a running server, or into a new directory
     Import {
         #[command(flatten)]
         options: import::Options,
@@ -42,6 +49,16 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
+    /// Bring back a moment of an archive, as a new directory or into a running server
+    Restore {
+        #[command(flatten)]
+        options: restore::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Look after an archive
+    #[command(subcommand)]
+    Archive(ArchiveAction),
     /// Say how a running server is
     Status {
         #[command(flatten)]
@@ -140,6 +157,54 @@ enum Action {
     },
 }
 
+#[derive(Subcommand)]
+enum ArchiveAction {
+    /// Show the restorable ranges, their gaps, and the marks
+    List(Location),
+    /// Show the bases and the newest cut too
+    Describe(Location),
+    /// Check every object, and restore the newest cut in memory
+    Verify(Location),
+    /// Name this moment of a running server, and wait until it is restorable
+    Mark {
+        #[command(flatten)]
+        location: Location,
+        name: String,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Have a node restore the archive and compare it with its own data
+    Rehearse(At),
+    /// Remove what is older than the window, as a running server does by itself
+    Expire {
+        #[command(flatten)]
+        location: Location,
+        /// Such as 7d [default: the server's archive-window]
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        window: Option<u64>,
+        /// Allow a shorter window than the server's
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+impl ArchiveAction {
+    fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
+        match self {
+            Self::List(location) => archive::list(&location.open()?.1, out),
+            Self::Describe(location) => archive::describe(&location.open()?.1, out),
+            Self::Verify(location) => archive::verify(&location, out),
+            Self::Mark { location, name, at } => {
+                archive::orders::mark(&location, &name, &at.server()?, out)
+            }
+            Self::Rehearse(at) => archive::orders::rehearse(&at.server()?, out),
+            Self::Expire { location, window, force } => {
+                archive::expire(&location, window, force, out)
+            }
+        }
+    }
+}
+
 /// Where a server listens that was told nothing else.
 const AT_DEFAULT: &str = "127.0.0.1:6379";
 
@@ -182,58 +247,7 @@ const SHOWN_BYTES_MAX: usize = 64;
 fn main() -> ExitCode {
     let flags = Flags::parse();
     let mut out = BufWriter::new(std::io::stdout().lock());
-    let result = match flags.action {
-        Action::Log { paths, full } => {
-            log::print(&paths, if full { usize::MAX } else { SHOWN_BYTES_MAX }, &mut out)
-        }
-        Action::Status { at, host, port } => at.server().and_then(|mut server| {
-            server.host = host.unwrap_or(server.host);
-            server.port = port.unwrap_or(server.port);
-            status::print(&server, &mut out)
-        }),
-        Action::Import { options, at } => {
-            at.server().and_then(|server| import::import(&options, &server, &mut out))
-        }
-        Action::Export { options, at } => {
-            at.server().and_then(|server| export::export(&options, &server, &mut out))
-        }
-        Action::Ready(at) => at.server().and_then(|server| status::ready(&server, &mut out)),
-        Action::Init(at) => at.server().and_then(|server| nodes::init(&server, &mut out)),
-        Action::Grow { options, at } => {
-            at.server().and_then(|server| grow::grow(&options, &server, &mut out))
-        }
-        Action::Nodes(at) => tell(at, &["NODES"], &mut out),
-        Action::AddNode => nodes::say_how_to_add(&mut out),
-        Action::RemoveNode { node, at } => {
-            tell_until(at, "REMOVE", node, |shown| nodes::is_gone(shown, node), &mut out)
-        }
-        Action::Drain { node, at } => {
-            let is_drained = |shown: &str| nodes::is_drained(shown, node);
-            tell_until(at, "DRAIN", node, is_drained, &mut out)
-        }
-        Action::Undrain { node, at } => {
-            let is_full = |shown: &str| nodes::has_duty(shown, node, "full");
-            tell_until(at, "UNDRAIN", node, is_full, &mut out)
-        }
-        Action::RaiseVersion { version, at } => {
-            at.server().and_then(|server| nodes::raise_version(&server, version, &mut out))
-        }
-        Action::ForceQuorum { directory, yes_i_accept_losing_acknowledged_writes } => {
-            nodes::force_quorum(&directory, yes_i_accept_losing_acknowledged_writes, &mut out)
-        }
-        Action::Detach { directory } => nodes::detach(&directory, &mut out),
-        Action::Moved { directory, yes_the_original_is_stopped_for_good } => {
-            nodes::adopt_moved(&directory, yes_the_original_is_stopped_for_good, &mut out)
-        }
-        Action::Token { directory, file, yes_all_nodes_run_this_program } => {
-            token::replace(&directory, file.as_deref(), yes_all_nodes_run_this_program, &mut out)
-        }
-        Action::Repair { directory, yes_i_accept_losing_acknowledged_writes } => {
-            verify::repair(&directory, yes_i_accept_losing_acknowledged_writes, &mut out)
-        }
-        Action::Rescue { directory } => rescue::rescue(&directory, &mut out),
-        Action::Verify { directory } => verify::verify(&directory, &mut out),
-    };
+    let result = run(flags.action, &mut out);
     let result = result.and_then(|sound| Ok(out.flush().map(|()| sound)?));
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -244,6 +258,55 @@ fn main() -> ExitCode {
             eprintln!("quoring-ctl: {error:#}");
             ExitCode::from(2)
         }
+    }
+}
+
+fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
+    match action {
+        Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
+        Action::Archive(action) => action.run(out),
+        Action::Log { paths, full } => {
+            log::print(&paths, if full { usize::MAX } else { SHOWN_BYTES_MAX }, out)
+        }
+        Action::Status { at, host, port } => at.server().and_then(|mut server| {
+            server.host = host.unwrap_or(server.host);
+            server.port = port.unwrap_or(server.port);
+            status::print(&server, out)
+        }),
+        Action::Import { options, at } => import::import(&options, &at.server()?, out),
+        Action::Export { options, at } => export::export(&options, &at.server()?, out),
+        Action::Ready(at) => status::ready(&at.server()?, out),
+        Action::Init(at) => nodes::init(&at.server()?, out),
+        Action::Grow { options, at } => grow::grow(&options, &at.server()?, out),
+        Action::Nodes(at) => tell(at, &["NODES"], out),
+        Action::AddNode => nodes::say_how_to_add(out),
+        Action::RemoveNode { node, at } => {
+            tell_until(at, "REMOVE", node, |shown| nodes::is_gone(shown, node), out)
+        }
+        Action::Drain { node, at } => {
+            let is_drained = |shown: &str| nodes::is_drained(shown, node);
+            tell_until(at, "DRAIN", node, is_drained, out)
+        }
+        Action::Undrain { node, at } => {
+            let is_full = |shown: &str| nodes::has_duty(shown, node, "full");
+            tell_until(at, "UNDRAIN", node, is_full, out)
+        }
+        Action::RaiseVersion { version, at } => nodes::raise_version(&at.server()?, version, out),
+        Action::ForceQuorum { directory, yes_i_accept_losing_acknowledged_writes } => {
+            nodes::force_quorum(&directory, yes_i_accept_losing_acknowledged_writes, out)
+        }
+        Action::Detach { directory } => nodes::detach(&directory, out),
+        Action::Moved { directory, yes_the_original_is_stopped_for_good } => {
+            nodes::adopt_moved(&directory, yes_the_original_is_stopped_for_good, out)
+        }
+        Action::Token { directory, file, yes_all_nodes_run_this_program } => {
+            token::replace(&directory, file.as_deref(), yes_all_nodes_run_this_program, out)
+        }
+        Action::Repair { directory, yes_i_accept_losing_acknowledged_writes } => {
+            verify::repair(&directory, yes_i_accept_losing_acknowledged_writes, out)
+        }
+        Action::Rescue { directory } => rescue::rescue(&directory, out),
+        Action::Verify { directory } => verify::verify(&directory, out),
     }
 }
 

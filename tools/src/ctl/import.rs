@@ -5,8 +5,10 @@
 //!
 //! - `source`: the file, record by record. `commands`: a key as commands.
 //! - `pipeline`: the connection. `progress`: the note from which an import resumes.
+//! - `offline`: into a new directory instead.
 
 mod commands;
+mod offline;
 mod pipeline;
 mod progress;
 mod source;
@@ -21,19 +23,24 @@ use engine::limits::DATABASE_COUNT;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
 
+use super::destination::Destination;
 use super::status::{self, Info, Server};
 use commands::Arrival;
 use pipeline::{Moved, Pipeline};
 use progress::Progress;
-use source::{Source, Unreadable};
+use source::{Entry, Source, Unreadable};
 
 /// One leads from a follower to the leader, and each hand-over adds one.
 const REDIRECTS_MAX: usize = 8;
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
+#[command(group(clap::ArgGroup::new("online").multiple(true).conflicts_with("dir")
+    .args(["check", "replace", "resume", "rate", "progress_file"])))]
 pub struct Options {
     /// An RDB file of Redis up to 8.8 or Valkey up to 9
     file: PathBuf,
+    #[command(flatten)]
+    destination: Destination,
     /// Only check the file; no server is needed
     #[arg(long)]
     check: bool,
@@ -77,6 +84,9 @@ struct Transfer {
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let name = options.file.display();
     let mut source = Source::open(&options.file).with_context(|| name.to_string())?;
+    if let Some(path) = &options.destination.dir {
+        return offline::import(options, &mut source, path, out);
+    }
     if !options.check {
         let may_have_keys = options.replace || options.resume;
         ensure!(
@@ -84,20 +94,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
             "the server has keys: give --replace or --resume"
         );
     }
-    let contents = match check(&mut source) {
-        Err(error) if error.is::<Unreadable>() => {
-            writeln!(out, "{name}: {error}. Nothing was imported.")?;
-            return Ok(false);
-        }
-        result => result.with_context(|| name.to_string())?,
-    };
-    if let Some(first) = &contents.first_unsupported {
-        writeln!(out, "{name}: {} unsupported, first {first}", contents.unsupported_count)?;
-        if !options.skip_unsupported {
-            writeln!(out, "Nothing was imported. --skip-unsupported imports the rest.")?;
-            return Ok(false);
-        }
-    }
+    let Some(contents) = options.accept(check(&mut source), out)? else { return Ok(false) };
     if options.check {
         writeln!(out, "{name} is sound: {} keys", contents.key_count)?;
         return Ok(true);
@@ -124,7 +121,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     Ok(true)
 }
 
-fn has_keys(server: &Server) -> Result<bool> {
+pub(super) fn has_keys(server: &Server) -> Result<bool> {
     Ok(status::command(server, &["INFO", "keyspace"])?.contains("keys="))
 }
 
@@ -135,23 +132,57 @@ fn check(source: &mut Source) -> Result<Contents> {
         "checking",
         |input, encoding| Ok(rdb::build(input, encoding, &limits, &hasher)?.is_some()),
         |entry| {
-            let unsupported = match &entry.record {
-                Record::Key { .. } if entry.database < DATABASE_COUNT as u64 => {
-                    contents.key_count += 1;
-                    return Ok(());
-                }
-                Record::Key { .. } => format!("a key of database {}", entry.database),
-                Record::ModuleKey(name) => {
-                    format!("the key \"{}\" of a module", name.escape_ascii())
-                }
-                Record::Functions(_) | Record::Database(_) | Record::End { .. } => return Ok(()),
-            };
-            contents.unsupported_count += 1;
-            contents.first_unsupported.get_or_insert(unsupported);
+            contents.note(entry);
             Ok(())
         },
     )?;
     Ok(contents)
+}
+
+impl Options {
+    pub(super) fn replacing(file: PathBuf) -> Options {
+        Options { file, replace: true, ..Options::default() }
+    }
+
+    /// Tells of the findings. `None` if they refuse the file.
+    fn accept(&self, findings: Result<Contents>, out: &mut impl Write) -> Result<Option<Contents>> {
+        let name = self.file.display();
+        let contents = match findings {
+            Err(error) if error.is::<Unreadable>() => {
+                writeln!(out, "{name}: {error}. Nothing was imported.")?;
+                return Ok(None);
+            }
+            result => result.with_context(|| name.to_string())?,
+        };
+        if let Some(first) = &contents.first_unsupported {
+            writeln!(out, "{name}: {} unsupported, first {first}", contents.unsupported_count)?;
+            if !self.skip_unsupported {
+                writeln!(out, "Nothing was imported. --skip-unsupported imports the rest.")?;
+                return Ok(None);
+            }
+        }
+        Ok(Some(contents))
+    }
+}
+
+impl Contents {
+    /// Returns whether the record is supported.
+    fn note(&mut self, entry: &Entry<'_>) -> bool {
+        let unsupported = match &entry.record {
+            Record::Key { .. } if entry.database < DATABASE_COUNT as u64 => {
+                self.key_count += 1;
+                return true;
+            }
+            Record::Key { .. } => format!("a key of database {}", entry.database),
+            Record::ModuleKey(name) => {
+                format!("the key \"{}\" of a module", name.escape_ascii())
+            }
+            Record::Functions(_) | Record::Database(_) | Record::End { .. } => return true,
+        };
+        self.unsupported_count += 1;
+        self.first_unsupported.get_or_insert(unsupported);
+        false
+    }
 }
 
 impl Transfer {

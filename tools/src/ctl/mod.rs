@@ -5,11 +5,14 @@
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
 //! - [`grow`]: a lone server becomes a cluster.
 //! - [`import`]: an RDB file into a running server. [`export`]: the way back.
+//! - [`archive`], [`restore`]: the past. [`destination`]: a new directory, made in [`parallel`].
 //! - [`owner`]: root writes as the user whose directory it is. [`tls`]: flags for TLS.
 //! - [`rescue`]: a login for an operator who is locked out.
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
 
+pub mod archive;
 pub mod cluster;
+pub mod destination;
 pub mod effects;
 pub mod export;
 pub mod grow;
@@ -17,7 +20,9 @@ pub mod import;
 pub mod log;
 pub mod nodes;
 pub mod owner;
+pub mod parallel;
 pub mod rescue;
+pub mod restore;
 pub mod status;
 pub mod tls;
 pub mod token;

@@ -58,8 +58,24 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     for (name, value) in lines(&info)?.into_iter().chain(of_cluster).chain(not_ready.clone()) {
         writeln!(out, "{name:<17} {value}")?;
     }
-    let is_well = not_ready.is_none() && standing.is_none_or(|standing| standing.is_well);
+    let archives_well = print_archive(&info, out)?;
+    let is_well =
+        archives_well && not_ready.is_none() && standing.is_none_or(|standing| standing.is_well);
     Ok(is_well && refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")
+}
+
+/// Returns false if the archive or its last rehearsal has failed.
+fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
+    let Ok(status) = info.text("archive_status") else { return Ok(true) };
+    let line = match status {
+        "ok" => format!("restorable up to {} s ago", info.text("archive_lag_seconds")?),
+        "failing" => format!("FAILS: {}", info.text("archive_last_error")?),
+        _ => "awaits a base".into(),
+    };
+    writeln!(out, "{:<17} {line}; {} gaps", "archive", info.text("archive_gaps")?)?;
+    let rehearsal = info.text("archive_rehearsal_status")?;
+    writeln!(out, "{:<17} {rehearsal} {}", "rehearsal", info.text("archive_rehearsal_error")?)?;
+    Ok(status != "failing" && rehearsal != "failed")
 }
 
 /// Says whether clients are served at this node, for probes of containers.

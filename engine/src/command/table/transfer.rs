@@ -32,6 +32,13 @@ commands! {
                 run: Server(Archive), place: Primary,
                 help: ["MARK <name>", "    Names this moment. It reaches the archive soon after."],
             }
+            "rehearse" "" {
+                summary: "Begins a rehearsal of a restore.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
+                run: Server(Archive), place: Node,
+                help: ["REHEARSE", "    Compares a restore with this node. INFO has the result."],
+            }
         },
     }
     "exportbegin" "" {

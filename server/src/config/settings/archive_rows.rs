@@ -47,4 +47,17 @@ pub static ARCHIVE: &[Setting] = &[
         Text(|c, v| put(&mut c.archive.log_bytes, memory(v, 0, 1 << 50))),
     )
     .changes(Always),
+    Setting::new(
+        "archive-rehearse-every",
+        "TIME|no",
+        "This node restores the archive so often, and compares it with its own data",
+        |c| c.archive.rehearse_every_ms.map_or("no".into(), duration_text),
+        Text(|c, v| {
+            put(
+                &mut c.archive.rehearse_every_ms,
+                (v != "no").then(|| parse_duration(v)).transpose(),
+            )
+        }),
+    )
+    .changes(Always),
 ];

@@ -18,9 +18,6 @@ use crate::runtime::limits::{CORES_MAX, KEEPALIVE_S_MAX};
 /// Redis takes more samples a key; they would make one eviction take longer than a turn may.
 const SAMPLES_MAX: i64 = 1024;
 
-/// Most shards: their numbers are 16 bits wide, and a slot belongs to one shard.
-const SHARDS_MAX: i64 = 4096;
-
 pub static TOPICS: &[(&str, &[Setting])] = &[
     ("The server", SERVER),
     ("Clients", CLIENTS),
@@ -73,7 +70,7 @@ static SERVER: &[Setting] = &[
         "COUNT",
         "Parts of a new directory's data, at least one a core; they stay as many",
         |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
-        Text(|c, v| put(&mut c.shards, number(v, 1, SHARDS_MAX).map(Some))),
+        Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
     )
     .usually("as many as cores"),
     Setting::new(

@@ -1,0 +1,102 @@
+//! Keys dealt out to the checkpoints of any number of shards, for a new data directory.
+
+use std::collections::BTreeMap;
+
+use super::output::Output;
+use super::record::{self, Head, Record};
+use super::{Contents, Progress};
+use crate::effect::decode::Reader;
+use crate::hash::Hasher64;
+use crate::image;
+use crate::keyspace::{Entry, Shard, Value};
+use crate::limits::CHECKPOINT_BLOCK_BYTES;
+use crate::slot::{shard_of_slot, slot_of};
+use crate::value::limits::EncodingLimits;
+use crate::value::walk::Piece;
+
+/// The caller adds each key once.
+pub struct Packer {
+    pub shards: Vec<(Contents, Output)>,
+    /// The id of the last value in pieces.
+    last_id: u64,
+    scratch: Vec<u8>,
+}
+
+impl Packer {
+    /// The blocks of packers with different numbers may go into one checkpoint.
+    pub fn new(shard_count: usize, number: u16) -> Packer {
+        let shards = (0..shard_count).map(|_| Default::default()).collect();
+        Packer { shards, last_id: u64::from(number) << 40, scratch: Vec::new() }
+    }
+
+    pub fn add_value(&mut self, head: Head<'_>, value: Value, hasher: &Hasher64) {
+        if value.memory_bytes() > CHECKPOINT_BLOCK_BYTES {
+            let mut shard = Shard::new(0, hasher.clone());
+            shard.insert_entry(
+                head.db,
+                hasher.hash(head.key),
+                Entry::new(head.key, value, head.expires_at_ms),
+            );
+            return self.add_shard(&mut shard);
+        }
+        self.scratch.clear();
+        image::write_content(value.view(), &mut self.scratch);
+        let (place, kind) = (self.count(head), image::kind_of(value.view()));
+        self.shards[place].1.put(|out| record::put_whole(out, kind, head, &self.scratch));
+    }
+
+    /// All its keys and system records.
+    pub fn add_shard(&mut self, shard: &mut Shard) {
+        let (limits, mut open, mut progress) =
+            (EncodingLimits::default(), BTreeMap::new(), Progress::More);
+        shard.effects.clear();
+        shard.begin_checkpoint();
+        while progress != Progress::Done {
+            progress = shard.walk_checkpoint(&limits, CHECKPOINT_BLOCK_BYTES);
+            while let Some(block) = shard.take_checkpoint_block() {
+                let mut reader = Reader::new(&block);
+                while !reader.is_empty() {
+                    self.add_record(
+                        record::read(&mut reader).expect("the walk wrote it"),
+                        &mut open,
+                    );
+                }
+            }
+        }
+        assert!(shard.finish_checkpoint(&limits), "a walk of a shard at rest is whole");
+    }
+
+    /// `open`: the new shard and id of each value in pieces, by its id so far.
+    fn add_record(&mut self, record: Record<'_>, open: &mut BTreeMap<u64, (usize, u64)>) {
+        let (place, id) = match record {
+            Record::Whole { head, .. } => (self.count(head), 0),
+            Record::Begin { head, id, .. } => {
+                self.last_id += 1;
+                *open.entry(id).or_insert((self.count(head), self.last_id))
+            }
+            Record::Piece { id, .. } | Record::End { id } => open[&id],
+            Record::System { .. } | Record::Revision(_) => (0, 0),
+        };
+        self.shards[place].1.put(|out| match record {
+            Record::Whole { head, kind, content } => record::put_whole(out, kind, head, content),
+            Record::Begin { head, kind, total, .. } => {
+                record::put_begin(out, head, id, kind, total)
+            }
+            Record::Piece { ordinal, elements, content, .. } => {
+                record::put_piece(out, id, &Piece { ordinal, elements, bytes: content.into() })
+            }
+            Record::End { .. } => record::put_end(out, id),
+            Record::System { section, name, value } => {
+                record::put_system(out, section, name, value)
+            }
+            Record::Revision(revision) => record::put_revision(out, revision),
+        });
+    }
+
+    /// Returns the key's shard.
+    fn count(&mut self, head: Head<'_>) -> usize {
+        let place = shard_of_slot(slot_of(head.key), self.shards.len());
+        self.shards[place].0.keys[usize::from(head.db)] += 1;
+        place
+    }
+}

@@ -1,0 +1,158 @@
+//! `quoring-ctl archive`: looks at an archive, checks it and shortens it.
+//!
+//! - [`location`]: its flags. [`fetcher`]: its objects. [`time`]: times as text.
+//! - [`orders`]: marks, bases and rehearsals, which a server makes.
+
+pub mod fetcher;
+pub mod location;
+pub mod orders;
+pub mod time;
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::sync::Arc;
+
+use anyhow::{Error, Result, bail, ensure};
+use archive::catalogue::{Base, Catalogue, End, Head, log_name};
+use archive::expiry::{Swept, sweep};
+use archive::object;
+use archive::plan::{Plan, Target};
+use archive::store::ObjectStore;
+use server::config::archive::duration_text;
+use server::storage::archive::Hold;
+
+use fetcher::Fetcher;
+use location::Location;
+use time::utc;
+
+/// The server may write the next object first.
+const EXPIRE_ATTEMPTS: usize = 10;
+
+/// Returns false if nothing is restorable, or the newest range ends in a gap.
+pub fn list(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
+    for range in &catalogue.ranges {
+        writeln!(out, "restorable  {} .. {}", utc(range.first.time_ms), utc(range.last.time_ms))?;
+        match range.end {
+            End::Open => {}
+            End::Gap => writeln!(out, "gap         writes are missing until the next base")?,
+            End::Clock => writeln!(out, "clock       the leader's clock went back")?,
+        }
+    }
+    if catalogue.ranges.is_empty() {
+        writeln!(out, "nothing is restorable until the first base is whole")?;
+    }
+    for (name, point) in &catalogue.marks {
+        writeln!(out, "mark        {}  {}", utc(point.time_ms), name.escape_debug())?;
+    }
+    Ok(catalogue.is_whole())
+}
+
+pub fn describe(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
+    writeln!(
+        out,
+        "data        {}, {} shards",
+        catalogue.cluster.escape_debug(),
+        catalogue.shards.len()
+    )?;
+    if !catalogue.parent.is_empty() {
+        writeln!(out, "parent      {}", catalogue.parent.escape_debug())?;
+    }
+    writeln!(out, "window      {}", duration_text(catalogue.window_ms))?;
+    for Base { name, bytes, from, .. } in &catalogue.bases {
+        writeln!(
+            out,
+            "base        {}  {bytes} new bytes  {}",
+            utc(from.time_ms),
+            name.escape_debug()
+        )?;
+    }
+    let first = catalogue.bases.first().map_or(0, |base| base.first_object);
+    writeln!(out, "log         objects {first} to {}", catalogue.object)?;
+    if let Some(cut) = &catalogue.last_cut {
+        let (keys, age_s) =
+            (cut.keys.iter().sum::<u64>(), (time::now_ms() - cut.point.time_ms) / 1000);
+        writeln!(out, "newest cut  {}, {age_s} s ago, {keys} keys", time::both(cut.point.time_ms))?;
+    }
+    list(catalogue, out)
+}
+
+/// Reads every object, and restores the newest cut in memory.
+pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
+    let (store, catalogue) = location.open()?;
+    let is_whole = list(&catalogue, out)?;
+    let Some(oldest) = catalogue.bases.first() else { return Ok(false) };
+    let (_hold, mut parts, mut faults) = (hold(&store, oldest), BTreeSet::new(), Vec::new());
+    for base in &catalogue.bases {
+        match base.fetch_images(&*store) {
+            Ok(images) => parts.extend(images.into_iter().flat_map(|image| image.parts)),
+            Err(fault) => faults.push(fault),
+        }
+    }
+    let names = parts.into_iter().chain((oldest.first_object..=catalogue.object).map(log_name));
+    let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
+    fetcher.read("reading", names, |objects| {
+        faults.extend(objects.into_iter().filter_map(Result::err));
+        Ok(())
+    })?;
+    let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Latest).map_err(Error::msg);
+    match plan.and_then(|plan| plan.map_or(Ok(Vec::new()), |plan| fetcher.restore(&plan))) {
+        Ok(shards) => writeln!(
+            out,
+            "the newest cut restores with {} keys",
+            shards.iter().map(|shard| shard.key_count()).sum::<u64>()
+        )?,
+        Err(error) => faults.push(format!("the newest cut does not restore: {error}")),
+    }
+    faults.iter().try_for_each(|fault| writeln!(out, "{fault}"))?;
+    writeln!(out, "{}", if faults.is_empty() { "sound" } else { "DAMAGED" })?;
+    Ok(is_whole && faults.is_empty())
+}
+
+pub fn expire(
+    location: &Location,
+    window_ms: Option<u64>,
+    force: bool,
+    out: &mut impl Write,
+) -> Result<bool> {
+    for _ in 0..EXPIRE_ATTEMPTS {
+        let (store, mut catalogue) = location.open()?;
+        let window_ms = window_ms.unwrap_or(catalogue.window_ms);
+        ensure!(
+            window_ms >= catalogue.window_ms || force,
+            "the archive's window is {}. --force gives up the rest of it for good",
+            duration_text(catalogue.window_ms)
+        );
+        let count = catalogue.expire(window_ms);
+        if count > 0 {
+            catalogue.object += 1;
+            let (name, head) = (
+                log_name(catalogue.object),
+                Head { cuts: Vec::new(), catalogue: catalogue.clone() },
+            );
+            if !object::create(&*store, &name, &object::seal(&name, &head, &[]))
+                .map_err(Error::msg)?
+            {
+                continue;
+            }
+        }
+        writeln!(out, "{count} bases have expired")?;
+        loop {
+            match sweep(&*store, &catalogue, time::now_ms()).map_err(Error::msg)? {
+                Swept::Some => continue,
+                Swept::Held => writeln!(out, "their objects stay while a restore reads them")?,
+                Swept::All => {}
+            }
+            return list(&catalogue, out).map(|_| true);
+        }
+    }
+    bail!("the server wrote each next object first; try again")
+}
+
+/// A reader without the right to write goes on without one.
+pub fn hold(store: &Arc<dyn ObjectStore>, base: &Base) -> Option<Hold> {
+    Hold::take(store, base)
+        .inspect_err(|error| {
+            eprintln!("warning: nothing keeps the base from expiring meanwhile: {error}")
+        })
+        .ok()
+}

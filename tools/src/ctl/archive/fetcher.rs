@@ -1,0 +1,92 @@
+//! The download of objects, several at a time, and the shards that they make.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Error, Result};
+use archive::object;
+use archive::plan::Plan;
+use archive::replay::Replay;
+use archive::store::ObjectStore;
+use engine::keyspace::Shard;
+use engine::settings::Settings;
+use indicatif::{ProgressBar, ProgressStyle};
+use server::storage::archive::random_hasher;
+
+use crate::ctl::parallel;
+
+/// Requests under way. Their objects take 256 MiB if they are full.
+const REQUESTS_MAX: usize = 16;
+const ATTEMPTS: u32 = 5;
+
+pub struct Fetcher {
+    pub store: Arc<dyn ObjectStore>,
+    /// Keeps what was downloaded for a further attempt.
+    pub cache: Option<Arc<dyn ObjectStore>>,
+    pub megabytes_per_second: Option<NonZeroU32>,
+}
+
+impl Fetcher {
+    pub fn restore(&self, plan: &Plan) -> Result<Vec<Box<Shard>>> {
+        let settings = Settings::default();
+        let new = |shard| Replay::new(plan, shard, &settings, random_hasher());
+        let mut replays: Vec<_> = (0..plan.images.len() as u16).map(new).collect();
+        // The shards take turns, so that each thread has work.
+        let mut parts: Vec<_> =
+            plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
+        parts.sort_unstable();
+        let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
+        self.read("restoring", names, |objects| {
+            let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let take =
+                |replay: &mut Replay<'_>| bodies.iter().try_for_each(|body| replay.take(body));
+            parallel::map(replays.iter_mut(), parallel::processors(), take).collect()
+        })?;
+        replays.into_iter().map(|replay| replay.finish().map_err(Error::msg)).collect()
+    }
+
+    /// Gives `take` the checked bodies in order, some at a time.
+    pub fn read(
+        &self,
+        activity: &'static str,
+        mut names: impl Iterator<Item = String>,
+        mut take: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
+    ) -> Result<()> {
+        let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} objects {eta}")?;
+        let bar =
+            ProgressBar::new(names.size_hint().0 as u64).with_style(style).with_message(activity);
+        let at_once = if self.megabytes_per_second.is_some() { 1 } else { REQUESTS_MAX };
+        loop {
+            let next: Vec<String> = names.by_ref().take(at_once).collect();
+            if next.is_empty() {
+                return Ok(());
+            }
+            take(parallel::map(next.iter(), next.len(), |name| self.body(name)).collect())
+                .map_err(Error::msg)?;
+            bar.inc(next.len() as u64);
+        }
+    }
+
+    fn body(&self, name: &str) -> archive::Result<Vec<u8>> {
+        let kept = self.cache.as_ref().and_then(|cache| cache.get(name, None).ok()?);
+        if let Some(Ok(body)) = kept.map(|bytes| object::body(name, &bytes)) {
+            return Ok(body);
+        }
+        let (began, mut answer) = (Instant::now(), self.store.get(name, None));
+        for attempt in 1..ATTEMPTS {
+            if answer.is_err() {
+                std::thread::sleep(Duration::from_millis(100 << attempt));
+                answer = self.store.get(name, None);
+            }
+        }
+        let bytes = answer?.ok_or_else(|| format!("the object {name} is missing"))?;
+        let body = object::body(name, &bytes)?;
+        self.cache.iter().try_for_each(|cache| cache.create(name, &bytes).map(drop))?;
+        if let Some(rate) = self.megabytes_per_second {
+            let due = Duration::from_micros(bytes.len() as u64) / rate.get();
+            std::thread::sleep(due.saturating_sub(began.elapsed()));
+        }
+        Ok(body)
+    }
+}

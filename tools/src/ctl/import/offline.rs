@@ -1,0 +1,75 @@
+//! `quoring-ctl import --dir`: an RDB file becomes the checkpoints of a new directory, in one pass.
+
+use std::cell::Cell;
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+use engine::checkpoint::packer::Packer;
+use engine::checkpoint::record::Head;
+use engine::keyspace::Shard;
+use engine::rdb::input::Input;
+use engine::rdb::{self, file::Record};
+use engine::settings::Settings;
+use engine::system::Section;
+use server::script::offline::record_of;
+use server::storage::archive::random_hasher;
+
+use super::source::Source;
+use super::{Contents, Options};
+use crate::ctl::{destination, parallel};
+
+/// Returns false if the file is refused; then no directory was made.
+pub fn import(
+    options: &Options,
+    source: &mut Source,
+    path: &Path,
+    out: &mut impl Write,
+) -> Result<bool> {
+    server::storage::new_directory::NewDirectory::check(path)
+        .map_err(|error| anyhow!("{error}"))?;
+    let mut packer =
+        Packer::new(options.destination.shards.map_or_else(parallel::processors, usize::from), 0);
+    if options.accept(pack(source, &mut packer), out)?.is_none() {
+        return Ok(false);
+    }
+    let parent = options.file.display().to_string();
+    destination::finish(destination::begin(path)?, path, vec![packer], &parent, out).map(|()| true)
+}
+
+fn pack(source: &mut Source, packer: &mut Packer) -> Result<Contents> {
+    let (settings, hashers) = (Settings::default(), [random_hasher(), random_hasher()]);
+    let (mut contents, mut names, mut libraries) = (Contents::default(), Vec::new(), Vec::new());
+    let built = Cell::new(None);
+    let build = |input: &mut Input<'_>, encoding| {
+        let value = rdb::build(input, encoding, &settings.encoding, &hashers[0])?;
+        Ok(value.map(|value| built.set(Some(value))).is_some())
+    };
+    source.read("importing", build, |entry| {
+        match (contents.note(entry), &entry.record, built.take()) {
+            (true, Record::Key { name, expires_at_ms, .. }, Some(value)) => {
+                let head = Head {
+                    db: entry.database as u16,
+                    expires_at_ms: expires_at_ms.map(|at_ms| at_ms.max(1)),
+                    key: name,
+                };
+                names.push(
+                    u128::from(hashers[0].hash(name)) << 64
+                        | u128::from(hashers[1].hash(name) ^ entry.database),
+                );
+                packer.add_value(head, value, &hashers[0]);
+            }
+            (_, Record::Functions(source), _) => libraries.push(source.to_vec()),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    names.sort_unstable();
+    ensure!(names.windows(2).all(|pair| pair[0] != pair[1]), "a key stands twice in the file");
+    let mut system = Shard::new(0, random_hasher());
+    let edits = libraries.iter().map(|source| record_of(source)).collect::<Result<_, _>>();
+    let edited = edits.and_then(|edits| system.edit_system(&settings, Section::Libraries, edits));
+    edited.map_err(|error| anyhow!("a library: {}", String::from_utf8_lossy(&error.0)))?;
+    packer.add_shard(&mut system);
+    Ok(contents)
+}
