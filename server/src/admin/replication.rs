@@ -133,7 +133,9 @@ fn info_history(context: &Context) -> String {
         "master_replid:{:032x}00000000\r\nmaster_replid2:{:040}\r\nsecond_repl_offset:-1\r\n\
          repl_backlog_active:0\r\nrepl_backlog_size:{}\r\nrepl_backlog_first_byte_offset:0\r\n\
          repl_backlog_histlen:0\r\n",
-        context.node.cluster, 0, context.config.catch_up_memory_bytes,
+        context.public_id(),
+        0,
+        context.config.catch_up_memory_bytes,
     )
 }
 

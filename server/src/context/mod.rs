@@ -13,6 +13,7 @@ use engine::settings::Settings;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
+use sha2::{Digest, Sha256};
 
 use crate::acl::failures::Failures;
 use crate::acl::log::Log;
@@ -127,6 +128,13 @@ impl Context {
     pub(crate) fn next_ticket(&mut self) -> u64 {
         self.last_ticket += 1;
         self.last_ticket
+    }
+
+    /// The id of the data for clients. The real one seeds the hash of keys and the log's checksums.
+    pub(crate) fn public_id(&self) -> u128 {
+        let digest = Sha256::digest(self.node.cluster.to_le_bytes());
+        let id = u128::from_le_bytes(std::array::from_fn(|at| digest[at]));
+        if self.node.cluster == 0 { 0 } else { id }
     }
 
     pub(crate) fn is_home(&self, shard: usize) -> bool {

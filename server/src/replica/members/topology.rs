@@ -98,7 +98,7 @@ impl Replication {
             has_majority: !self.takes_no_part()
                 && (outlook.has_majority || self.leader(context).is_some()),
             epoch: outlook.epoch,
-            cluster_id: match context.node.cluster {
+            cluster_id: match context.public_id() {
                 0 => context.config.run_id[..32].into(),
                 cluster => format!("{cluster:032x}"),
             },
