@@ -11,6 +11,7 @@ const UNITS: [(&str, u64); 5] =
 pub struct Archive {
     /// A directory or `s3://bucket/prefix`. Empty: there is no archive.
     pub location: String,
+    pub s3: S3Settings,
     pub policy: Policy,
     pub every_ms: u64,
     pub rehearse_every_ms: Option<u64>,
@@ -30,6 +31,7 @@ impl Default for Archive {
         };
         Archive {
             location: String::new(),
+            s3: S3Settings::default(),
             policy,
             every_ms: 5000,
             rehearse_every_ms: None,
@@ -42,6 +44,53 @@ impl Default for Archive {
 impl Archive {
     pub fn is_on(&self) -> bool {
         !self.location.is_empty()
+    }
+}
+
+/// The way to a store in S3. An empty text leaves the choice to AWS's variables and profile.
+#[derive(Clone, Debug)]
+pub struct S3Settings {
+    pub endpoint: String,
+    pub region: String,
+    pub path_style: PathStyle,
+    pub checksum: Checksum,
+    pub ca_file: String,
+    /// `no`, `yes` or a URL.
+    pub instance_metadata: String,
+}
+
+impl Default for S3Settings {
+    fn default() -> S3Settings {
+        S3Settings {
+            endpoint: String::new(),
+            region: String::new(),
+            path_style: PathStyle::Auto,
+            checksum: Checksum::Crc32c,
+            ca_file: String::new(),
+            instance_metadata: "no".into(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum PathStyle {
+    Auto,
+    Yes,
+    No,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Checksum {
+    Crc32c,
+    Md5,
+    None,
+}
+
+pub fn parse_instance_metadata(text: &str) -> Result<String, String> {
+    match text.to_ascii_lowercase().as_str() {
+        word @ ("yes" | "no") => Ok(word.into()),
+        url if url.starts_with("http://") || url.starts_with("https://") => Ok(text.into()),
+        _ => Err("argument must be 'yes', 'no' or a URL".into()),
     }
 }
 

@@ -62,6 +62,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     if config.archive.is_on() && config.durability == Durability::None {
         return Err("--archive reads the log, and durability none has no log".into());
     }
+    crate::storage::archive::check(&config.archive)?;
     let io = settle_io(&mut config)?;
     runtime::signals::outlive_file_size_limit()?;
     let chance = random_seeds()?;

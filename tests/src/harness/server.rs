@@ -50,13 +50,16 @@ pub fn binary() -> Result<PathBuf> {
     }
 }
 
-/// Runs `quoring-ctl`, which `cargo test --workspace` builds beside the tests; whether it says that
-/// all is well, and what it says.
-pub fn ctl(arguments: &[&OsStr]) -> Result<(bool, String)> {
+/// `quoring-ctl`, which `cargo test --workspace` builds beside the tests.
+pub fn ctl_binary() -> Result<PathBuf> {
     let test = std::env::current_exe().context("where this program is")?;
     // This test lies in target/PROFILE/deps.
-    let program = test.ancestors().nth(2).context("its folder")?.join("quoring-ctl");
-    let output = Command::new(program).args(arguments).output().context("quoring-ctl")?;
+    Ok(test.ancestors().nth(2).context("its folder")?.join("quoring-ctl"))
+}
+
+/// Runs `quoring-ctl`; whether it says that all is well, and what it says.
+pub fn ctl(arguments: &[&OsStr]) -> Result<(bool, String)> {
+    let output = Command::new(ctl_binary()?).args(arguments).output().context("quoring-ctl")?;
     Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 

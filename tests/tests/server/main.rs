@@ -23,6 +23,7 @@ mod reads;
 mod removed;
 mod restores;
 mod rights;
+mod s3;
 mod scripts;
 mod sessions;
 mod starts;

@@ -3,8 +3,8 @@
 use super::row::Change::Always;
 use super::row::Set::Text;
 use super::row::Setting;
-use super::values::{memory, put};
-use crate::config::archive::{duration_text, parse_duration};
+use super::values::{memory, put, word};
+use crate::config::archive::{duration_text, parse_duration, parse_instance_metadata};
 
 pub static ARCHIVE: &[Setting] = &[
     Setting::new(
@@ -60,4 +60,49 @@ pub static ARCHIVE: &[Setting] = &[
         }),
     )
     .changes(Always),
+    Setting::new(
+        "archive-endpoint",
+        "URL",
+        "The address of the S3 server",
+        |c| c.archive.s3.endpoint.clone(),
+        Text(|c, v| put(&mut c.archive.s3.endpoint, Ok(v.into()))),
+    )
+    .usually("AWS_ENDPOINT_URL, else AWS"),
+    Setting::new(
+        "archive-region",
+        "NAME",
+        "The region of the bucket",
+        |c| c.archive.s3.region.clone(),
+        Text(|c, v| put(&mut c.archive.s3.region, Ok(v.into()))),
+    )
+    .usually("AWS_REGION, else us-east-1"),
+    Setting::new(
+        "archive-path-style",
+        "auto|yes|no",
+        "The bucket stands in the path of a request, not in the host name",
+        |c| format!("{:?}", c.archive.s3.path_style).to_lowercase(),
+        Text(|c, v| put(&mut c.archive.s3.path_style, word(v))),
+    ),
+    Setting::new(
+        "archive-checksum",
+        "crc32c|md5|none",
+        "The checksum by which S3 checks an upload",
+        |c| format!("{:?}", c.archive.s3.checksum).to_lowercase(),
+        Text(|c, v| put(&mut c.archive.s3.checksum, word(v))),
+    ),
+    Setting::new(
+        "archive-ca-file",
+        "FILE",
+        "The CAs that the S3 server's certificate is checked with",
+        |c| c.archive.s3.ca_file.clone(),
+        Text(|c, v| put(&mut c.archive.s3.ca_file, Ok(v.into()))),
+    )
+    .usually("AWS_CA_BUNDLE, else the system's"),
+    Setting::new(
+        "archive-instance-metadata",
+        "no|yes|URL",
+        "Without other credentials for S3, ask EC2's instance metadata",
+        |c| c.archive.s3.instance_metadata.clone(),
+        Text(|c, v| put(&mut c.archive.s3.instance_metadata, parse_instance_metadata(v))),
+    ),
 ];

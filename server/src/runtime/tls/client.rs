@@ -54,8 +54,7 @@ impl Connector {
         let builder = if is_insecure {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(schemes)))
         } else {
-            let system = SYSTEM_BUNDLES.into_iter().find(|path| Path::new(path).exists());
-            let system = system.filter(|_| ca_file.is_empty() && ca_directory.is_empty());
+            let system = system_bundle().filter(|_| ca_file.is_empty() && ca_directory.is_empty());
             builder
                 .with_root_certificates(read_authorities(system.unwrap_or(ca_file), ca_directory)?)
         };
@@ -77,6 +76,10 @@ impl Connector {
         let connection = connection.map_err(|error| explain(&error, "server"))?;
         Ok(Box::new(Secured(StreamOwned::new(connection, socket))))
     }
+}
+
+pub(super) fn system_bundle() -> Option<&'static str> {
+    SYSTEM_BUNDLES.into_iter().find(|path| Path::new(path).exists())
 }
 
 struct Secured(StreamOwned<ClientConnection, TcpStream>);

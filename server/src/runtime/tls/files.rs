@@ -71,7 +71,7 @@ fn is_hash_link(path: &Path) -> bool {
 }
 
 /// At least one.
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let (text, path) = (read_pem(path)?, path.display());
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Err(_) => Err(damaged(path)),

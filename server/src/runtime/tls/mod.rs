@@ -3,7 +3,7 @@
 //! - `session`: one connection, bytes in and bytes out.
 //! - `layer`: sessions between a core's driver and its machine. `wire`: one client of it.
 //! - `acceptor`: the server's certificate and rules, shared by all cores, and their replacement.
-//! - [`client`]: blocking connections, for tools.
+//! - [`client`]: blocking connections, for tools. [`https`]: those of the archive.
 //! - `files`: PEM files. `x509`: fields of a certificate. `suites`: versions and ciphers.
 //! - `tickets`: session resumption. `error`: each refusal as one sentence.
 //!
@@ -13,6 +13,7 @@ mod acceptor;
 pub mod client;
 mod error;
 mod files;
+pub mod https;
 mod layer;
 mod session;
 mod suites;
@@ -24,3 +25,4 @@ pub use acceptor::Acceptor;
 pub use error::TlsError;
 pub use layer::Layer;
 pub use session::Session;
+pub use suites::provider;

@@ -1,0 +1,200 @@
+//! The sources of keys, and their renewal.
+//!
+//! Invariant: the first source that is set up decides. Its failure never leads to another identity.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use archive::Result;
+use jiff::Timestamp;
+
+use super::bucket::aws_endpoint;
+use super::environment::{Environment, read_text};
+use super::http::{Client, Reply, Request, Url};
+use super::signature::{Keys, encode, encode_query};
+
+/// Keys without an end are read again after so long, since their file may be rewritten.
+const REREAD_MS: i64 = 60_000;
+
+/// The pause after a renewal that has failed, while the old keys still hold.
+const PAUSE_MS: i64 = 30_000;
+
+/// The agents of ECS and of EKS. Beside loopback, only they get a token without TLS.
+const CONTAINER_AGENTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
+
+const INSTANCE_METADATA: &str = "http://169.254.169.254";
+
+const KEY_VARIABLES: [&str; 3] =
+    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+const KEY_SETTINGS: [&str; 3] = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
+const ROLE_VARIABLES: [&str; 3] =
+    ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN", "AWS_ROLE_SESSION_NAME"];
+const ROLE_SETTINGS: [&str; 3] = ["web_identity_token_file", "role_arn", "role_session_name"];
+const UNSUPPORTED: [&str; 5] =
+    ["source_profile", "credential_source", "credential_process", "sso_session", "sso_start_url"];
+
+pub struct Credentials {
+    region: String,
+    /// `no`, `yes` or a URL.
+    instance_metadata: String,
+    /// With the time of their renewal.
+    kept: Mutex<Option<(Keys, i64)>>,
+}
+
+impl Credentials {
+    pub fn new(region: &str, instance_metadata: String) -> Credentials {
+        Credentials { region: region.into(), instance_metadata, kept: Mutex::default() }
+    }
+
+    /// Renews keys after half of their time.
+    pub fn current(&self, client: &Client) -> Result<Keys> {
+        let (mut kept, now_ms) = (self.kept(), Timestamp::now().as_millisecond());
+        if let Some((keys, _)) = kept.as_ref().filter(|(_, renewal_ms)| now_ms < *renewal_ms) {
+            return Ok(keys.clone());
+        }
+        let left_ms = |keys: &Keys| keys.expires.map(|end| end.as_millisecond() - now_ms);
+        let (wait_ms, keys) = match self.fetch(client) {
+            Ok(new) => (left_ms(&new).map_or(REREAD_MS, |ms| ms / 2), new),
+            Err(error) => match kept.take().map(|(old, _)| (left_ms(&old), old)) {
+                Some((Some(ms @ 1..), old)) => (ms.min(PAUSE_MS), old),
+                _ => return Err(error),
+            },
+        };
+        *kept = Some((keys.clone(), Timestamp::now().as_millisecond() + wait_ms));
+        Ok(keys)
+    }
+
+    /// The store has refused a request, so the next one asks the source again.
+    pub fn doubt(&self) {
+        self.kept().iter_mut().for_each(|(_, renewal_ms)| *renewal_ms = i64::MIN);
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Option<(Keys, i64)>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fetch(&self, client: &Client) -> Result<Keys> {
+        let all = Environment::read()?;
+        let fixed = |(id, secret, token)| Keys { id, secret, token, expires: None };
+        if let Some(keys) = group(&all, KEY_VARIABLES)? {
+            return Ok(fixed(keys));
+        }
+        if let Some(key) = UNSUPPORTED.into_iter().find(|key| all.get(key).is_some()) {
+            return Err(format!(
+                "the profile's {key} is not supported: set the variables of \
+                 `aws configure export-credentials --format env`"
+            ));
+        }
+        if let Some(keys) = group(&all, KEY_SETTINGS)? {
+            return Ok(fixed(keys));
+        }
+        let role = group(&all, ROLE_SETTINGS)?.or(group(&all, ROLE_VARIABLES)?);
+        let (source, keys) = if let Some(role) = role {
+            ("web identity", self.of_web_identity(client, &all, role))
+        } else if let Some(url) = container_url(&all)? {
+            ("the container endpoint", of_container(client, &all, url))
+        } else if let Some(url) = instance_url(&self.instance_metadata, &all)? {
+            ("instance metadata", of_instance(client, &url))
+        } else {
+            return Err("no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or on \
+                        EC2 give --archive-instance-metadata yes"
+                .into());
+        };
+        keys.map_err(|cause| format!("no credentials from {source}: {cause}"))
+    }
+
+    fn of_web_identity(&self, client: &Client, all: &Environment, role: Group) -> Result<Keys> {
+        let (token_file, arn, session) = role;
+        let form = encode_query(vec![
+            ("Action", "AssumeRoleWithWebIdentity".into()),
+            ("Version", "2011-06-15".into()),
+            ("RoleArn", arn),
+            ("RoleSessionName", session.unwrap_or("quoring".into())),
+            ("WebIdentityToken", read_text(token_file.as_ref())?),
+        ]);
+        let usual = aws_endpoint("sts", &self.region);
+        let url =
+            Url::parse("the endpoint", all.endpoint("", "AWS_ENDPOINT_URL_STS").unwrap_or(&usual))?;
+        let request = Request { body: form.as_bytes(), ..Request::new("POST", url) };
+        let reply =
+            client.ask(&request.with("content-type", "application/x-www-form-urlencoded"))?;
+        let xml = reply.xml();
+        of_fields("SessionToken", |name| xml.as_ref()?.texts(name).next())
+    }
+}
+
+/// A value, one that it needs, and one that it may have.
+type Group = (String, String, Option<String>);
+
+fn group(all: &Environment, names: [&str; 3]) -> Result<Option<Group>> {
+    match names.map(|name| all.get(name).map(String::from)) {
+        [None, ..] => Ok(None),
+        [Some(first), Some(second), third] => Ok(Some((first, second, third))),
+        _ => Err(format!("{} is set without {}", names[0], names[1])),
+    }
+}
+
+fn container_url(all: &Environment) -> Result<Option<Url>> {
+    const FULL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+    let relative = all.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
+    let of_ecs = relative.map(|path| format!("http://{}{path}", CONTAINER_AGENTS[0]));
+    let Some(text) = of_ecs.as_deref().or(all.get(FULL)) else { return Ok(None) };
+    let url = Url::parse(FULL, text)?;
+    let is_agent = url.address.is_some_and(|it| CONTAINER_AGENTS.contains(&&*it.to_string()));
+    match url.is_secure || url.is_loopback() || is_agent {
+        true => Ok(Some(url)),
+        false => Err(format!("{FULL} needs https, except on loopback and at the agents of AWS")),
+    }
+}
+
+fn of_container(client: &Client, all: &Environment, url: Url) -> Result<Keys> {
+    let token = match all.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
+        Some(file) => Some(read_text(file.as_ref())?),
+        None => all.get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(String::from),
+    };
+    let mut request = Request::local("GET", url);
+    request.headers.extend(token.map(|token| ("authorization", token)));
+    of_json(&client.ask(&request)?)
+}
+
+fn instance_url(setting: &str, all: &Environment) -> Result<Option<Url>> {
+    let is_disabled =
+        all.get("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    let url = match setting {
+        "no" => return Ok(None),
+        _ if is_disabled => {
+            return Err("AWS_EC2_METADATA_DISABLED forbids instance metadata".into());
+        }
+        "yes" => all.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or(INSTANCE_METADATA),
+        url => url,
+    };
+    Url::parse("the address of instance metadata", url).map(Some)
+}
+
+/// IMDSv2: a session's token, the role's name, then its keys.
+fn of_instance(client: &Client, url: &Url) -> Result<Keys> {
+    let text = |reply: Reply| String::from_utf8_lossy(&reply.body).trim().to_owned();
+    let request = Request::local("PUT", url.join("latest/api/token"));
+    let token = text(client.ask(&request.with("x-aws-ec2-metadata-token-ttl-seconds", "300"))?);
+    let get = |role: &str| {
+        let url = url.join("latest/meta-data/iam/security-credentials").join(role);
+        client.ask(&Request::local("GET", url).with("x-aws-ec2-metadata-token", &token))
+    };
+    let role = text(get("").map_err(|cause| format!("the instance's role: {cause}"))?);
+    of_json(&get(&encode(&role, b"+=,@"))?)
+}
+
+fn of_json(reply: &Reply) -> Result<Keys> {
+    let json: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+    of_fields("Token", |name| json[name].as_str().map(String::from))
+}
+
+fn of_fields(token: &str, field: impl Fn(&str) -> Option<String>) -> Result<Keys> {
+    let field = |name| field(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+    let need = |name| field(name).ok_or_else(|| format!("the reply lacks {name}"));
+    Ok(Keys {
+        id: need("AccessKeyId")?,
+        secret: need("SecretAccessKey")?,
+        token: field(token),
+        expires: field("Expiration").and_then(|time| time.parse().ok()),
+    })
+}

@@ -1,0 +1,112 @@
+//! The variables `AWS_*`, and the chosen profile of `~/.aws/config` and `~/.aws/credentials`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use archive::Result;
+
+/// Far above any file of profiles or token.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Variables by their names in upper case, the profile's settings by theirs in lower case.
+#[derive(Default)]
+pub struct Environment(pub BTreeMap<String, String>);
+
+impl Environment {
+    pub fn read() -> Result<Environment> {
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            let name = name.into_string().ok().filter(|name| name.starts_with("AWS_"))?;
+            Some((name, value.to_str()?.trim().to_owned()))
+        });
+        let (mut all, mut is_found) = (Environment(variables.collect()), false);
+        let profile = all.get("AWS_PROFILE").unwrap_or("default").to_owned();
+        let home = std::env::home_dir().unwrap_or_else(|| "/".into());
+        for (variable, usual) in [
+            ("AWS_CONFIG_FILE", "~/.aws/config"),
+            ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
+        ] {
+            let path = all.get(variable).unwrap_or(usual);
+            let path = path.strip_prefix("~/").map_or(path.into(), |rest| home.join(rest));
+            if path.is_file() {
+                is_found |= all.add_profile(&read_text(&path)?, &profile);
+            }
+        }
+        match is_found || profile == "default" {
+            true => Ok(all),
+            false => Err(format!("AWS_PROFILE is {profile:?}, and no file of profiles has that")),
+        }
+    }
+
+    /// An empty value counts as none.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// The own setting, else the first variable, else the profile's setting.
+    pub fn choose<'a>(&'a self, own: &'a str, variables: &[&str], key: &str) -> Option<&'a str> {
+        let usual = variables.iter().find_map(|name| self.get(name)).or(self.get(key));
+        if own.is_empty() { usual } else { Some(own) }
+    }
+
+    pub fn endpoint<'a>(&'a self, own: &'a str, of_service: &str) -> Option<&'a str> {
+        self.choose(own, &[of_service, "AWS_ENDPOINT_URL"], "endpoint_url")
+    }
+
+    /// False if the text lacks that profile.
+    pub fn add_profile(&mut self, text: &str, profile: &str) -> bool {
+        let (mut is_found, mut is_within) = (false, false);
+        // Lines that are indented below `s3 =` are that service's settings.
+        let mut parent_indent = None;
+        for line in text.split(['\r', '\n']) {
+            let indent = line.len() - line.trim_start().len();
+            let line = without_comment(line).trim();
+            if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+                let name = name.trim().strip_prefix("profile ").unwrap_or(name);
+                (is_within, parent_indent) = (unquote(name) == profile, None);
+                is_found |= is_within;
+            } else if let Some((key, value)) = line.split_once(['=', ':'])
+                && is_within
+                && parent_indent.is_none_or(|parent| indent <= parent)
+            {
+                parent_indent = value.is_empty().then_some(indent);
+                self.0.insert(key.trim().to_lowercase(), unquote(value).into());
+            }
+        }
+        is_found
+    }
+}
+
+/// A file in UTF-8, or in the UTF-16 that PowerShell writes.
+pub fn read_text(path: &Path) -> Result<String> {
+    let failure = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
+    let file = path.metadata().map_err(|error| failure(&error))?;
+    if !file.is_file() || file.len() > FILE_BYTES_MAX {
+        return Err(failure(&format!("it is no regular file of at most {FILE_BYTES_MAX} bytes")));
+    }
+    let bytes = std::fs::read(path).map_err(|error| failure(&error))?;
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(&bytes).into(),
+    };
+    Ok(text.replace('\u{feff}', "").trim().into())
+}
+
+/// A secret may begin with or contain a comment's sign.
+fn without_comment(line: &str) -> &str {
+    let mut starts = line.match_indices(['#', ';']).map(|(at, _)| &line[..at]);
+    let is_first_of_value =
+        |before: &str| before.split_once('=').is_some_and(|(_, value)| value.trim().is_empty());
+    let ends = |before: &&str| {
+        before.is_empty() || before.ends_with([' ', '\t']) && !is_first_of_value(before)
+    };
+    starts.find(ends).unwrap_or(line)
+}
+
+fn unquote(text: &str) -> &str {
+    let inner = |quote| text.trim().strip_prefix(quote)?.strip_suffix(quote);
+    inner('"').or(inner('\'')).unwrap_or(text.trim())
+}

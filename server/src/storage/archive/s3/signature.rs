@@ -1,0 +1,69 @@
+//! AWS Signature Version 4 in the header `Authorization`, as S3's API reference describes it.
+
+use hmac::{Hmac, KeyInit, Mac};
+use jiff::Timestamp;
+use sha2::{Digest, Sha256};
+
+use super::http::Request;
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+
+/// Without `Debug`, so that no log can have it.
+#[derive(Clone)]
+pub struct Keys {
+    pub id: String,
+    pub secret: String,
+    pub token: Option<String>,
+    pub expires: Option<Timestamp>,
+}
+
+/// Path and query must be in their canonical form. A body within TLS is not hashed.
+pub fn sign<'a>(request: &Request<'a>, keys: &Keys, region: &str, now: Timestamp) -> Request<'a> {
+    let Request { method, url, body, .. } = request;
+    let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
+    let payload = match url.is_secure && !body.is_empty() {
+        true => "UNSIGNED-PAYLOAD".into(),
+        false => hex(&Sha256::digest(body)),
+    };
+    let mut signed = request.clone().with("host", &url.host).with("x-amz-date", &time);
+    signed.headers.insert("x-amz-content-sha256", payload.clone());
+    signed.headers.extend(keys.token.clone().map(|token| ("x-amz-security-token", token)));
+
+    let names = signed.headers.keys().copied().collect::<Vec<_>>().join(";");
+    let lines: String =
+        signed.headers.iter().flat_map(|(name, value)| [*name, ":", value, "\n"]).collect();
+    let canonical = [*method, &url.path, &url.query, &lines, &names, &payload].join("\n");
+    let scope = format!("{}/{region}/s3/aws4_request", &time[..8]);
+    let text = [ALGORITHM, &time, &scope, &hex(&Sha256::digest(canonical))].join("\n");
+    let key = scope.split('/').fold(format!("AWS4{}", keys.secret).into_bytes(), hmac);
+    let (id, signature) = (&keys.id, hex(&hmac(key, &text)));
+    let proof = format!("Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
+    signed.with("authorization", &format!("{ALGORITHM} {proof}"))
+}
+
+/// Percent-encodes all except the unreserved characters of RFC 3986 and `kept`.
+pub fn encode(text: &str, kept: &[u8]) -> String {
+    let one = |byte: u8| match byte.is_ascii_alphanumeric()
+        || b"-._~".contains(&byte)
+        || kept.contains(&byte)
+    {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(one).collect()
+}
+
+pub fn encode_query(mut pairs: Vec<(&str, String)>) -> String {
+    pairs.sort();
+    let pairs = pairs.iter().map(|(name, value)| format!("{name}={}", encode(value, b"")));
+    pairs.collect::<Vec<_>>().join("&")
+}
+
+fn hmac(key: Vec<u8>, text: &str) -> Vec<u8> {
+    let mac = Hmac::<Sha256>::new_from_slice(&key).expect("a key may have any length");
+    mac.chain_update(text).finalize().into_bytes().to_vec()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,142 @@
+//! The archive in S3. Each process gets an environment in which every address is the mock's.
+
+mod mock;
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use mock::{LOST, Mock, SECRET, State};
+use tempfile::TempDir;
+use tests::harness::Server;
+use tests::harness::certificates::Authority;
+use tests::harness::server::{binary, ctl_binary};
+
+const ARCHIVE: &str = "s3://bucket/a&b+c";
+const KEYS: &str = "AWS_ACCESS_KEY_ID=fixed AWS_SECRET_ACCESS_KEY=hidden";
+const ROLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn:role";
+
+struct Site {
+    mock: Mock,
+    home: TempDir,
+}
+
+impl Site {
+    fn new(tls: Option<&Authority>) -> Site {
+        Site { mock: Mock::start(tls), home: tempfile::tempdir().unwrap() }
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.home.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+
+    fn command(&self, program: PathBuf, variables: &str) -> Command {
+        let mut command = Command::new(program.canonicalize().unwrap());
+        command.env_clear().current_dir(&self.home).env("HOME", self.home.path());
+        command.env("AWS_ENDPOINT_URL", &self.mock.url);
+        command.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", &self.mock.url);
+        command.envs(variables.split(' ').filter_map(|pair| pair.split_once('=')));
+        command
+    }
+
+    fn start(&self, variables: &str) -> Server {
+        let flags =
+            ["--cores", "1", "--shards", "2", "--archive-every", "100ms", "--archive", ARCHIVE];
+        let command = self.command(binary().unwrap(), variables);
+        let server = Server::start_by(command, &self.home.path().join("data"), &flags).unwrap();
+        server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+        server
+    }
+
+    /// Runs `quoring-ctl`. `@` stands for the archive.
+    fn check(&self, variables: &str, words: &str, expected: Result<(), &str>) {
+        let mut command = self.command(ctl_binary().unwrap(), variables);
+        let output = command.args(words.replace('@', ARCHIVE).split(' ')).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.success(), expected.is_ok(), "{words}: {said}");
+        assert!(said.contains(expected.err().unwrap_or("")) && !said.contains(SECRET), "{said}");
+    }
+
+    fn write_until(&self, server: &Server, is_reached: impl Fn(&State) -> bool) {
+        let (mut client, began) = (server.client().unwrap(), Instant::now());
+        while !is_reached(&self.mock.state()) {
+            assert!(began.elapsed() < Duration::from_secs(60));
+            client.run("INCR n").unwrap();
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+#[test]
+fn archive_over_tls_outlasts_faults_expires_and_restores() {
+    let ca = Authority::create().unwrap();
+    let (site, keys) =
+        (Site::new(Some(&ca)), format!("{KEYS} AWS_CA_BUNDLE={}", ca.path("ca.crt")));
+    site.mock.state().objects.insert("a&b+c/log/".into(), Vec::new());
+    let server = site.start(&keys);
+    let mut client = server.client().unwrap();
+    let first: Vec<String> = site.mock.state().objects.keys().cloned().collect();
+    let faults = [("PUT", 409, "ConditionalRequestConflict"), ("PUT", LOST, ""), ("GET", 503, "")];
+    site.mock.state().faults.extend(faults);
+    let value: String = (0..20_000u64).map(|n| n.pow(4).to_string()).collect();
+    client.run(&format!("SET k {value}")).unwrap();
+    site.write_until(&server, |state| state.faults.is_empty());
+    client.run("CONFIG SET archive-window 100ms").unwrap();
+    client.run("ARCHIVE BASE").unwrap();
+    // The folder and the probe stay.
+    let left = |state: &State| first.iter().filter(|key| state.objects.contains_key(*key)).count();
+    site.write_until(&server, |state| left(state) == 2);
+
+    site.check(KEYS, "archive list @", Err("unknown CA"));
+    site.check(&keys, "archive verify @", Ok(()));
+    site.check(&keys, "restore @ --latest --dir new", Ok(()));
+    let restored = Server::start(&site.home.path().join("new"), &[]).unwrap();
+    assert_eq!(restored.client().unwrap().run("GET k").unwrap().flat(), value);
+}
+
+#[test]
+fn credentials_come_from_each_source_and_are_renewed() {
+    let (site, list) = (Site::new(None), "archive list @");
+    site.write("token", "first");
+    let server = site.start(ROLE);
+    site.write("token", "hidden\n");
+    site.write_until(&server, |state| state.issued.last().unwrap() == "sts hidden");
+    server.kill().unwrap();
+
+    site.check("", list, Err("no credentials"));
+    let with_metadata = format!("{list} --archive-instance-metadata {}", site.mock.url);
+    site.check("AWS_EC2_METADATA_DISABLED=true", &with_metadata, Err("forbids"));
+    site.mock.state().faults.push_back(("POST", 400, "InvalidIdentityToken"));
+    site.check(ROLE, &with_metadata, Err("web identity: InvalidIdentityToken"));
+    assert!(site.mock.state().issued.iter().all(|it| it.starts_with("sts")));
+    site.check("", &with_metadata, Ok(()));
+    assert_eq!(site.mock.state().issued.last().unwrap(), "instance hidden");
+
+    let container = format!("AWS_CONTAINER_CREDENTIALS_FULL_URI={}/container", site.mock.url);
+    site.check(&format!("{container} AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token"), list, Ok(()));
+    assert_eq!(site.mock.state().issued.last().unwrap(), "container hidden");
+
+    site.write(".aws/credentials", "[p]\naws_access_key_id=fixed\naws_secret_access_key=hidden");
+    site.check("AWS_PROFILE=p", list, Ok(()));
+    site.check("AWS_PROFILE=q", list, Err("no file of profiles"));
+}
+
+#[test]
+fn refusals_name_their_cause() {
+    let (site, list) = (Site::new(None), "archive list @");
+    site.check(KEYS, "archive list s3://other", Err("NoSuchBucket (HTTP 404): create the bucket"));
+    site.check(&KEYS.replace("fixed", "other"), list, Err("InvalidAccessKeyId"));
+    site.check("AWS_ACCESS_KEY_ID=fixed", list, Err("without AWS_SECRET_ACCESS_KEY"));
+    site.mock.state().faults.extend([("GET", 200, "")]);
+    site.check(KEYS, list, Err("an unexpected reply"));
+    site.mock.state().faults.extend([("GET", 503, "SlowDown"); 5]);
+    site.check(KEYS, list, Err("SlowDown"));
+    site.check(KEYS, list, Err("there is no archive"));
+    for location in ["gs://bucket", "s3:/bucket", "s3://", &site.mock.url] {
+        let command = site.command(binary().unwrap(), KEYS);
+        let said = Server::refuses_by(command, site.home.path(), &["--archive", location]);
+        assert!(said.unwrap().contains("s3://BUCKET/PREFIX"));
+    }
+}
