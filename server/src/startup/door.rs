@@ -74,3 +74,33 @@ pub fn check_users(config: &Config, records: &Records) -> Result<(), String> {
     }
     if users.is_open() { config.check_protection() } else { Ok(()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use engine::hash::Hasher64;
+    use engine::keyspace::Shard;
+    use engine::system::Section;
+
+    use super::*;
+    use crate::acl::record::Record;
+
+    #[test]
+    fn loading_server_gives_no_verdict_that_stored_users_could_overrule() {
+        let door = |has_data| Door { users: Users::new(&[], Some(b"p"), None), has_data };
+        assert_eq!(door(false).log_in(None, b"q"), Err(WRONG_PASSWORD));
+        assert_eq!(door(true).log_in(None, b"q"), Err(NOT_LOADED));
+        let user = door(true).log_in(None, b"p").ok();
+        let stop = |peer: [u8; 4]| door(true).refusal(user.as_deref(), peer.into(), &[b"SHUTDOWN"]);
+        assert_eq!([[127, 0, 0, 1], [192, 0, 2, 1]].map(stop), [None, Some(NOT_LOADED.into())]);
+    }
+
+    #[test]
+    fn stored_default_user_satisfies_protected_mode() {
+        let config = Config { bind: vec![[0; 4].into()], ..Config::default() };
+        let mut shard = Shard::new(0, Hasher64::new([1; 4]));
+        assert!(check_users(&config, shard.system.records()).is_err());
+        let off = Record::of(User::new(DEFAULT, Default::default())).edit(DEFAULT);
+        shard.edit_system(&config.engine_settings(), Section::Users, vec![off]).unwrap();
+        assert_eq!(check_users(&config, shard.system.records()), Ok(()));
+    }
+}

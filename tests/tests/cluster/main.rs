@@ -8,6 +8,7 @@ mod exports;
 mod failover;
 mod growth;
 mod handover;
+mod logins;
 mod members;
 mod moves;
 mod network;
