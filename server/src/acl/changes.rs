@@ -63,8 +63,12 @@ impl Present<'_> {
             .collect())
     }
 
-    /// These users take the place of all.
+    /// These users take the place of all. An empty file is more likely a failed copy than the wish
+    /// to open the cluster.
     pub fn load(&self, users: Vec<User>) -> Result<Changes, CommandError> {
+        if users.is_empty() {
+            return Err(CommandError::new("ERR The ACL file has no user. Nothing was changed"));
+        }
         let mut users: BTreeMap<_, _> = users.into_iter().map(|it| (it.name.clone(), it)).collect();
         users.entry(DEFAULT.into()).or_insert_with(|| User::unlimited(DEFAULT, Passwords::Any));
         let names = self

@@ -15,7 +15,12 @@ pub fn parse(source: &str, text: &str, reading: Reading) -> Result<Vec<User>, St
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let user = parse_line(line, reading).map_err(|why| format!("{source}:{number}: {why}"))?;
+        let user = parse_line(line, reading).map_err(|why| {
+            match line.chars().find(|it| it.is_whitespace() && !it.is_ascii()) {
+                Some(space) => format!("{source}:{number}: {why}; {space:?} separates no words"),
+                None => format!("{source}:{number}: {why}"),
+            }
+        })?;
         if let Some(first) = users.insert(user.name.clone(), user) {
             let name = first.name.escape_ascii();
             return Err(format!("{source}:{number}: Duplicate user '{name}' found"));

@@ -5,8 +5,16 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 
 /// Settings whose values are secrets.
-const SECRET_SETTINGS: &[&str] =
-    &["requirepass", "masterauth", "masteruser", "tls-key-file-pass", "tls-client-key-file-pass"];
+const SECRET_SETTINGS: &[&str] = &[
+    "requirepass",
+    "masterauth",
+    "masteruser",
+    "primaryauth",
+    "primaryuser",
+    "cluster-token",
+    "tls-key-file-pass",
+    "tls-client-key-file-pass",
+];
 
 /// Whether the word at `at` is a secret.
 pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {

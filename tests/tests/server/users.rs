@@ -104,7 +104,8 @@ fn aclfile_fills_in_once_and_is_loaded_and_saved() {
     during_one_start(&data, &flags, &script);
     let first = format!("user a on sanitize-payload #{HASH} resetchannels -@all\n");
     assert!(std::fs::read_to_string(&file).unwrap().starts_with(&first));
-    during_one_start(&data, &[], "ACL USERS => a b d default");
+    write("");
+    during_one_start(&data, &flags, "ACL LOAD; ACL USERS => a b d default");
     write("user a\nuser b on hunter2\n");
     let said = Server::refuses(&data, &flags).unwrap();
     assert!(said.contains("users.acl:2: Syntax error") && !said.contains("hunter2"), "{said}");
@@ -189,7 +190,8 @@ fn passwords_are_shown_nowhere() {
         converse(
             &mut client,
             "ACL SETUSER u on >hunter2 +@all; AUTH u hunter2; HELLO 2 AUTH u hunter22; \
-             ACL DRYRUN u AUTH hunter2; CONFIG SET requirepass hunter2; AUTH hunter22; ECHO end",
+             ACL DRYRUN u AUTH hunter2; CONFIG SET requirepass hunter2; AUTH hunter22; \
+             CONFIG SET cluster-token hunter2 primaryauth hunter2; ECHO end",
         );
         let lines = (0..99).map(|_| monitor.read().unwrap().flat());
         let mut shown: String = lines.take_while(|line| !line.contains("end")).collect();
