@@ -19,6 +19,12 @@ pub trait ObjectStore: Send + Sync {
     /// An absent object is no error.
     fn delete(&self, name: &str) -> Result<()>;
 
+    /// So many bytes from an offset on, and fewer at the object's end.
+    fn get_range(&self, name: &str, offset: u64, len: u64) -> Result<Option<Vec<u8>>> {
+        let first = self.get(name, Some(offset.saturating_add(len)))?;
+        Ok(first.map(|bytes| bytes.into_iter().skip(offset as usize).take(len as usize).collect()))
+    }
+
     fn require(&self, name: &str) -> Result<Vec<u8>> {
         self.get(name, None)?.ok_or_else(|| format!("the object {name} is missing"))
     }

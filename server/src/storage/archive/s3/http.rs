@@ -244,7 +244,7 @@ fn explain(error: Error, Url { host, .. }: &Url) -> Failure {
         return Failure::Lasting(format!("{host} {cause}"));
     }
     Failure::Transient(match error {
-        Error::Http(_) => return Failure::Lasting("a key or token has a control character".into()),
+        Error::Http(_) => return Failure::Lasting("a key or token is not printable ASCII".into()),
         Error::Timeout(_) => format!("{host} does not answer in time"),
         Error::Protocol(_) => format!("{host} does not answer in HTTP"),
         Error::Io(error)

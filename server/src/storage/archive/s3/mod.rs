@@ -105,13 +105,23 @@ impl ObjectStore for S3 {
     }
 
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        self.get_range(name, 0, first_bytes.unwrap_or(u64::MAX))
+    }
+
+    fn get_range(&self, name: &str, offset: u64, len: u64) -> Result<Option<Vec<u8>>> {
         let mut request = self.bucket.object("GET", name);
-        let range = |bytes: u64| ("range", format!("bytes=0-{}", bytes.saturating_sub(1)));
-        request.headers.extend(first_bytes.map(range));
-        self.send(("read", name), &request, |reply| match reply.status {
-            200 | 206 => Some(Some(std::mem::take(&mut reply.body))),
-            // An empty object has no range.
-            416 => Some(Some(Vec::new())),
+        let last = offset.checked_add(len.max(1) - 1).and_then(|last| i64::try_from(last).ok());
+        if offset > 0 || last.is_some() {
+            let last = last.map(|last| last.to_string()).unwrap_or_default();
+            request = request.with("range", &format!("bytes={offset}-{last}"));
+        }
+        self.send(("read", name), &request, |reply| match (reply.status, offset) {
+            (200, 0) | (206, _) => {
+                reply.body.truncate(len as usize);
+                Some(Some(std::mem::take(&mut reply.body)))
+            }
+            // The object ends before the range.
+            (416, _) => Some(Some(Vec::new())),
             _ => (reply.code() == "NoSuchKey").then_some(None),
         })
     }
