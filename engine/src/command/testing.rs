@@ -38,7 +38,8 @@ pub struct Fixture {
     pub db: u16,
     now_ms: i64,
     rng: Rng,
-    logged_bytes: usize,
+    /// Shard and payload of the last entries.
+    entries: Vec<(usize, Vec<u8>)>,
 }
 
 impl Fixture {
@@ -58,7 +59,7 @@ impl Fixture {
             db: 0,
             now_ms: START_MS,
             rng: Rng::new(1),
-            logged_bytes: 0,
+            entries: Vec::new(),
         }
     }
 
@@ -80,9 +81,13 @@ impl Fixture {
 
     /// Runs a command and returns the length of its effects.
     pub fn logged_bytes(&mut self, line: &str) -> usize {
-        self.logged_bytes = 0;
+        self.entries_of(line).iter().map(|(_, payload)| payload.len()).sum()
+    }
+
+    /// Runs a command and returns shard and payload of its entries.
+    pub fn entries_of(&mut self, line: &str) -> Vec<(usize, Vec<u8>)> {
         self.run(line);
-        self.logged_bytes
+        std::mem::take(&mut self.entries)
     }
 
     /// Runs a command and returns its reply as bytes.
@@ -173,24 +178,23 @@ impl Fixture {
 
     /// Whether there were any.
     fn check_effects(&mut self) -> Result<bool, String> {
-        let mut changed = false;
+        self.entries.clear();
         for place in 0..self.shards.count() {
             let shard = self.shards.get_mut(place).expect("the fixture holds all shards");
             shard.check_memory();
             let payload = shard.effects.payload().to_vec();
             shard.close_entry();
             if !payload.is_empty() {
-                changed = true;
-                self.logged_bytes += payload.len();
                 apply(&mut self.followers, place, &self.settings, &payload)
                     .map_err(|error| format!("its effects cannot be applied: {error}"))?;
+                self.entries.push((place, payload));
             }
         }
         let (contents, followed) = (contents(&self.shards), contents(&self.followers));
         if contents != followed {
             return Err(format!("made {contents:?}\nits effects {followed:?}"));
         }
-        Ok(changed)
+        Ok(!self.entries.is_empty())
     }
 }
 

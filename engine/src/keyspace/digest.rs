@@ -1,50 +1,47 @@
 //! A digest of data: equal for equal data, whatever the encodings and the order in which they were
-//! filled, and the same in every process. For DEBUG and for tests; nothing is stored by it.
+//! filled, and the same on every machine. `effect/FORMAT.md` defines it. Nothing is stored by it.
 
 use std::fmt;
 use std::ops::BitXorAssign;
 
-use crate::hash::Hasher64;
-use crate::value::stream::pack;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::value::stream::{Edit, Sequence, Stream, pack};
 
 use super::entry::ValueRef;
 use super::shard::Shard;
 
-/// 160 bits, as Redis prints them. Those of a database are its keys' combined by XOR.
+/// That of a database is its keys' combined by XOR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Digest([u64; 3]);
+pub struct Digest(u128);
 
 impl BitXorAssign for Digest {
     fn bitxor_assign(&mut self, other: Digest) {
-        self.0.iter_mut().zip(other.0).for_each(|(word, more)| *word ^= more);
+        self.0 ^= other.0;
     }
 }
 
+/// Forty digits, as Redis has.
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c] = self.0;
-        write!(f, "{a:016x}{b:016x}{:08x}", c as u32)
+        write!(f, "{:032x}00000000", self.0)
     }
 }
 
 impl Digest {
     /// Of parts that must follow each other like this.
     fn of(parts: &[&[u8]]) -> Digest {
-        let mut bytes = Vec::new();
+        let mut bytes = SmallVec::<[u8; 256]>::new();
         for part in parts {
             bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
             bytes.extend_from_slice(part);
         }
-        let hash = |key| Hasher64::new([key, 2, 3, 4]).hash(&bytes);
-        Digest([hash(1), hash(2), hash(3)])
+        Digest(xxh3_128(&bytes))
     }
 
-    fn bytes(self) -> [u8; 24] {
-        let mut bytes = [0; 24];
-        for (place, word) in bytes.chunks_exact_mut(8).zip(self.0) {
-            place.copy_from_slice(&word.to_le_bytes());
-        }
-        bytes
+    fn bytes(self) -> [u8; 16] {
+        self.0.to_le_bytes()
     }
 }
 
@@ -71,11 +68,40 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
             sum = digest_of_value(ValueRef::Hash(hash.fields()));
             sum ^= digest_of_value(ValueRef::ZSet(hash.deadlines()));
         }
-        ValueRef::Stream(stream) => stream.for_each_edit(|edit| {
-            sum = Digest::of(&[b"stream", &sum.bytes(), &pack([edit])]);
-        }),
+        ValueRef::Stream(stream) => sum = digest_of_stream(stream),
     }
     sum
+}
+
+/// It does not depend on how an image divides deliveries among its edits.
+fn digest_of_stream(stream: &Stream) -> Digest {
+    let of = |edit: Edit<'_>| Digest::of(&[b"stream", &pack([edit])]);
+    let (mut sum, mut last) = (Digest::default(), None);
+    stream.for_each_edit(|edit| {
+        if let Edit::SetConsumer { deliveries, .. } | Edit::Release { deliveries, .. } = edit {
+            deliveries.iter().for_each(|one| sum ^= of(with_deliveries(edit, &pack([one]))));
+        }
+        let bare = of(with_deliveries(edit, &[]));
+        let counts = match edit {
+            Edit::Release { .. } => false,
+            // An image repeats these.
+            Edit::SetConsumer { .. } | Edit::SetIdempotence { .. } => {
+                last.replace(bare) != Some(bare)
+            }
+            _ => true,
+        };
+        if counts {
+            sum ^= bare;
+        }
+    });
+    sum
+}
+
+fn with_deliveries<'a>(mut edit: Edit<'a>, packed: &'a [u8]) -> Edit<'a> {
+    if let Edit::SetConsumer { deliveries, .. } | Edit::Release { deliveries, .. } = &mut edit {
+        *deliveries = Sequence::new(packed);
+    }
+    edit
 }
 
 /// Of all keys of a database in a shard, with their times.

@@ -1,0 +1,93 @@
+"""Compares reader.py with a server: from the log alone, from checkpoints, and from increments."""
+
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import reader
+import redis
+
+# Values that a checkpoint has in pieces.
+LARGE = """
+for n = 1, 1500 do
+  local text = redis.sha1hex(n) .. redis.sha1hex(-n)
+  redis.call('APPEND', 'long:text', text)
+  redis.call('LPUSH', 'long:list', text)
+  redis.call('SADD', 'long:set', text)
+  redis.call('HSET', 'long:hash', text, n)
+  redis.call('HSETEX', 'long:fields', 'EX', 9000 + n, 'FIELDS', 1, text, n)
+  redis.call('ZADD', 'long:sorted', n / 7, text)
+  redis.call('XADD', 'long:stream', n, 'f', text)
+end
+redis.call('EXPIRE', 'long:list', 9000)
+redis.call('XGROUP', 'CREATE', 'long:stream', 'g', 0)
+redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'long:stream', '>')
+"""
+LIBRARY = "#!lua name=a\nredis.register_function('f', function() end)"
+
+
+def wait(is_reached: Callable[[], object]) -> None:
+    for _ in range(1200):
+        with suppress(redis.ConnectionError, KeyError):
+            if is_reached():
+                return
+        time.sleep(0.05)
+    sys.exit("the server took more than a minute")
+
+
+def check(client: redis.Redis, archive: Path) -> None:
+    def run(*lines: str) -> None:
+        for line in lines:
+            client.execute_command(*line.split())
+
+    def compare(mark: str) -> None:
+        run(f"ARCHIVE MARK {mark}")
+        wait(lambda: reader.restore(archive, mark))
+        found, expected = reader.restore(archive, mark), client.execute_command("DEBUG", "DIGEST")
+        assert found == expected.decode(), f"{mark}: {found}, and the server has {expected}"
+
+    def await_bases(count: int) -> None:
+        wait(lambda: client.incr("clock") and client.info("archive")["archive_bases"] >= count)
+
+    commands = Path(__file__).with_name("commands.txt").read_text().splitlines()
+    await_bases(1)
+    run(*commands, "ACL SETUSER a on")
+    run("XADD old 1 f v", "XCFGSET old IDMP-DURATION 1", "XADD old IDMP p a * f v")
+    client.function_delete(client.function_load(LIBRARY))
+    client.eval(LARGE, 0)
+    compare("log")
+    run("ARCHIVE BASE")
+    await_bases(2)
+    wait(lambda: client.xinfo_stream("old")["iids-tracked"] == 0)
+    run("XADD old IDMP p b * f v", "XCFGSET old IDMP-DURATION 9000")
+    compare("checkpoints")
+    run("SWAPDB 0 3", *commands, "CONFIG SET archive-base-every 100ms")
+    await_bases(4)
+    compare("increments")
+    # An entry that has only a cut is not archived.
+    known = {"effect": {*reader.EFFECTS} - {58}, "edit": reader.EDITS, "record": reader.RECORDS}
+    for name, kinds in (known | {"type in pieces": range(1, 8)}).items():
+        assert not (missed := {*kinds} - reader.met[name]), f"no {name} was of {missed}"
+    print("the reader gets the server's digests")
+
+
+def main() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    flags = f"--port {port} --dir data --cores 2 --log-segment-bytes 4mb"
+    flags += " --archive archive --archive-every 100ms --enable-debug-command yes"
+    command = [Path(sys.argv[1]).resolve(), *flags.split()]
+    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder) as server:
+        try:
+            check(redis.Redis("127.0.0.1", port, socket_timeout=60), Path(folder, "archive"))
+        finally:
+            server.kill()
+
+
+if __name__ == "__main__":
+    main()
