@@ -4,7 +4,7 @@ use replication::fault::{Fault, is_planted};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::limits::MARKS_MAX;
+use crate::limits::{MARKS_MAX, NUMBER_MAX};
 use crate::object::fetch_head;
 use crate::store::ObjectStore;
 
@@ -94,7 +94,27 @@ pub fn log_number(name: &str) -> Option<u64> {
 
 impl Head {
     pub fn fetch(store: &dyn ObjectStore, number: u64) -> Result<Head> {
-        fetch_head(store, &log_name(number))
+        let name = log_name(number);
+        let head: Head = fetch_head(store, &name)?;
+        match head.catalogue.object == number && head.is_sound() {
+            true => Ok(head),
+            false => Err(format!("the head of {name} has impossible numbers")),
+        }
+    }
+
+    /// Readers count up to these numbers, the writer adds to them, and a sweep deletes by them.
+    fn is_sound(&self) -> bool {
+        let Catalogue { object, shards, last_cut, ranges, bases, marks, .. } = &self.catalogue;
+        let fits = |point: Point| {
+            let largest = point.number.max(point.age_ms).max(point.time_ms.unsigned_abs());
+            point.object <= *object && largest <= NUMBER_MAX
+        };
+        *object <= NUMBER_MAX
+            && shards.iter().all(|shard| shard.index <= NUMBER_MAX)
+            && self.cuts.iter().chain(last_cut).all(|cut| fits(cut.point))
+            && ranges.iter().all(|range| fits(range.first) && fits(range.last))
+            && marks.iter().all(|(_, point)| fits(*point))
+            && bases.iter().all(|base| fits(base.from) && base.first_object <= base.from.object)
     }
 }
 

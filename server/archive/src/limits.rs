@@ -27,6 +27,9 @@ pub const AGE_STEP_MS_MAX: i64 = 300_000;
 /// Marks in the catalogue, which every object repeats. The oldest goes first.
 pub const MARKS_MAX: usize = 256;
 
+/// Of counters and times in a head: the sum or difference of two never overflows.
+pub const NUMBER_MAX: u64 = 1 << 61;
+
 /// Deletions between two log objects: about two seconds at S3.
 pub const DELETIONS_PER_STEP_MAX: usize = 64;
 

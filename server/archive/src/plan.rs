@@ -32,7 +32,9 @@ impl Plan {
         let base = catalogue.bases.iter().rfind(|base| base.from.number <= cut.point.number);
         let base = base.ok_or("the catalogue has a range without a base")?.clone();
         let images = base.fetch_images(store)?;
-        if images.is_empty() || [cut.indexes.len(), cut.keys.len()] != [images.len(); 2] {
+        if !matches!(u16::try_from(images.len()), Ok(1..))
+            || [cut.indexes.len(), cut.keys.len()] != [images.len(); 2]
+        {
             return Err(format!("{} has other shards than its cuts", base.name));
         }
         Ok(Some(Plan { cut, base, images }))

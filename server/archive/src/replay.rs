@@ -59,8 +59,9 @@ impl<'a> Replay<'a> {
                 (Kind::Contents, None) if index <= self.through && !self.shards.holds(place) => {
                     let contents = Contents::decode(bytes).map_err(|error| error.to_string())?;
                     let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
-                    let (count, bytes) =
-                        (self.shards.count(), self.plan.images[place].payload_bytes);
+                    let (count, image) = (self.shards.count(), &self.plan.images[place]);
+                    // Tables get room by this figure, so the parts must bear it out.
+                    let bytes = image.payload_bytes.min((body.len() * image.parts.len()) as u64);
                     self.loader = Some(Loader::new(shard, count, hasher, limits, contents, bytes));
                     self.index = index;
                 }
