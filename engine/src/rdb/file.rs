@@ -44,6 +44,19 @@ pub fn header(input: &mut Input<'_>) -> Result<u16> {
     }
 }
 
+/// A property from the first bytes of a file, such as `ctime`.
+pub fn property(start: &[u8], wanted: &str) -> Option<String> {
+    let mut input = Input::new(start, start.len() as u64);
+    header(&mut input).ok()?;
+    while input.byte() == Ok(PROPERTY) {
+        let (name, value) = (input.string().ok()?, input.string().ok()?);
+        if *name == *wanted.as_bytes() {
+            return String::from_utf8(value.into()).ok();
+        }
+    }
+    None
+}
+
 /// Reads the next record. Hints and statistics before it are skipped.
 pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
     let mut expires_at_ms = None;

@@ -4,10 +4,11 @@
 //! - [`walk`], with `stream`: a value of any encoding as a sequence of items.
 //! - `build`: items into a value; `write`: a value into plain encodings.
 //! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
-//! - [`libraries`]: the payload of FUNCTION DUMP.
+//! - [`libraries`]: the payload of FUNCTION DUMP. [`aof`]: the commands behind a file.
 //!
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
 
+pub mod aof;
 mod build;
 pub mod file;
 pub mod input;
@@ -75,6 +76,10 @@ pub struct Encoding {
 impl Encoding {
     pub fn is_string(self) -> bool {
         self.kind == kind::STRING
+    }
+
+    pub fn has_field_deadlines(self) -> bool {
+        (kind::HASH_DEADLINES..=kind::HASH_TRIPLES_2).contains(&self.kind)
     }
 
     pub fn is_stream(self) -> bool {

@@ -11,7 +11,7 @@ use tests::fuzz::{Amount, FUZZERS, run};
 #[command(name = "fuzz")]
 struct Flags {
     /// resp: what clients send; recovery: logs after crashes and damage; restore, rdb-file: RDB;
-    /// streams: their commands; acl: rules of users; archive: its objects
+    /// streams: their commands; acl: rules of users; aof: append-only files; archive: its objects
     fuzzer: String,
     /// How long to go on
     #[arg(long, default_value_t = 60, conflicts_with = "cases")]

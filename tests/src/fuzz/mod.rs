@@ -2,11 +2,12 @@
 //! on the one before, so a case's seed is all that is needed to repeat it.
 //!
 //! - [`resp`]: the parser of what clients send. [`recovery`]: the recovery of a core's log.
-//! - [`acl`]: rules of users. [`archive`]: objects of an archive.
+//! - [`acl`]: rules of users. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 
 pub mod acl;
+pub mod aof;
 pub mod archive;
 pub mod rdb;
 pub mod recovery;
@@ -29,6 +30,7 @@ pub struct Fuzzer {
 
 pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "acl", case: acl::case },
+    Fuzzer { name: "aof", case: aof::case },
     Fuzzer { name: "archive", case: archive::case },
     Fuzzer { name: "resp", case: resp::case },
     Fuzzer { name: "recovery", case: recovery::case },

@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand};
 use server::config::archive::parse_duration;
 use tools::ctl::archive::location::Location;
 use tools::ctl::{
-    archive, export, grow, import, log, nodes, rescue, restore, status, tls, token, verify,
+    archive, export, grow, import, log, migrate, nodes, rescue, restore, status, tls, token, verify,
 };
 
 #[global_allocator]
@@ -35,10 +35,17 @@ enum Action {
         #[arg(long)]
         full: bool,
     },
-    /// Load the keys of an RDB file into a running server, or into a new directory
+    /// Load RDB files or an AOF into a running server, or an RDB file into a new directory
     Import {
         #[command(flatten)]
         options: import::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Follow a running Redis or Valkey, then cut over without a lost write
+    Migrate {
+        #[command(flatten)]
+        options: Box<migrate::Options>,
         #[command(flatten)]
         at: At,
     },
@@ -274,6 +281,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
             status::print(&server, out)
         }),
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
+        Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),
         Action::Export { options, at } => export::export(&options, &at.server()?, out),
         Action::Ready(at) => status::ready(&at.server()?, out),
         Action::Init(at) => nodes::init(&at.server()?, out),

@@ -1,21 +1,26 @@
-//! `quoring-ctl import`: the keys of an RDB file into a running server.
+//! `quoring-ctl import`: RDB files or an AOF into a running server.
 //!
 //! The file is read twice. The first pass checks all of it, so a damaged file loads nothing. The
 //! second sends commands that replace whole keys, so any part of it may be repeated.
 //!
 //! - `source`: the file, record by record. `commands`: a key as commands.
 //! - `pipeline`: the connection. `progress`: the note from which an import resumes.
-//! - `offline`: into a new directory instead.
+//! - `offline`: into a new directory instead. `stores`: files in S3.
+//! - `aof`: append-only files. `replay`, over a `link`: commands that must not be repeated.
 
+mod aof;
 mod commands;
+pub(super) mod link;
 mod offline;
 mod pipeline;
 mod progress;
-mod source;
+pub(super) mod replay;
+pub(super) mod source;
+pub(super) mod stores;
 
 use std::io::Write;
 use std::num::NonZeroU32;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use engine::hash::Hasher64;
@@ -37,8 +42,12 @@ const REDIRECTS_MAX: usize = 8;
 #[command(group(clap::ArgGroup::new("online").multiple(true).conflicts_with("dir")
     .args(["check", "replace", "resume", "rate", "progress_file"])))]
 pub struct Options {
-    /// An RDB file of Redis up to 8.8 or Valkey up to 9
+    /// An RDB file of Redis up to 8.8 or Valkey up to 9, also as s3://BUCKET/PREFIX/NAME; or an
+    /// AOF: its directory, its manifest or its single file
     file: PathBuf,
+    /// More RDB files, such as those of the other shards
+    #[arg(conflicts_with = "dir")]
+    more_files: Vec<PathBuf>,
     #[command(flatten)]
     destination: Destination,
     /// Only check the file; no server is needed
@@ -50,7 +59,7 @@ pub struct Options {
     /// Go on where an interrupted import of this file stopped
     #[arg(long)]
     resume: bool,
-    /// Leave out values of modules and databases above 15
+    /// Leave out values of modules, unknown commands, and databases above 15
     #[arg(long)]
     skip_unsupported: bool,
     /// Send at most so many megabytes a second
@@ -59,6 +68,8 @@ pub struct Options {
     /// The note that --resume reads [default: FILE.progress]
     #[arg(long, value_name = "PATH")]
     progress_file: Option<PathBuf>,
+    #[command(flatten)]
+    stores: stores::Stores,
 }
 
 /// The findings of the first pass.
@@ -82,10 +93,13 @@ struct Transfer {
 
 /// Imports the file. Returns false if it is refused; then nothing was sent.
 pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let name = options.file.display();
-    let mut source = Source::open(&options.file).with_context(|| name.to_string())?;
+    let paths: Vec<_> = [&options.file].into_iter().chain(&options.more_files).collect();
+    if paths.iter().any(|path| aof::is_aof(path)) {
+        ensure!(paths.len() == 1, "an AOF is imported alone; name its directory or manifest");
+        return aof::import(options, server, out);
+    }
     if let Some(path) = &options.destination.dir {
-        return offline::import(options, &mut source, path, out);
+        return offline::import(options, &mut options.stores.open(&options.file)?, path, out);
     }
     if !options.check {
         let may_have_keys = options.replace || options.resume;
@@ -94,11 +108,30 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
             "the server has keys: give --replace or --resume"
         );
     }
-    let Some(contents) = options.accept(check(&mut source), out)? else { return Ok(false) };
-    if options.check {
-        writeln!(out, "{name} is sound: {} keys", contents.key_count)?;
-        return Ok(true);
+    let (mut sources, mut all) = (Vec::new(), Contents::default());
+    for path in paths {
+        let (mut source, mut contents) = (options.stores.open(path)?, Contents::default());
+        let findings = check(&mut source, &mut contents).map(|()| contents);
+        let Some(contents) = options.accept_file(path, findings, out)? else { return Ok(false) };
+        if options.check {
+            writeln!(out, "{} is sound: {} keys", path.display(), contents.key_count)?;
+        }
+        all.key_count += contents.key_count;
+        all.checksum = all.checksum.rotate_left(1) ^ contents.checksum;
+        sources.push(source);
     }
+    if options.check { Ok(true) } else { load(options, sources, &all, server, out) }
+}
+
+fn load(
+    options: &Options,
+    sources: Vec<Source>,
+    contents: &Contents,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<bool> {
+    let local = options.file.file_name().filter(|_| stores::is_remote(&options.file));
+    let name = local.map_or(&*options.file, Path::new).display();
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
     let info = Info::parse(&status::command(server, &["INFO"])?);
     let mut progress = Progress::new(path, contents.checksum, info.data_id()?);
@@ -106,7 +139,14 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
     progress.save(start)?;
     let mut transfer = Transfer { progress, start, server_evicts: info.evicts(), evicted_count: 0 };
-    let sent = transfer.run(&mut source, server.clone(), options.rate);
+    let sent = sources.into_iter().try_fold(0, |mut count, mut source| {
+        if transfer.start < source.snapshot_len() {
+            count += transfer.run(&mut source, server.clone(), options.rate)?;
+        }
+        transfer.start = transfer.start.saturating_sub(source.snapshot_len());
+        transfer.progress.earlier_bytes += source.snapshot_len();
+        anyhow::Ok(count)
+    });
     // Flattened, since a broken pipe to the server must not pass for one of standard output.
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; --resume goes on from there"))?;
     let Transfer { progress, server_evicts, evicted_count, .. } = transfer;
@@ -125,9 +165,8 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
     Ok(status::command(server, &["INFO", "keyspace"])?.contains("keys="))
 }
 
-fn check(source: &mut Source) -> Result<Contents> {
+fn check(source: &mut Source, contents: &mut Contents) -> Result<()> {
     let (limits, hasher) = (EncodingLimits::default(), Hasher64::new([1, 2, 3, 4]));
-    let mut contents = Contents::default();
     contents.checksum = source.read(
         "checking",
         |input, encoding| Ok(rdb::build(input, encoding, &limits, &hasher)?.is_some()),
@@ -136,7 +175,7 @@ fn check(source: &mut Source) -> Result<Contents> {
             Ok(())
         },
     )?;
-    Ok(contents)
+    Ok(())
 }
 
 impl Options {
@@ -146,7 +185,16 @@ impl Options {
 
     /// Tells of the findings. `None` if they refuse the file.
     fn accept(&self, findings: Result<Contents>, out: &mut impl Write) -> Result<Option<Contents>> {
-        let name = self.file.display();
+        self.accept_file(&self.file, findings, out)
+    }
+
+    fn accept_file(
+        &self,
+        path: &Path,
+        findings: Result<Contents>,
+        out: &mut impl Write,
+    ) -> Result<Option<Contents>> {
+        let name = path.display();
         let contents = match findings {
             Err(error) if error.is::<Unreadable>() => {
                 writeln!(out, "{name}: {error}. Nothing was imported.")?;
@@ -179,9 +227,13 @@ impl Contents {
             }
             Record::Functions(_) | Record::Database(_) | Record::End { .. } => return true,
         };
-        self.unsupported_count += 1;
-        self.first_unsupported.get_or_insert(unsupported);
+        self.note_unsupported(unsupported);
         false
+    }
+
+    fn note_unsupported(&mut self, what: String) {
+        self.unsupported_count += 1;
+        self.first_unsupported.get_or_insert(what);
     }
 }
 

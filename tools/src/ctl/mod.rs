@@ -4,7 +4,8 @@
 //! - [`effects`]: effects as a person reads them.
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
 //! - [`grow`]: a lone server becomes a cluster.
-//! - [`import`]: an RDB file into a running server. [`export`]: the way back.
+//! - [`import`]: RDB and AOF files into a running server. [`export`]: the way back.
+//! - [`migrate`]: a running Redis or Valkey into a running server.
 //! - [`archive`], [`restore`]: the past. [`destination`]: a new directory, made in [`parallel`].
 //! - [`owner`]: root writes as the user whose directory it is. [`tls`]: flags for TLS.
 //! - [`rescue`]: a login for an operator who is locked out.
@@ -18,6 +19,7 @@ pub mod export;
 pub mod grow;
 pub mod import;
 pub mod log;
+pub mod migrate;
 pub mod nodes;
 pub mod owner;
 pub mod parallel;

@@ -191,7 +191,7 @@ fn duration(seconds: u64) -> String {
     }
 }
 
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let power = (count.max(1).ilog2() / 10).min(4);
     match power {
@@ -225,26 +225,36 @@ impl Info {
             && self.text("maxmemory_policy").is_ok_and(|policy| policy != "noeviction")
     }
 
-    fn text(&self, name: &str) -> Result<&str> {
+    pub fn text(&self, name: &str) -> Result<&str> {
         let value = self.fields.get(name);
         value.map(String::as_str).with_context(|| {
             format!("the server's INFO has no {name}: is it of another version than this program?")
         })
     }
 
-    fn number(&self, name: &str) -> Result<u64> {
+    pub fn number(&self, name: &str) -> Result<u64> {
         let text = self.text(name)?;
         text.parse().with_context(|| format!("the server's INFO says {name}:{text}"))
     }
 
     /// Keys of all databases.
     fn keys(&self) -> Result<u64> {
+        self.sum_of_databases("keys=")
+    }
+
+    /// Keys without a deadline.
+    pub fn lasting_keys(&self) -> Result<u64> {
+        Ok(self.keys()?.saturating_sub(self.sum_of_databases("expires=")?))
+    }
+
+    fn sum_of_databases(&self, label: &str) -> Result<u64> {
         let databases = self
             .fields
             .iter()
             .filter(|(name, value)| name.starts_with("db") && value.starts_with("keys="));
         let counts = databases.map(|(_, value)| {
-            let count = value.trim_start_matches("keys=").split(',').next().unwrap_or_default();
+            let count =
+                value.split(',').find_map(|part| part.strip_prefix(label)).unwrap_or_default();
             count.parse::<u64>().with_context(|| format!("the server's INFO says {value}"))
         });
         counts.sum()

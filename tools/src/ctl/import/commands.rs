@@ -13,10 +13,19 @@ use engine::rdb::{self, Encoding};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Edit, Stream, Word};
 
-use super::pipeline::Pipeline;
-
 /// A RESTORE of this size takes the server some milliseconds.
 const WHOLE_BYTES_MAX: usize = 512 * 1024;
+
+/// The receiver of the commands.
+pub trait Outlet {
+    /// If so, no deadline may lie inside a payload.
+    const REWRITES_DEADLINES: bool;
+
+    fn send(&mut self, words: &[&[u8]]) -> Result<()>;
+
+    /// The reply to a command such as LLEN. `None` where the server cannot have evicted the key.
+    fn length(&mut self, words: &[&[u8]]) -> Result<Option<u64>>;
+}
 
 pub struct Key<'a> {
     pub name: &'a [u8],
@@ -31,60 +40,59 @@ pub enum Arrival {
 }
 
 impl Key<'_> {
-    pub fn send(&self, expanded_bytes: u64, pipeline: &mut Pipeline) -> Result<Arrival> {
+    pub fn send<O: Outlet>(&self, expanded_bytes: u64, outlet: &mut O) -> Result<Arrival> {
         // For RESTORE, 0 means that the key never expires.
         let at_ms = self.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
         let at_ms = at_ms.as_deref().map(str::as_bytes);
         let is_small = self.value.len() as u64 + expanded_bytes <= WHOLE_BYTES_MAX as u64;
-        if is_small && (at_ms.is_some() || !self.encoding.is_string()) {
+        let hides_deadlines = O::REWRITES_DEADLINES && self.encoding.has_field_deadlines();
+        if is_small && !hides_deadlines && (at_ms.is_some() || !self.encoding.is_string()) {
             let mut payload = [&[self.encoding.kind], self.value].concat();
             rdb::seal(&mut payload, self.encoding.version);
-            return self.restore(&payload, at_ms, pipeline).map(|()| Arrival::Whole);
+            return self.restore(&payload, at_ms, outlet).map(|()| Arrival::Whole);
         }
         if self.encoding.is_stream() {
-            self.restore(&self.groups()?, None, pipeline)?;
+            self.restore(&self.groups()?, None, outlet)?;
         } else if !self.encoding.is_string() {
-            pipeline.send(&[b"DEL", self.name])?;
+            outlet.send(&[b"DEL", self.name])?;
         }
         let (mut length_command, mut sent, mut has_deadlines) = ("", 0, false);
         self.for_items(|item| {
             let (command, length) = measure(&item);
             (length_command, sent) = (command, sent + length);
             has_deadlines |= matches!(item, Item::Field { deadline_ms: Some(_), .. });
-            self.send_item(item, pipeline)
+            self.send_item(item, outlet)
         })?;
-        if !is_small {
-            let found = pipeline.ask(&[length_command.as_bytes(), self.name])?;
-            if found != sent {
-                return Ok(Arrival::OtherLength { sent, found });
-            }
+        if !is_small
+            && let Some(found) = outlet.length(&[length_command.as_bytes(), self.name])?
+            && found != sent
+        {
+            return Ok(Arrival::OtherLength { sent, found });
         }
         if has_deadlines {
-            self.send_field_deadlines(pipeline)?;
+            self.send_field_deadlines(outlet)?;
         }
         if let Some(at_ms) = at_ms {
-            pipeline.send(&[b"PEXPIREAT", self.name, at_ms])?;
+            outlet.send(&[b"PEXPIREAT", self.name, at_ms])?;
         }
         Ok(Arrival::Whole)
     }
 
-    fn send_field_deadlines(&self, pipeline: &mut Pipeline) -> Result<()> {
+    fn send_field_deadlines(&self, outlet: &mut impl Outlet) -> Result<()> {
         self.for_items(|item| {
             let Item::Field { name, deadline_ms: Some(at_ms), .. } = item else { return Ok(()) };
             let at_ms = at_ms.to_string();
-            pipeline.send(&[b"HPEXPIREAT", self.name, at_ms.as_bytes(), b"FIELDS", b"1", name])
+            outlet.send(&[b"HPEXPIREAT", self.name, at_ms.as_bytes(), b"FIELDS", b"1", name])
         })
     }
 
-    fn restore(&self, payload: &[u8], at_ms: Option<&[u8]>, pipeline: &mut Pipeline) -> Result<()> {
-        pipeline.send(&[
-            b"RESTORE",
-            self.name,
-            at_ms.unwrap_or(b"0"),
-            payload,
-            b"REPLACE",
-            b"ABSTTL",
-        ])
+    fn restore(
+        &self,
+        payload: &[u8],
+        at_ms: Option<&[u8]>,
+        outlet: &mut impl Outlet,
+    ) -> Result<()> {
+        outlet.send(&[b"RESTORE", self.name, at_ms.unwrap_or(b"0"), payload, b"REPLACE", b"ABSTTL"])
     }
 
     /// The payload of a stream with its groups and without its entries.
@@ -113,25 +121,25 @@ impl Key<'_> {
         outcome
     }
 
-    fn send_item(&self, item: Item<'_>, pipeline: &mut Pipeline) -> Result<()> {
+    fn send_item(&self, item: Item<'_>, outlet: &mut impl Outlet) -> Result<()> {
         let key = self.name;
         match item {
             Item::String(text) => {
                 let mut parts = text.chunks(WHOLE_BYTES_MAX);
-                pipeline.send(&[b"SET", key, parts.next().unwrap_or_default()])?;
-                parts.try_for_each(|part| pipeline.send(&[b"APPEND", key, part]))
+                outlet.send(&[b"SET", key, parts.next().unwrap_or_default()])?;
+                parts.try_for_each(|part| outlet.send(&[b"APPEND", key, part]))
             }
-            Item::ListElement(element) => pipeline.send(&[b"RPUSH", key, element]),
-            Item::SetMember(member) => pipeline.send(&[b"SADD", key, member]),
+            Item::ListElement(element) => outlet.send(&[b"RPUSH", key, element]),
+            Item::SetMember(member) => outlet.send(&[b"SADD", key, member]),
             Item::Scored(member, score) => {
-                pipeline.send(&[b"ZADD", key, format_double(score).as_bytes(), member])
+                outlet.send(&[b"ZADD", key, format_double(score).as_bytes(), member])
             }
-            Item::Field { name, value, .. } => pipeline.send(&[b"HSET", key, name, value]),
-            Item::Stream(edit) => self.send_edit(edit, pipeline),
+            Item::Field { name, value, .. } => outlet.send(&[b"HSET", key, name, value]),
+            Item::Stream(edit) => self.send_edit(edit, outlet),
         }
     }
 
-    fn send_edit(&self, edit: Edit<'_>, pipeline: &mut Pipeline) -> Result<()> {
+    fn send_edit(&self, edit: Edit<'_>, outlet: &mut impl Outlet) -> Result<()> {
         let mut pairs = Vec::new();
         let (command, arguments) = match edit {
             Edit::Add { id, fields, values } => {
@@ -154,7 +162,7 @@ impl Key<'_> {
         let mut words = vec![command.as_bytes(), self.name];
         words
             .extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
-        pipeline.send(&words)
+        outlet.send(&words)
     }
 }
 

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
 use server::runtime::tls::client::Stream;
 
+use super::commands::Outlet;
 use crate::ctl::status::{Server, connect, plain};
 
 const BATCH_BYTES: usize = 128 * 1024;
@@ -173,7 +174,19 @@ impl Pipeline {
     }
 }
 
-fn parse_redirect(reply: &str) -> Option<Moved> {
+impl Outlet for Pipeline {
+    const REWRITES_DEADLINES: bool = false;
+
+    fn send(&mut self, words: &[&[u8]]) -> Result<()> {
+        Pipeline::send(self, words)
+    }
+
+    fn length(&mut self, words: &[&[u8]]) -> Result<Option<u64>> {
+        self.ask(words).map(Some)
+    }
+}
+
+pub fn parse_redirect(reply: &str) -> Option<Moved> {
     let (_slot, address) = reply.strip_prefix("-MOVED ")?.split_once(' ')?;
     let (host, port) = address.rsplit_once(':')?;
     Some(Moved { host: host.trim_matches(['[', ']']).into(), port: port.parse().ok()? })

@@ -14,12 +14,14 @@ pub struct Progress {
     /// The line up to the offset.
     subject: String,
     saved_offset: u64,
+    /// The length of the earlier files. The note counts them, and the callers' offsets do not.
+    pub earlier_bytes: u64,
 }
 
 impl Progress {
     pub fn new(path: PathBuf, checksum: u64, data_id: &str) -> Progress {
         let subject = format!("{checksum:016x} {data_id} ");
-        Progress { path, subject, saved_offset: 0 }
+        Progress { path, subject, saved_offset: 0, earlier_bytes: 0 }
     }
 
     pub fn load(&self) -> Result<u64> {
@@ -32,10 +34,15 @@ impl Progress {
     }
 
     pub fn advance(&mut self, offset: u64) -> Result<()> {
-        if offset < self.saved_offset + STEP_BYTES { Ok(()) } else { self.save(offset) }
+        if self.earlier_bytes + offset < self.saved_offset + STEP_BYTES {
+            Ok(())
+        } else {
+            self.save(offset)
+        }
     }
 
     pub fn save(&mut self, offset: u64) -> Result<()> {
+        let offset = self.earlier_bytes + offset;
         self.saved_offset = offset;
         let mut draft = self.path.clone().into_os_string();
         draft.push(".new");

@@ -2,9 +2,11 @@
 
 use std::fs::File;
 use std::io::{Read, Seek};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::str::FromStr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use engine::rdb::file::{self, Record};
 use engine::rdb::input::Input;
 use engine::rdb::walk::walk;
@@ -42,13 +44,51 @@ pub struct Entry<'a> {
 pub struct Source {
     file: File,
     len: u64,
+    /// Commands may follow the snapshot, as in an AOF.
+    has_commands: bool,
+    snapshot_len: u64,
 }
 
 impl Source {
     pub fn open(path: &Path) -> Result<Source> {
         ensure!(path.metadata()?.is_file(), "this is no regular file, and it is read twice");
-        let file = File::open(path)?;
-        Ok(Source { len: file.metadata()?.len(), file })
+        Source::of_file(File::open(path)?)
+    }
+
+    pub fn of_file(file: File) -> Result<Source> {
+        Ok(Source { len: file.metadata()?.len(), file, has_commands: false, snapshot_len: 0 })
+    }
+
+    pub fn with_commands(self) -> Source {
+        Source { has_commands: true, ..self }
+    }
+
+    pub fn has_snapshot(&self) -> Result<bool> {
+        self.start().map(|start| start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
+    }
+
+    pub fn property<T: FromStr>(&self, name: &str) -> Result<T> {
+        let value = file::property(&self.start()?, name).and_then(|text| text.parse().ok());
+        value.with_context(|| format!("the snapshot does not tell its {name}"))
+    }
+
+    /// Known once the snapshot was read.
+    pub fn snapshot_len(&self) -> u64 {
+        self.snapshot_len
+    }
+
+    /// Lengthens a window that begins at `offset`. False at the end that the file had when opened.
+    pub fn read_behind(&self, offset: u64, window: &mut Vec<u8>) -> Result<bool> {
+        let held = window.len() as u64;
+        let more = self.len.saturating_sub(offset + held).min(READ_BYTES.max(held));
+        window.resize((held + more) as usize, 0);
+        self.file.read_exact_at(&mut window[held as usize..], offset + held)?;
+        Ok(more > 0)
+    }
+
+    fn start(&self) -> Result<Vec<u8>> {
+        let mut start = Vec::new();
+        self.read_behind(0, &mut start).map(|_| start)
     }
 
     /// Visits all records and returns the file's checksum. `read_value` may run again for the same
@@ -98,7 +138,8 @@ impl Source {
                         checksum.unwrap_or(sum) == sum,
                         refuse(RdbError::Malformed("checksum"))
                     );
-                    let at_end = unread == 0 && end == window.len();
+                    self.snapshot_len = window_offset + end as u64;
+                    let at_end = self.has_commands || unread == 0 && end == window.len();
                     ensure!(at_end, refuse(RdbError::Malformed("end: more bytes follow")));
                     return Ok(sum);
                 }

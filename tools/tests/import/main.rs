@@ -1,8 +1,13 @@
-//! `quoring-ctl import` with the real server.
+//! `quoring-ctl import` and `migrate` with the real server.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
+
+mod aof;
+mod migrate;
+mod redis;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::Command;
 
 use engine::command::testing::Fixture;
@@ -12,8 +17,8 @@ use tests::harness::{Client, Server, Value};
 
 /// Files that real servers saved after the commands of `SCRIPT`.
 const FILES: [&[u8]; 2] =
-    [include_bytes!("data/redis-8.8.rdb"), include_bytes!("data/valkey-9.1.rdb")];
-const SCRIPT: &str = include_str!("data/script.txt");
+    [include_bytes!("../data/redis-8.8.rdb"), include_bytes!("../data/valkey-9.1.rdb")];
+const SCRIPT: &str = include_str!("../data/script.txt");
 
 struct Target {
     client: Client,
@@ -47,6 +52,11 @@ impl Target {
     fn import(&self, bytes: &[u8], flags: &[&str], code: i32, says: &str) {
         let path = self.directory.path().join("dump.rdb");
         std::fs::write(&path, bytes).unwrap();
+        self.import_path(&path, flags, code, says);
+    }
+
+    #[track_caller]
+    fn import_path(&self, path: &Path, flags: &[&str], code: i32, says: &str) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quoring-ctl"));
         let at = self.relay.unwrap_or(self.server.address()).to_string();
         command.args(["import", "--at", &at]).arg(path).args(flags);
@@ -89,6 +99,16 @@ fn files_of_real_servers_give_the_data_of_their_commands() {
 }
 
 #[test]
+fn several_files_are_all_checked_before_one_is_loaded() {
+    let target = Target::start();
+    let (path, bytes) = (target.directory.path().join("second.rdb"), file_of(b"\0\x01a\x01b"));
+    std::fs::write(&path, &bytes[..12]).unwrap();
+    target.import(FILES[0], &[path.to_str().unwrap()], 1, "second.rdb: refused");
+    std::fs::write(&path, bytes).unwrap();
+    target.import(FILES[0], &[path.to_str().unwrap()], 0, "imported 10 keys of 10");
+}
+
+#[test]
 fn a_damaged_or_unsupported_file_loads_nothing() {
     let mut target = Target::start();
     for at in (0..FILES[0].len()).step_by(23) {
@@ -99,8 +119,8 @@ fn a_damaged_or_unsupported_file_loads_nothing() {
     }
     target.import(&file_of(b"\0\x01a\x01b\x02\x01s\x02\x01x\x01x"), &[], 1, "offset 22");
     target.import(FILES[0], &["--check"], 0, "is sound");
-    let mixed = file_of(b"\xf5\x01f\x07\x01m\x09\x05\x01s\0\0\x01a\x01b\xfe\x10\0\x01c\x01d");
-    target.import(&mixed, &[], 1, "3 unsupported");
+    let mixed = file_of(b"\x07\x01m\x09\x05\x01s\0\0\x01a\x01b\xfe\x10\0\x01c\x01d");
+    target.import(&mixed, &[], 1, "2 unsupported");
     assert_eq!(target.run("DBSIZE"), Value::Integer(0));
     target.import(&mixed, &["--skip-unsupported"], 0, "imported 1 keys");
 }

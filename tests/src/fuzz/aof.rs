@@ -1,0 +1,72 @@
+//! Append-only files and their manifests.
+//!
+//! A sound file gives its commands back, and a cut one exactly those before the cut. Damage never
+//! panics, and the outcome does not depend on the pieces in which the bytes arrive.
+
+use engine::args::Args;
+use engine::rdb::{RdbError, aof};
+use engine::reply::{Protocol, Reply};
+
+use crate::differential::random::Random;
+
+const WORDS: &[&[u8]] =
+    &[b"", b"SET", b"MULTI", b"\r\n", b"*1", b"$", b"#", b"\0\xff", &[b'x'; 120], b"99999999999"];
+
+const MANIFEST: &[u8] = b"# note\nfile old seq 1 type h\nfile \"a \\xc3\\\"\" seq 2 type b\n\
+                          file c seq 2 type i startoffset 7\ntype i seq 3 file d\n";
+
+pub fn case(seed: u64) {
+    let mut random = Random::new(seed);
+    let (mut bytes, mut commands, mut ends) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..=random.below(6) {
+        if random.below(4) == 0 {
+            bytes.extend(b"#TS:1700000000\r\n");
+        }
+        let words: Vec<_> = (0..=random.below(12)).map(|_| random.pick(WORDS).to_vec()).collect();
+        let mut command = Reply::new(&mut bytes, Protocol::Resp2);
+        command.array(words.len());
+        words.iter().for_each(|word| command.bulk(word));
+        commands.push(words);
+        ends.push(bytes.len());
+    }
+    let cut = random.below(bytes.len() + 1);
+    let whole_count = ends.partition_point(|end| *end <= cut);
+    assert_eq!(read(&bytes[..cut]), (commands[..whole_count].to_vec(), None));
+    assert!(aof::hides_commands(&bytes) || commands.len() == 1);
+    damage(&mut bytes, &mut random);
+    let (whole, part) = (read(&bytes), read(&bytes[..cut.min(bytes.len())]));
+    assert!(part == whole || part.1.is_none() && whole.0.starts_with(&part.0));
+
+    let mut manifest = MANIFEST.to_vec();
+    assert_eq!(aof::manifest(&manifest), Ok(vec![b"a \xc3\"".into(), b"c".into(), b"d".into()]));
+    damage(&mut manifest, &mut random);
+    assert!(aof::manifest(&manifest).iter().flatten().all(|name| !name.contains(&b'/')));
+}
+
+/// The commands up to the end or to an error.
+fn read(mut bytes: &[u8]) -> (Vec<Vec<Vec<u8>>>, Option<RdbError>) {
+    let (mut commands, mut words) = (Vec::new(), Vec::new());
+    loop {
+        let len = match aof::command(bytes, &mut words) {
+            Ok(len) => len,
+            Err(RdbError::Truncated { .. }) => return (commands, None),
+            Err(error) => return (commands, Some(error)),
+        };
+        if !words.is_empty() {
+            commands.push(Args::new(&bytes[..len], &words).iter_from(0).map(Vec::from).collect());
+        }
+        bytes = &bytes[len..];
+    }
+}
+
+fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
+    for _ in 0..=random.below(3) {
+        let at = random.below(bytes.len());
+        match random.below(4) {
+            0 => drop(bytes.remove(at)),
+            1 => drop(bytes.splice(at..at, random.pick(WORDS).to_vec())),
+            2 => bytes[at] = *random.pick(b"*$#-09\r\n\"\\/ x"),
+            _ => bytes[at] ^= 1 << random.below(8),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! An append-only file, or the files of a manifest, into an empty server.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use engine::rdb::aof;
+
+use super::replay::sequence::{Command, Sequence};
+use super::replay::{HOLD_MS_DEFAULT, Replay};
+use super::source::{self, Source};
+use super::{Contents, Options, check, has_keys};
+use crate::ctl::status::Server;
+
+pub fn is_aof(path: &Path) -> bool {
+    let mut first = [0];
+    path.is_dir()
+        || path.extension().is_some_and(|ending| ending == "aof" || ending == "manifest")
+        || path.is_file()
+            && File::open(path).and_then(|mut file| file.read_exact(&mut first)).is_ok()
+            && b"*#".contains(&first[0])
+}
+
+/// Returns false if the files are refused; then nothing was sent.
+pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    ensure!(
+        !(options.replace || options.resume || options.destination.dir.is_some()),
+        "the commands of an AOF need a running, empty server: no --replace, --resume or --dir"
+    );
+    ensure!(options.check || !has_keys(server)?, "the server has keys; an AOF needs an empty one");
+    let (name, mut contents) = (options.file.display(), Contents::default());
+    let (mut files, command_count) = match check_all(options, &mut contents, out) {
+        Err(error) if !error.is::<std::io::Error>() => {
+            writeln!(out, "{error:#}. Nothing was imported.")?;
+            return Ok(false);
+        }
+        checked => checked?,
+    };
+    let Some(contents) = options.accept(Ok(contents), out)? else { return Ok(false) };
+    let amount = format!("{} keys and {command_count} commands", contents.key_count);
+    if options.check {
+        return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
+    }
+    let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;
+    let sent = files.iter_mut().try_for_each(|source| send(source, &mut replay));
+    replay.end(sent).map_err(|error| anyhow!("{error:#}; FLUSHALL before the next import"))?;
+    Ok(writeln!(out, "imported {amount}").map(|()| true)?)
+}
+
+/// Returns the open files and the number of their commands.
+fn check_all(
+    options: &Options,
+    contents: &mut Contents,
+    out: &mut impl Write,
+) -> Result<(Vec<Source>, u64)> {
+    let paths = list(&options.file).with_context(|| options.file.display().to_string())?;
+    // All are opened at once, since a rewrite at a running server deletes them.
+    let open = |path: &PathBuf| options.stores.open(path).map(Source::with_commands);
+    let (mut files, mut count) = (paths.iter().map(open).collect::<Result<Vec<_>>>()?, 0);
+    for (source, path) in files.iter_mut().zip(&paths) {
+        let name = path.display().to_string();
+        if source.has_snapshot()? {
+            check(source, contents).context(name.clone())?;
+        }
+        let read = read_commands(source, "refused", &mut |command| {
+            match command.spec() {
+                Ok(_) => count += 1,
+                Err(error) => contents.note_unsupported(error.to_string()),
+            }
+            Ok(())
+        });
+        let rest = read.context(name.clone())?;
+        let end = match (rest.is_in_transaction(), rest.window.is_empty()) {
+            (false, true) => continue,
+            (false, false) => format!("the command at offset {} is cut off", rest.offset),
+            (true, _) => "the last transaction has no EXEC".into(),
+        };
+        ensure!(Some(path) == paths.last(), "{name}: {end}, and another file follows");
+        ensure!(
+            !aof::hides_commands(&rest.window),
+            "{name}: refused at offset {}: a length reaches over later commands",
+            rest.offset
+        );
+        writeln!(out, "warning: {name}: {end}; it is left out")?;
+    }
+    Ok((files, count))
+}
+
+/// The files in the order of loading.
+fn list(path: &Path) -> Result<Vec<PathBuf>> {
+    let is_manifest = |path: &Path| path.extension().is_some_and(|ending| ending == "manifest");
+    if path.is_dir() {
+        let mut entries = path.read_dir()?.collect::<Result<Vec<_>, _>>()?;
+        entries.retain(|entry| {
+            let is_draft = entry.file_name().as_bytes().starts_with(b"temp-");
+            is_manifest(&entry.path()) && entry.path().is_file() && !is_draft
+        });
+        return match &entries[..] {
+            [one] => list(&one.path()),
+            [] => bail!("the directory has no manifest: name the appendonlydir, or a file"),
+            _ => bail!("the directory has several manifests: name one"),
+        };
+    }
+    if !is_manifest(path) {
+        return Ok(vec![path.into()]);
+    }
+    let names = aof::manifest(&std::fs::read(path)?).map_err(|why| anyhow!("manifest: {why}"))?;
+    Ok(names.iter().map(|name| path.with_file_name(OsStr::from_bytes(name))).collect())
+}
+
+fn send(source: &mut Source, replay: &mut Replay) -> Result<()> {
+    if source.has_snapshot()? {
+        source.read("importing", source::skip_value, |entry| {
+            if Contents::default().note(entry) { replay.load(entry) } else { Ok(()) }
+        })?;
+    }
+    let mut apply =
+        |command: &Command<'_>| command.spec().map_or(Ok(()), |_| replay.apply(command));
+    read_commands(source, "stopped", &mut apply).map(drop)
+}
+
+/// Returns the state at the end of the file. An error begins with `failure` and the offset.
+fn read_commands(
+    source: &Source,
+    failure: &str,
+    visit: &mut impl FnMut(&Command<'_>) -> Result<()>,
+) -> Result<Sequence> {
+    let mut sequence = Sequence::starting_at(source.snapshot_len());
+    while source.read_behind(sequence.offset, &mut sequence.window)? {
+        sequence
+            .drain(visit)
+            .with_context(|| format!("{failure} at offset {}", sequence.offset))?;
+    }
+    Ok(sequence)
+}

@@ -1,0 +1,339 @@
+//! A snapshot and the writes behind it, repeated at a server: for AOF files and migrations.
+//!
+//! - `sequence`: bytes as writes. `deadlines`: no key expires early. `target`: exactly once.
+
+mod deadlines;
+pub mod sequence;
+mod target;
+
+use std::num::NonZeroU32;
+
+use anyhow::{Context, Result, bail, ensure};
+use engine::limits::DATABASE_COUNT;
+use engine::number::parse_i64;
+use engine::rdb::input::Input;
+use engine::rdb::{self, file::Record};
+
+use super::commands::{Key, Outlet};
+use super::source::{self, Entry};
+use crate::ctl::status::{self, Info, Server};
+use deadlines::Deadlines;
+use sequence::Command;
+use target::{MARKER, Target};
+
+/// Well above the longest outage that the target is waited for.
+pub const HOLD_MS_DEFAULT: u64 = 600_000;
+
+const TIME_OPTIONS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
+
+pub struct Replay {
+    target: Target,
+    deadlines: Deadlines,
+    database: usize,
+}
+
+impl Replay {
+    pub fn open(server: &Server, hold_ms: u64, rate: Option<NonZeroU32>) -> Result<Replay> {
+        let info = Info::parse(&status::command(server, &["INFO"])?);
+        ensure!(info.text("quoring_version").is_ok(), "--at does not name a Quoring server");
+        ensure!(
+            !info.evicts(),
+            "the server may evict keys between two commands: set maxmemory-policy to noeviction \
+             until all data is there"
+        );
+        let mut target = Target::open(server)?;
+        target.megabytes_per_second = rate;
+        let [seconds, micros] = target.ask(0, &["TIME"])?.pair()?;
+        let now_ms = seconds.number()? * 1000 + micros.number()? / 1000;
+        Ok(Replay { target, deadlines: Deadlines::new(hold_ms as i64, now_ms), database: 0 })
+    }
+
+    pub fn load(&mut self, entry: &Entry<'_>) -> Result<()> {
+        match entry.record {
+            Record::Key { ref name, expires_at_ms, encoding } => {
+                self.database = checked_database(entry.database)?;
+                let key = Key { name, expires_at_ms, encoding, value: entry.value };
+                key.send(entry.expanded_bytes, self).map(drop)
+            }
+            Record::Functions(ref source) => self.run(0, &[b"FUNCTION", b"LOAD", source]),
+            Record::ModuleKey(ref name) => {
+                bail!("unsupported: the key \"{}\" of a module", name.escape_ascii())
+            }
+            Record::Database(_) | Record::End { .. } => Ok(()),
+        }
+    }
+
+    pub fn apply(&mut self, command: &Command<'_>) -> Result<()> {
+        let spec = command.spec().context("unsupported")?;
+        let words: Vec<_> = command.args.iter_from(0).collect();
+        if command.is_continued && !self.target.keeps_together {
+            self.deadlines.advance(&mut self.target)?;
+            self.target.keeps_together = true;
+        }
+        match (spec.full_name, &words[1..]) {
+            ("restore", [key, time, payload, options @ ..]) => {
+                let form = if position(options, &["ABSTTL"]).is_some() { "pxat" } else { "px" };
+                let at_ms = (*time != b"0").then(|| self.absolute(form.as_bytes(), time));
+                self.restore(command.database, key, payload, at_ms.transpose()?)?;
+            }
+            _ => self.run(command.database, &words)?,
+        }
+        self.target.keeps_together = command.is_continued;
+        self.target.flush_if_full()
+    }
+
+    /// Replaces a key by the payload of a DUMP.
+    pub fn restore(
+        &mut self,
+        database: usize,
+        name: &[u8],
+        payload: &[u8],
+        expires_at_ms: Option<i64>,
+    ) -> Result<()> {
+        let unsupported = || format!("unsupported: the value of \"{}\"", name.escape_ascii());
+        let (encoding, value) = rdb::unseal(payload).with_context(unsupported)?;
+        let mut input = Input::new(value, u64::MAX);
+        if !source::skip_value(&mut input, encoding).with_context(unsupported)? {
+            return self.run(database, &[b"DEL", name]);
+        }
+        self.database = checked_database(database)?;
+        Key { name, expires_at_ms, encoding, value }.send(input.expanded_bytes(), self).map(drop)
+    }
+
+    pub fn run(&mut self, database: usize, words: &[&[u8]]) -> Result<()> {
+        self.database = checked_database(database)?;
+        self.send(words)
+    }
+
+    pub fn delete_where(&mut self, is_doomed: impl Fn(&[u8]) -> bool) -> Result<()> {
+        (0..DATABASE_COUNT).try_for_each(|database| self.delete_in(database, &is_doomed))
+    }
+
+    pub fn delete_in(&mut self, database: usize, is_doomed: impl Fn(&[u8]) -> bool) -> Result<()> {
+        let mut cursor = String::from("0");
+        loop {
+            let reply = self.target.ask(database, &["SCAN", &cursor, "COUNT", "10000"])?;
+            let [next, keys] = reply.pair()?;
+            for key in keys.items()? {
+                let key = key.bytes()?;
+                if is_doomed(&key) {
+                    self.run(database, &[b"DEL", &key])?;
+                }
+            }
+            cursor = next.text()?;
+            if cursor == "0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits until all commands have run. An idle caller keeps calling it, for the deadlines.
+    pub fn settle(&mut self) -> Result<()> {
+        self.deadlines.advance(&mut self.target)?;
+        self.deadlines.check(&mut self.target)
+    }
+
+    pub fn now_ms(&self) -> i64 {
+        self.deadlines.now_ms()
+    }
+
+    /// The target's keys without a deadline, not counting the marker.
+    pub fn lasting_keys(&mut self) -> Result<u64> {
+        let info = Info::parse(&self.target.ask(0, &["INFO", "keyspace"])?.text()?);
+        Ok(info.lasting_keys()?.saturating_sub(1))
+    }
+
+    /// Releases the deadlines, after a failure too if the target still answers. The marker is
+    /// deleted after a success, or if nothing was sent.
+    pub fn end<T>(mut self, outcome: Result<T>) -> Result<T> {
+        self.target.keeps_together = false;
+        let outcome = outcome.and_then(|value| self.settle().map(|()| value));
+        let released = self.deadlines.release(&mut self.target);
+        let outcome = outcome.and_then(|value| released.map(|()| value));
+        if outcome.is_ok() || self.target.is_untouched() {
+            self.target.ask(0, &["DEL", MARKER])?;
+        }
+        outcome
+    }
+
+    /// The Unix time in milliseconds. `form` is the name of an option or of a command.
+    fn absolute(&self, form: &[u8], time: &[u8]) -> Result<i64> {
+        let form = form.to_ascii_lowercase();
+        let unit_ms = if form.starts_with(b"p") || form.starts_with(b"hp") { 1 } else { 1000 };
+        let base_ms = if form.ends_with(b"at") { 0 } else { self.now_ms() };
+        let time = parse_i64(time).context("a deadline is no number")?;
+        Ok(time.saturating_mul(unit_ms).saturating_add(base_ms))
+    }
+
+    /// Holds a deadline of keys. Returns the word for the target.
+    fn hold(&mut self, keys: &[&[u8]], form: &[u8], time: &[u8]) -> Result<Vec<u8>> {
+        let (at_ms, mut held_ms) = (self.absolute(form, time)?, 0);
+        for key in keys {
+            held_ms = self.deadlines.hold_key(self.database, key, at_ms);
+        }
+        Ok(held_ms.to_string().into())
+    }
+
+    /// Sends a command that may have an option such as EX behind its `fixed` words.
+    fn send_with_option(&mut self, words: &[&[u8]], fixed: usize, keys: &[&[u8]]) -> Result<()> {
+        let Some(at) = time_option(words, fixed) else { return self.forward(words) };
+        let time = self.hold(keys, words[at], words[at + 1])?;
+        self.forward(&[&words[..at], &[b"PXAT", &time], &words[at + 2..]].concat())
+    }
+
+    /// Sends HEXPIRE, HSETEX or one of their relatives.
+    fn send_with_fields(&mut self, name: &[u8], words: &[&[u8]]) -> Result<()> {
+        let step = if name == b"hsetex" { 2 } else { 1 };
+        let first = position(&words[2..], &["FIELDS"]).context("FIELDS is missing")? + 4;
+        let fields = counted(words, first - 1, step)?;
+        let (form_at, form, time_at): (_, &[u8], _) = if name.ends_with(b"ex") {
+            let before = time_option(&words[..first - 2], 2);
+            let found = before.or_else(|| time_option(words, first + fields.len()));
+            let Some(at) = found else { return self.forward(words) };
+            (at, b"PXAT", at + 1)
+        } else {
+            (0, b"HPEXPIREAT", 2)
+        };
+        let at_ms = self.absolute(words[form_at], words[time_at])?;
+        let fields = fields.iter().copied().step_by(step);
+        let time = self.deadlines.hold_fields((self.database, words[1]), fields, at_ms).to_string();
+        let mut words = words.to_vec();
+        (words[form_at], words[time_at]) = (form, time.as_bytes());
+        self.forward(&words)
+    }
+
+    /// Lets deadlines follow their keys. A source passes on only commands that took effect.
+    fn track(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<()> {
+        let (here, deadlines) = (self.database, &mut self.deadlines);
+        let number = |word| checked_database(parse_i64(word).context("a database is no number")?);
+        match (name, arguments) {
+            (b"del" | b"unlink" | b"getdel", keys) => {
+                keys.iter().for_each(|key| deadlines.databases[here].forget(key));
+            }
+            (b"hdel", [key, fields @ ..]) => deadlines.databases[here].forget_fields(key, fields),
+            (b"rename" | b"renamenx", [from, to]) if from != to => {
+                deadlines.copy((here, from), (here, to));
+                deadlines.databases[here].forget(from);
+            }
+            (b"move", [key, there, ..]) => {
+                deadlines.copy((here, key), (number(there)?, key));
+                deadlines.databases[here].forget(key);
+            }
+            (b"copy", [from, to, options @ ..]) => {
+                let there = options.windows(2).rfind(|pair| is_any(pair[0], &["DB"]));
+                deadlines.copy((here, from), (there.map_or(Ok(here), |pair| number(pair[1]))?, to));
+            }
+            (b"swapdb", [one, other]) => deadlines.databases.swap(number(one)?, number(other)?),
+            (b"flushdb", _) => deadlines.databases[here] = Default::default(),
+            (b"flushall", _) => deadlines.databases = Default::default(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn forward(&mut self, words: &[&[u8]]) -> Result<()> {
+        self.target.send(self.database, words)
+    }
+}
+
+impl Outlet for Replay {
+    const REWRITES_DEADLINES: bool = true;
+
+    fn send(&mut self, words: &[&[u8]]) -> Result<()> {
+        if !self.target.keeps_together {
+            self.deadlines.advance(&mut self.target)?;
+        }
+        let name = &words[0].to_ascii_lowercase()[..];
+        match (name, &words[1..]) {
+            (b"set", [key, ..]) => self.send_with_option(words, 3, &[key]),
+            (b"getex", [key, ..]) => self.send_with_option(words, 2, &[key]),
+            (b"msetex", _) => {
+                let keys: Vec<_> = counted(words, 1, 2)?.iter().copied().step_by(2).collect();
+                self.send_with_option(words, 2 + 2 * keys.len(), &keys)
+            }
+            (b"setex" | b"psetex", [key, time, value]) => {
+                let time = self.hold(&[key], name, time)?;
+                self.forward(&[b"SET", key, value, b"PXAT", &time])
+            }
+            // Its condition held at the source, and might not against a shifted deadline.
+            (b"expire" | b"pexpire" | b"expireat" | b"pexpireat", [key, time, ..]) => {
+                let time = self.hold(&[key], name, time)?;
+                self.forward(&[b"PEXPIREAT", key, &time])
+            }
+            // Only `Key` sends it here, always with these options.
+            (b"restore", [key, time, payload, ..]) if *time != b"0" => {
+                let time = self.hold(&[key], b"pxat", time)?;
+                self.forward(&[b"RESTORE", key, &time, payload, b"REPLACE", b"ABSTTL"])
+            }
+            (
+                b"hexpire" | b"hpexpire" | b"hexpireat" | b"hpexpireat" | b"hsetex" | b"hgetex",
+                [_, ..],
+            ) => self.send_with_fields(name, words),
+            (b"xadd" | b"xtrim", [_, ..]) => self.forward(&without_replica_options(words)),
+            // Each shard of a Redis Cluster brings the same libraries.
+            (b"function", [verb, source]) if is_any(verb, &["LOAD"]) => {
+                self.forward(&[b"FUNCTION", b"LOAD", b"REPLACE", source])
+            }
+            (b"function", [verb, payload, policy @ ..])
+                if is_any(verb, &["RESTORE"]) && position(policy, &["FLUSH"]).is_none() =>
+            {
+                self.forward(&[b"FUNCTION", b"RESTORE", payload, b"REPLACE"])
+            }
+            (_, arguments) => self.track(name, arguments).and_then(|()| self.forward(words)),
+        }
+    }
+
+    fn length(&mut self, _: &[&[u8]]) -> Result<Option<u64>> {
+        Ok(None)
+    }
+}
+
+/// A primary makes the trimming exact and the id explicit. It leaves LIMIT and IDMP standing,
+/// which only a replica accepts then.
+fn without_replica_options<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let (mut kept, mut rest) = (words[..2].to_vec(), &words[2..]);
+    while let [option, next, ..] = rest {
+        let (len, is_kept) = match &option.to_ascii_lowercase()[..] {
+            b"maxlen" | b"minid" => (2 + usize::from(is_any(next, &["=", "~"])), true),
+            b"nomkstream" | b"keepref" | b"delref" | b"acked" => (1, true),
+            b"limit" | b"idmpauto" => (2, false),
+            b"idmp" => (3, false),
+            _ => break,
+        };
+        let Some(part) = rest.split_off(..len) else { break };
+        kept.extend(part.iter().filter(|_| is_kept));
+    }
+    kept.extend(rest);
+    kept
+}
+
+/// The place of EX or a relative, with a word behind it.
+fn time_option(words: &[&[u8]], mut at: usize) -> Option<usize> {
+    while at + 1 < words.len() {
+        if is_any(words[at], &TIME_OPTIONS) {
+            return Some(at);
+        }
+        at += 1 + usize::from(is_any(words[at], &["IFEQ", "IFNE", "IFDEQ", "IFDNE"]));
+    }
+    None
+}
+
+/// The groups of `step` words whose count stands at `at`.
+fn counted<'a>(words: &'a [&'a [u8]], at: usize, step: usize) -> Result<&'a [&'a [u8]]> {
+    let count = words.get(at).and_then(|word| usize::try_from(parse_i64(word)?).ok());
+    let groups = count.and_then(|count| words[at + 1..].get(..count.checked_mul(step)?));
+    groups.context("a count does not fit its command")
+}
+
+fn position(words: &[&[u8]], names: &[&str]) -> Option<usize> {
+    words.iter().position(|word| is_any(word, names))
+}
+
+fn is_any(word: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+fn checked_database(number: impl TryInto<usize> + std::fmt::Display + Copy) -> Result<usize> {
+    let database = number.try_into().ok().filter(|database| *database < DATABASE_COUNT);
+    database.with_context(|| format!("unsupported: a key of database {number}"))
+}

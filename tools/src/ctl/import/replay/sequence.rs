@@ -1,0 +1,111 @@
+//! The bytes of an AOF or of a replication stream as writes: SELECT and MULTI are resolved, and
+//! commands that change no data are left out.
+
+use anyhow::{Context, Result, bail, ensure};
+use engine::args::{ArgRange, Args, OwnedArgs};
+use engine::command::spec::{CommandSpec, flag};
+use engine::command::table::find_command;
+use engine::limits::DATABASE_COUNT;
+use engine::number::parse_i64;
+use engine::rdb::{RdbError, aof};
+
+use super::target::describe;
+
+/// XIDMPRECORD brings idempotent ids, which no command of Quoring sets.
+const IGNORED: [&str; 6] = ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT", "XIDMPRECORD"];
+
+#[derive(Default)]
+pub struct Sequence {
+    /// The bytes behind the last whole command. The caller appends to them.
+    pub window: Vec<u8>,
+    /// The offset of the window; after an error, that of the command.
+    pub offset: u64,
+    words: Vec<ArgRange>,
+    state: State,
+}
+
+#[derive(Default)]
+struct State {
+    database: usize,
+    queued: Option<Vec<(usize, OwnedArgs)>>,
+}
+
+pub struct Command<'a> {
+    pub database: usize,
+    pub args: Args<'a>,
+    /// More commands of its transaction follow.
+    pub is_continued: bool,
+}
+
+impl Sequence {
+    pub fn starting_at(offset: u64) -> Sequence {
+        Sequence { offset, ..Sequence::default() }
+    }
+
+    pub fn is_in_transaction(&self) -> bool {
+        self.state.queued.is_some()
+    }
+
+    /// Visits the whole commands of the window. Those of a transaction wait for its EXEC.
+    pub fn drain(&mut self, visit: &mut impl FnMut(&Command<'_>) -> Result<()>) -> Result<()> {
+        let mut at = 0;
+        loop {
+            let len = match aof::command(&self.window[at..], &mut self.words) {
+                Err(RdbError::Truncated { .. }) => break,
+                len => len?,
+            };
+            self.state.on_command(Args::new(&self.window[at..], &self.words), visit)?;
+            at += len;
+            self.offset += len as u64;
+        }
+        self.window.drain(..at);
+        Ok(())
+    }
+}
+
+impl State {
+    fn on_command(
+        &mut self,
+        args: Args<'_>,
+        visit: &mut impl FnMut(&Command<'_>) -> Result<()>,
+    ) -> Result<()> {
+        if args.is_empty() || IGNORED.iter().any(|name| args.is(0, name)) {
+            return Ok(());
+        }
+        if args.is(0, "SELECT") {
+            let number = args.get(1).and_then(parse_i64).and_then(|number| number.try_into().ok());
+            self.database = number.context("SELECT has no number")?;
+        } else if args.is(0, "MULTI") {
+            ensure!(self.queued.replace(Vec::new()).is_none(), "MULTI inside MULTI");
+        } else if args.is(0, "EXEC") {
+            let queued = self.queued.take().context("EXEC without MULTI")?;
+            for (&(database, ref args), count) in queued.iter().zip(1..) {
+                let is_continued = count < queued.len();
+                visit(&Command { database, args: args.as_args(), is_continued })?;
+            }
+        } else if let Some(queued) = &mut self.queued {
+            queued.push((self.database, OwnedArgs::copy_of(args)));
+        } else {
+            visit(&Command { database: self.database, args, is_continued: false })?;
+        }
+        Ok(())
+    }
+}
+
+impl Command<'_> {
+    /// Fails unless Quoring can repeat the command. A script might set deadlines unseen.
+    pub fn spec(&self) -> Result<&'static CommandSpec> {
+        let Command { database, args, .. } = *self;
+        ensure!(database < DATABASE_COUNT, "{} in database {database}", describe(args));
+        let found = if args.is(0, "RESTORE-ASKING") {
+            engine::command::table::find(b"restore").filter(|spec| spec.arity_fits(args.len()))
+        } else {
+            find_command(args).ok()
+        };
+        match found {
+            Some(spec) if spec.has(flag::WRITE) && spec.name != "migrate" => Ok(spec),
+            Some(spec) if spec.name == "pfcount" => Ok(spec),
+            _ => bail!("the command {}", describe(args)),
+        }
+    }
+}

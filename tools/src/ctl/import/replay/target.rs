@@ -1,0 +1,245 @@
+//! Commands to Quoring, each run exactly once through restarts and failovers (ADR 46).
+//!
+//! A batch is a transaction that also writes its number into a marker key.
+//!
+//! Invariant: a batch is sent only behind an acknowledged WATCH of the marker and MULTI. So after
+//! another write to the marker, a batch in doubt can no longer run, and the marker tells if it has.
+
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use engine::args::Args;
+use engine::rdb::aof;
+
+use crate::ctl::import::link::{Link, Refusal, Value, encode, is_transient};
+use crate::ctl::import::pipeline::{Moved, parse_redirect};
+use crate::ctl::status::Server;
+
+/// In database 0.
+pub const MARKER: &str = "quoring-ctl:unfinished";
+
+/// A transaction of this size takes the server some milliseconds.
+const BATCH_BYTES: usize = 256 * 1024;
+/// A longer transaction of the source is split, to stay below a cluster's bound.
+const TRANSACTION_BYTES_MAX: usize = 8 << 20;
+const OUTAGE_MAX: Duration = Duration::from_secs(180);
+const RETRY_WAIT: Duration = Duration::from_millis(100);
+const NAME_BYTES_MAX: usize = 100;
+
+pub struct Target {
+    addresses: Addresses,
+    /// `None` after a failure.
+    link: Option<Link>,
+    run_id: u64,
+    filling: Batch,
+    unanswered: Option<Batch>,
+    sent_count: u64,
+    pub megabytes_per_second: Option<NonZeroU32>,
+    /// While set, commands go into one batch.
+    pub keeps_together: bool,
+}
+
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    count: usize,
+    database: usize,
+}
+
+/// The given node, and the leaders that it has named. The first is in use.
+struct Addresses(Vec<Server>);
+
+impl Target {
+    pub fn open(server: &Server) -> Result<Target> {
+        let mut target = Target {
+            addresses: Addresses(vec![server.clone()]),
+            link: None,
+            run_id: server::storage::archive::random_hasher().hash(b"run"),
+            filling: Batch::default(),
+            unanswered: None,
+            sent_count: 0,
+            megabytes_per_second: None,
+            keeps_together: false,
+        };
+        let stamp = target.stamp(0);
+        let link = target.addresses.repeat(|mut link| {
+            link.ask(&["SET", MARKER, &stamp])?;
+            prepare(&mut link).map(|()| link)
+        })?;
+        Ok(Target { link: Some(link), ..target })
+    }
+
+    pub fn send(&mut self, database: usize, words: &[&[u8]]) -> Result<()> {
+        if self.filling.count == 0 {
+            // SWAPDB would carry it off.
+            self.filling.push(0, &["DEL", MARKER]);
+        }
+        self.filling.push(database, words);
+        self.flush_if_full()
+    }
+
+    pub fn flush_if_full(&mut self) -> Result<()> {
+        let bytes_max = if self.keeps_together { TRANSACTION_BYTES_MAX } else { BATCH_BYTES };
+        if self.filling.bytes.len() < bytes_max { Ok(()) } else { self.flush() }
+    }
+
+    /// Waits until all commands have run.
+    pub fn finish(&mut self) -> Result<()> {
+        self.flush()?;
+        self.settle()
+    }
+
+    /// Runs a command at the leader, behind all that was sent. It may run more than once.
+    pub fn ask(&mut self, database: usize, words: &[&str]) -> Result<Value> {
+        self.finish()?;
+        self.addresses.repeat(|mut link| {
+            link.ask(&["SELECT", &database.to_string()])?;
+            link.ask(&["MULTI"])?;
+            // The key takes the transaction to the leader.
+            link.ask(&["EXISTS", MARKER])?;
+            link.ask(words)?;
+            let [_, reply] = link.ask(&["EXEC"])?.pair()?;
+            reply.checked()
+        })
+    }
+
+    pub fn is_untouched(&self) -> bool {
+        self.sent_count == 0
+    }
+
+    fn stamp(&self, batch_number: u64) -> String {
+        format!("{:016x} {batch_number}", self.run_id)
+    }
+
+    /// The next batch is filled while the server runs this one.
+    fn flush(&mut self) -> Result<()> {
+        if self.filling.count == 0 {
+            return Ok(());
+        }
+        self.settle()?;
+        let mut batch = std::mem::take(&mut self.filling);
+        self.sent_count += 1;
+        batch.push(0, &["SET", MARKER, &self.stamp(self.sent_count)]);
+        encode(&mut batch.bytes, &["EXEC"]);
+        if let Some(rate) = self.megabytes_per_second {
+            std::thread::sleep(Duration::from_micros(batch.bytes.len() as u64) / rate.get());
+        }
+        // A broken connection shows again when the replies are read.
+        let _ = self.link.as_mut().context("the target has failed")?.write(&batch.bytes);
+        self.unanswered = Some(batch);
+        Ok(())
+    }
+
+    fn settle(&mut self) -> Result<()> {
+        let Some(mut batch) = self.unanswered.take() else { return Ok(()) };
+        let mut link = self.link.take().context("the target has failed")?;
+        match batch.read_replies(&mut link).and_then(|()| prepare(&mut link)) {
+            Err(error) if is_transient(&error) => {
+                eprintln!("target: {}; connecting again", error.root_cause());
+                drop(link);
+                link = self.recover(&mut batch)?;
+            }
+            outcome => outcome?,
+        }
+        self.link = Some(link);
+        Ok(())
+    }
+
+    fn recover(&mut self, batch: &mut Batch) -> Result<Link> {
+        let (before, after) = (self.stamp(self.sent_count - 1), self.stamp(self.sent_count));
+        let link = self.addresses.repeat(|mut link| {
+            link.ask(&["APPEND", MARKER, " "])?;
+            link.ask(&["WATCH", MARKER])?;
+            let found = link.ask(&["GET", MARKER])?.text()?;
+            link.ask(&["MULTI"])?;
+            if found.trim_end() != after {
+                ensure!(
+                    found.trim_end() == before && batch.count > 0,
+                    "the target has lost writes, or another client has changed {MARKER}"
+                );
+                link.write(&batch.bytes)?;
+                batch.read_replies(&mut link)?;
+                prepare(&mut link)?;
+            }
+            Ok(link)
+        })?;
+        if batch.count > 0 {
+            eprintln!("target: {} commands ran once, and their replies were lost", batch.count);
+        }
+        Ok(link)
+    }
+}
+
+/// The name and the first argument of a command, for errors.
+pub fn describe(args: Args<'_>) -> String {
+    let show = |word: &[u8]| word[..word.len().min(NAME_BYTES_MAX)].escape_ascii().to_string();
+    args.iter_from(0).take(2).map(show).collect::<Vec<_>>().join(" ")
+}
+
+fn prepare(link: &mut Link) -> Result<()> {
+    link.send(&["WATCH", MARKER])?;
+    link.send(&["MULTI"])?;
+    (0..2).try_for_each(|_| link.read()?.checked().map(drop))
+}
+
+impl Batch {
+    fn push(&mut self, database: usize, words: &[impl AsRef<[u8]>]) {
+        if std::mem::replace(&mut self.database, database) != database {
+            encode(&mut self.bytes, &["SELECT", &database.to_string()]);
+            self.count += 1;
+        }
+        encode(&mut self.bytes, words);
+        self.count += 1;
+    }
+
+    /// Empties the batch if all its commands have succeeded.
+    fn read_replies(&mut self, link: &mut Link) -> Result<()> {
+        for index in 0..self.count {
+            link.read()?.checked().with_context(|| self.refused(index))?;
+        }
+        let replies = link.read()?.checked().context("the target refuses a transaction")?;
+        ensure!(replies != Value::Null, std::io::Error::other("the watch has ended"));
+        for (index, reply) in replies.items()?.into_iter().enumerate() {
+            // Each shard of a Redis Cluster deletes the same library.
+            if let Value::Error(Refusal(why)) = reply
+                && why != "ERR Library not found"
+            {
+                return Err(anyhow!("{}: {why}", self.refused(index)));
+            }
+        }
+        *self = Batch::default();
+        Ok(())
+    }
+
+    fn refused(&self, index: usize) -> String {
+        let (mut start, mut end, mut words) = (0, 0, Vec::new());
+        for _ in 0..=index {
+            start = end;
+            end += aof::command(&self.bytes[start..], &mut words).unwrap_or_default();
+        }
+        format!("the target refuses {}", describe(Args::new(&self.bytes[start..], &words)))
+    }
+}
+
+impl Addresses {
+    /// Tries new connections until the work succeeds or fails for good.
+    fn repeat<T>(&mut self, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
+        let began = Instant::now();
+        loop {
+            let error = match Link::open(&self.0[0]).and_then(&mut work) {
+                Err(error) if is_transient(&error) && began.elapsed() < OUTAGE_MAX => error,
+                // Flattened, so that nobody takes it for a passing failure of the source.
+                outcome => return outcome.map_err(|error| anyhow!("target: {error:#}")),
+            };
+            self.0.rotate_left(1);
+            if let Some(Moved { host, port }) = parse_redirect(&format!("-{}", error.root_cause()))
+            {
+                let leader = Server { host, port, ..self.0[0].clone() };
+                self.0.retain(|known| (&known.host, known.port) != (&leader.host, port));
+                self.0.insert(0, leader);
+            }
+            std::thread::sleep(RETRY_WAIT);
+        }
+    }
+}

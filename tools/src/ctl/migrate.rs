@@ -1,0 +1,276 @@
+//! `quoring-ctl migrate`: follows a running Redis or Valkey, then cuts over (ADR 46).
+//!
+//! One thread writes to the target, for all shards of the source in turn.
+//!
+//! - `options`: the flags. `shard`: the source's primaries. `feed`: a way to follow one.
+//! - `psync`, with `receiver`: as a replica. `scan`, with `events`: as a client.
+
+mod events;
+mod feed;
+mod options;
+mod psync;
+mod receiver;
+mod scan;
+mod shard;
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use engine::rdb::file::Record;
+
+use super::import::link::Link;
+use super::import::replay::{HOLD_MS_DEFAULT, Replay};
+use super::import::{has_keys, source::skip_value, stores::spool_file};
+use super::status::{self, Info, Server};
+use feed::Feed;
+pub use options::Options;
+use psync::Psync;
+use scan::Scan;
+use shard::Shard;
+
+const IDLE_WAIT: Duration = Duration::from_millis(5);
+const REPORT_EVERY: Duration = Duration::from_secs(2);
+const SNAPSHOT_WAIT: Duration = Duration::from_millis(500);
+
+/// The source is paused only after the target has caught up with it within this time.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// A cut-over is given up if the rest of the writes takes longer.
+const DRAIN_MAX: Duration = Duration::from_secs(30);
+/// Without a pause, the source must be without writes for so long.
+const QUIET: Duration = Duration::from_secs(1);
+/// A year: a client that was forgotten must get no acknowledgement.
+const PAUSE_MS: &str = "31536000000";
+
+struct Migration<'a, W> {
+    options: &'a Options,
+    shards: Vec<Shard>,
+    feeds: Vec<Box<dyn Feed>>,
+    /// During a cut-over, a connection to each shard.
+    primaries: Vec<Link>,
+    paused_at: Option<Instant>,
+    reported_at: Instant,
+    out: W,
+}
+
+pub fn migrate(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    // Flattened, since no broken pipe may pass for a success.
+    run(options, server, out).map(|()| true).map_err(|error| anyhow!("{error:#}"))
+}
+
+fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
+    let shards = check(options, server)?;
+    let start = |shard: &Shard| Scan::start(shard.clone(), options.trust_events);
+    let scans = shards.iter().filter(|_| options.scan).map(start).collect::<Result<_>>()?;
+    let mut replay = Replay::open(server, options.hold.unwrap_or(HOLD_MS_DEFAULT), options.rate)?;
+    let (feeds, primaries, reported_at) = (Vec::new(), Vec::new(), Instant::now());
+    let mut migration =
+        Migration { options, shards, feeds, primaries, paused_at: None, reported_at, out };
+    let outcome = migration.start(scans, &mut replay).and_then(|()| migration.follow(&mut replay));
+    let outcome = outcome.inspect_err(|_| migration.unpause());
+    if let Err(error) = replay.end(outcome) {
+        migration.unpause();
+        return Err(anyhow!("{error:#}\nThere was no cut-over. Clients stay at the source."));
+    }
+    if let Some(since) = migration.paused_at {
+        let ms = since.elapsed().as_millis();
+        migration.say(&format!("writes at the source have waited {ms} ms, and stay paused"));
+    }
+    migration.say(&format!("cut over: move the clients to {}:{}", server.host, server.port));
+    Ok(())
+}
+
+/// Finds the shards, and the mistakes that would show only at the cut-over.
+fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
+    let file = &options.cut_over_file;
+    ensure!(options.cut_over || !file.exists(), "{} exists already: remove it", file.display());
+    ensure!(
+        options.flush_target || !has_keys(server)?,
+        "the target has keys: --flush-target deletes them"
+    );
+    if !options.scan || !options.snapshot.is_empty() {
+        spool_file(&options.stores.spool)?;
+    }
+    let target = Info::parse(&status::command(server, &["INFO"])?);
+    let check_shard = |shard: &mut Shard| {
+        let mut link = shard.connect()?;
+        let info = shard::info(&mut link, "default")?;
+        ensure!(info.data_id().ok() != Some(target.data_id()?), "the source is the target");
+        if !options.no_pause {
+            let paused = link.ask(&["CLIENT", "PAUSE", "0", "WRITE"]);
+            paused.context("CLIENT PAUSE fails (see --no-pause)")?;
+        }
+        Ok(())
+    };
+    let found = shard::discover(&options.source.server()?);
+    let mut shards = found.with_context(|| format!("the source {}", options.source.from))?;
+    shards.iter_mut().try_for_each(|shard| check_shard(shard).context(shard.name()))?;
+    Ok(shards)
+}
+
+impl<W: Write> Migration<'_, W> {
+    fn start(&mut self, mut scans: Vec<Scan>, replay: &mut Replay) -> Result<()> {
+        let Options { psync_command, stores, .. } = self.options;
+        if self.options.flush_target {
+            replay.run(0, &[b"FLUSHALL"])?;
+            replay.run(0, &[b"FUNCTION", b"FLUSH"])?;
+        }
+        self.load_snapshots(&mut scans, replay)?;
+        self.feeds.extend(scans.into_iter().map(|scan| Box::new(scan) as Box<dyn Feed>));
+        for shard in self.shards.iter().filter(|_| !self.options.scan) {
+            let spool = receiver::start(shard.clone(), psync_command.clone(), stores.spool.clone());
+            self.feeds.push(Box::new(Psync::new(shard.clone(), spool)));
+        }
+        Ok(())
+    }
+
+    fn load_snapshots(&mut self, scans: &mut [Scan], replay: &mut Replay) -> Result<()> {
+        let Options { snapshot, stores, .. } = self.options;
+        let subscribed_at_s = scans.iter().map(|scan| scan.subscribed_at_s).max();
+        if !snapshot.is_empty() {
+            // A file tells its time in whole seconds.
+            std::thread::sleep(Duration::from_secs(1));
+            self.say("changes are being recorded: take the snapshot now");
+        }
+        for path in snapshot {
+            self.say(&format!("waiting for {}", path.display()));
+            while !stores.exists(path)? {
+                replay.settle()?;
+                std::thread::sleep(SNAPSHOT_WAIT);
+            }
+        }
+        // No key is loaded before the last download, during which deadlines would draw near.
+        let sources = snapshot.iter().map(|path| stores.open(path)).collect::<Result<Vec<_>>>()?;
+        for (mut source, path) in sources.into_iter().zip(snapshot) {
+            let name = path.display().to_string();
+            ensure!(
+                Some(source.property("ctime").context(name.clone())?) > subscribed_at_s,
+                "{name} is no snapshot from after this start, so changes would be missing"
+            );
+            let loaded = source.read("loading", skip_value, |entry| {
+                scans.iter_mut().for_each(|scan| scan.on_loaded(entry));
+                if let Record::Functions(_) = entry.record { Ok(()) } else { replay.load(entry) }
+            });
+            loaded.context(name)?;
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, replay: &mut Replay) -> Result<()> {
+        let Options { cut_over, cut_over_file, .. } = self.options;
+        while !self.follows() {
+            self.step(replay)?;
+        }
+        if !cut_over {
+            replay.settle()?;
+            self.say(&format!("following; to cut over: touch {}", cut_over_file.display()));
+        }
+        loop {
+            self.step(replay)?;
+            if self.follows() && (*cut_over || cut_over_file.exists()) && self.is_ready(replay)? {
+                return self.cut_over(replay);
+            }
+        }
+    }
+
+    fn follows(&self) -> bool {
+        self.feeds.iter().all(|feed| feed.follows())
+    }
+
+    /// Whether the lag is short and, if no pause is to come, the source's writes have ended.
+    fn is_ready(&mut self, replay: &mut Replay) -> Result<bool> {
+        let connect = |shard: &mut Shard| shard.connect().context(shard.name());
+        self.primaries = self.shards.iter_mut().map(connect).collect::<Result<_>>()?;
+        if !self.catch_up(CATCH_UP_MAX, replay)? {
+            self.say("the cut-over waits for a shorter lag");
+            return Ok(false);
+        }
+        if !self.options.no_pause {
+            return Ok(true);
+        }
+        let write_count = self.write_count();
+        std::thread::sleep(QUIET);
+        let is_quiet = self.catch_up(DRAIN_MAX, replay)? && self.write_count() == write_count;
+        if !is_quiet {
+            self.say("the cut-over waits for the source's clients to stop writing");
+        }
+        Ok(is_quiet)
+    }
+
+    fn cut_over(&mut self, replay: &mut Replay) -> Result<()> {
+        if !self.options.no_pause {
+            self.say("pausing the source's writes; CLIENT UNPAUSE there ends the pause");
+            self.paused_at = Some(Instant::now());
+            for primary in &mut self.primaries {
+                primary.ask(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).context("CLIENT PAUSE")?;
+            }
+        }
+        ensure!(self.catch_up(DRAIN_MAX, replay)?, "the last writes of the source do not arrive");
+        self.feeds.iter_mut().try_for_each(|feed| feed.complete(replay))?;
+        let (found, mut expected) = (replay.lasting_keys()?, 0);
+        for (shard, primary) in self.shards.iter().zip(&mut self.primaries) {
+            shard.check_primary(primary).context(shard.name())?;
+            expected += shard::info(primary, "keyspace")?.lasting_keys()?;
+        }
+        ensure!(
+            found == expected,
+            "the source has {expected} keys without a deadline, and the target {found}"
+        );
+        Ok(())
+    }
+
+    /// Whether all writes that the source has taken by now were passed on in time.
+    fn catch_up(&mut self, within: Duration, replay: &mut Replay) -> Result<bool> {
+        let began = Instant::now();
+        for (feed, primary) in self.feeds.iter_mut().zip(&mut self.primaries) {
+            feed.set_goal(primary).context("the source")?;
+        }
+        while !self.feeds.iter().all(|feed| feed.has_reached_goal()) {
+            if began.elapsed() > within {
+                return Ok(false);
+            }
+            self.step(replay)?;
+        }
+        Ok(true)
+    }
+
+    fn write_count(&self) -> u64 {
+        self.feeds.iter().map(|feed| feed.write_count()).sum()
+    }
+
+    fn step(&mut self, replay: &mut Replay) -> Result<()> {
+        let mut is_busy = false;
+        for (feed, shard) in self.feeds.iter_mut().zip(&self.shards) {
+            is_busy |= feed.step(replay).with_context(|| shard.name())?;
+        }
+        if !is_busy {
+            replay.settle()?;
+            std::thread::sleep(IDLE_WAIT);
+        }
+        if self.reported_at.elapsed() > REPORT_EVERY {
+            replay.settle()?;
+            self.reported_at = Instant::now();
+            for at in 0..self.feeds.len() {
+                self.say(&format!("{}: {}", self.shards[at].name(), self.feeds[at].lag()));
+            }
+        }
+        Ok(())
+    }
+
+    fn unpause(&mut self) {
+        if self.paused_at.take().is_none() {
+            return;
+        }
+        for (shard, primary) in self.shards.iter_mut().zip(&mut self.primaries) {
+            let words = ["CLIENT", "UNPAUSE"];
+            if let Err(error) = primary.ask(&words).or_else(|_| shard.connect()?.ask(&words)) {
+                eprintln!("{}: {error:#}; send it CLIENT UNPAUSE yourself", shard.name());
+            }
+        }
+    }
+
+    /// A migration outlives the reader of its output.
+    fn say(&mut self, line: &str) {
+        let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
+    }
+}

@@ -1,0 +1,36 @@
+//! The interface of the two ways to follow a shard.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::Result;
+
+use crate::ctl::import::link::Link;
+use crate::ctl::import::replay::Replay;
+
+pub trait Feed {
+    /// Passes on a part of the work. Returns false if there was none.
+    fn step(&mut self, replay: &mut Replay) -> Result<bool>;
+
+    /// The work that is left, for the operator.
+    fn lag(&self) -> String;
+
+    /// Whether the first copy is complete, and changes arrive.
+    fn follows(&self) -> bool;
+
+    /// Notes the present state of the shard's primary as the goal.
+    fn set_goal(&mut self, primary: &mut Link) -> Result<()>;
+
+    fn has_reached_goal(&self) -> bool;
+
+    /// The writes so far, except those that expiry may have made.
+    fn write_count(&self) -> u64;
+
+    /// Copies the data whose changes the feed does not see. The source takes no writes by now.
+    fn complete(&mut self, _: &mut Replay) -> Result<()> {
+        Ok(())
+    }
+}
+
+pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,121 @@
+//! The feed of a replica: a spooled snapshot, then the spooled stream.
+
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result};
+use engine::command::keys::key_positions;
+use engine::rdb::file::Record;
+
+use super::feed::{Feed, lock};
+use super::receiver::Spool;
+use super::shard::{self, Shard};
+use crate::ctl::import::link::Link;
+use crate::ctl::import::replay::Replay;
+use crate::ctl::import::replay::sequence::{Command, Sequence};
+use crate::ctl::import::source::{Source, skip_value};
+use crate::ctl::status::bytes;
+
+const STEP_BYTES: usize = 1 << 20;
+
+pub struct Psync {
+    shard: Shard,
+    spool: Arc<Mutex<Spool>>,
+    sequence: Sequence,
+    is_loaded: bool,
+    /// A replication id and an offset.
+    goal: (Option<String>, u64),
+    write_count: u64,
+}
+
+impl Psync {
+    pub fn new(shard: Shard, spool: Arc<Mutex<Spool>>) -> Psync {
+        let sequence = Sequence::default();
+        Psync { shard, spool, sequence, is_loaded: false, goal: (None, 0), write_count: 0 }
+    }
+
+    fn load(&mut self, mut source: Source, offset: u64, replay: &mut Replay) -> Result<()> {
+        if std::mem::replace(&mut self.is_loaded, true) {
+            eprintln!("{}: the stream has a gap; loading a new snapshot", self.shard.name());
+            self.shard.clear(replay)?;
+        }
+        self.write_count += 1;
+        self.sequence = Sequence::starting_at(offset);
+        let loaded = source.read("loading", skip_value, |entry| {
+            if let Record::Key { name, .. } = &entry.record {
+                self.shard.check_key(name)?;
+            }
+            replay.load(entry)
+        });
+        loaded.map(drop).context("the snapshot")
+    }
+}
+
+impl Feed for Psync {
+    fn step(&mut self, replay: &mut Replay) -> Result<bool> {
+        let mut spool = lock(&self.spool);
+        if let Some((source, offset)) = spool.snapshot.take() {
+            drop(spool);
+            return self.load(source, offset, replay).map(|()| true);
+        }
+        let window = &mut self.sequence.window;
+        let held = window.len();
+        let Some((file, part)) = spool.take(held.max(STEP_BYTES) as u64) else {
+            return spool.failure.take().map_or(Ok(false), Err);
+        };
+        drop(spool);
+        window.resize(held + (part.end - part.start) as usize, 0);
+        file.read_exact_at(&mut window[held..], part.start).context("reading the spool")?;
+        let has_all_keys = self.shard.has_all_keys();
+        self.sequence.drain(&mut |command| {
+            let deletes = ["DEL", "UNLINK", "HDEL"].iter().any(|name| command.args.is(0, name));
+            self.write_count += u64::from(!deletes);
+            if has_all_keys { replay.apply(command) } else { apply(&self.shard, command, replay) }
+        })?;
+        Ok(true)
+    }
+
+    fn lag(&self) -> String {
+        match &*lock(&self.spool) {
+            Spool { snapshot: Some(_), .. } => "the snapshot is there".into(),
+            Spool { is_streaming: true, offset, .. } => {
+                format!("lag {}", bytes(offset - self.sequence.offset))
+            }
+            Spool { snapshot_bytes: 0, .. } => "waiting for the source".into(),
+            spool => format!("{} of the snapshot received", bytes(spool.snapshot_bytes)),
+        }
+    }
+
+    fn follows(&self) -> bool {
+        let spool = lock(&self.spool);
+        spool.is_streaming && spool.snapshot.is_none()
+    }
+
+    fn set_goal(&mut self, primary: &mut Link) -> Result<()> {
+        let info = shard::info(primary, "replication")?;
+        self.goal = (Some(info.text("master_replid")?.into()), info.number("master_repl_offset")?);
+        Ok(())
+    }
+
+    fn has_reached_goal(&self) -> bool {
+        let (spool, (id, offset)) = (lock(&self.spool), &self.goal);
+        spool.snapshot.is_none() && spool.replication_id == *id && self.sequence.offset >= *offset
+    }
+
+    fn write_count(&self) -> u64 {
+        self.write_count
+    }
+}
+
+/// Applies a command of one shard among several.
+fn apply(shard: &Shard, command: &Command<'_>, replay: &mut Replay) -> Result<()> {
+    let spec = command.spec().context("unsupported")?;
+    for at in key_positions(spec, command.args).unwrap_or_default() {
+        shard.check_key(command.args.at(at as usize))?;
+    }
+    match spec.full_name {
+        "flushall" => replay.delete_where(|key| shard.owns(key)),
+        "flushdb" => replay.delete_in(command.database, |key| shard.owns(key)),
+        _ => replay.apply(command),
+    }
+}

@@ -1,0 +1,241 @@
+//! The feed without PSYNC: each key is copied by DUMP, and again after each of its events.
+//!
+//! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as
+//! a lost subscription does. Streams, for their groups, and libraries are copied at the cut-over.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use engine::rdb::{self, file::Record};
+
+use super::events::{self, Events, Name};
+use super::feed::{Feed, lock};
+use super::shard::{self, Outage, Shard};
+use crate::ctl::import::link::{Link, Value, encode};
+use crate::ctl::import::replay::Replay;
+use crate::ctl::import::source::Entry;
+
+/// The source holds the payloads of so many keys at once.
+const STEP_KEYS: usize = 128;
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+pub struct Scan {
+    shard: Shard,
+    trusts_events: bool,
+    outage: Outage,
+    /// `None` during an outage.
+    copy: Option<Pass>,
+    /// The source's time when the first subscription stood.
+    pub subscribed_at_s: i64,
+}
+
+/// The copy under one subscription.
+struct Pass {
+    link: Link,
+    events: Arc<Mutex<Events>>,
+    /// Redis 7 has brought PEXPIRETIME and libraries.
+    is_old: bool,
+    flushes: Vec<String>,
+    checked_at: Instant,
+    /// The databases that are still to be scanned, with their cursors.
+    unscanned: Vec<(usize, String)>,
+    queue: Vec<Name>,
+    /// `Events::heard` when the queue was last filled with changed keys.
+    queued_at: i64,
+    /// The same for the last queue that was copied whole.
+    reached: i64,
+    streams: HashSet<Name>,
+    copied_count: u64,
+}
+
+impl Scan {
+    pub fn start(mut shard: Shard, trusts_events: bool) -> Result<Scan> {
+        let mut copy = Pass::begin(&mut shard, trusts_events).context(shard.name())?;
+        let [seconds, _] = copy.link.ask(&["TIME"])?.pair()?;
+        let (outage, subscribed_at_s) = (Outage::default(), seconds.number()?);
+        Ok(Scan { shard, trusts_events, outage, copy: Some(copy), subscribed_at_s })
+    }
+
+    /// A snapshot that has keys of this shard takes the place of its SCAN.
+    pub fn on_loaded(&mut self, entry: &Entry<'_>) {
+        if let (Some(copy), Record::Key { name, encoding, .. }) = (&mut self.copy, &entry.record)
+            && self.shard.owns(name)
+        {
+            copy.unscanned.clear();
+            if encoding.is_stream() {
+                copy.streams.insert((entry.database as usize, name.to_vec()));
+            }
+        }
+    }
+
+    fn try_step(&mut self, replay: &mut Replay) -> Result<bool> {
+        let Some(copy) = &mut self.copy else {
+            self.copy = Some(Pass::begin(&mut self.shard, self.trusts_events)?);
+            self.outage.end();
+            eprintln!("{}: events may be missing; copying all keys again", self.shard.name());
+            return self.shard.clear(replay).map(|()| true);
+        };
+        if copy.queue.is_empty() {
+            copy.refill()?;
+        }
+        let names = copy.queue.split_off(copy.queue.len().saturating_sub(STEP_KEYS));
+        names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
+        copy.transfer(&names, replay)?;
+        Ok(!names.is_empty() || !copy.unscanned.is_empty())
+    }
+}
+
+impl Feed for Scan {
+    fn step(&mut self, replay: &mut Replay) -> Result<bool> {
+        self.try_step(replay).or_else(|error| {
+            self.copy = None;
+            self.outage.bear(&self.shard, error).map(|()| false)
+        })
+    }
+
+    fn lag(&self) -> String {
+        let Some(copy) = &self.copy else { return "waiting for the source".into() };
+        if self.follows() {
+            format!("lag {} keys", copy.queue.len() + lock(&copy.events).changed.len())
+        } else {
+            format!("{} keys scanned", copy.copied_count)
+        }
+    }
+
+    fn follows(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.reached > 0)
+    }
+
+    fn set_goal(&mut self, primary: &mut Link) -> Result<()> {
+        events::check_setting(primary, self.trusts_events)?;
+        let flushes = count_flushes(primary)?;
+        self.copy.take_if(|copy| copy.flushes != flushes);
+        self.copy.iter().for_each(|copy| lock(&copy.events).asked += 1);
+        Ok(())
+    }
+
+    fn has_reached_goal(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.reached == lock(&copy.events).asked)
+    }
+
+    fn write_count(&self) -> u64 {
+        self.copy.as_ref().map_or(0, |copy| lock(&copy.events).write_count)
+    }
+
+    fn complete(&mut self, replay: &mut Replay) -> Result<()> {
+        let copy = self.copy.as_mut().context("the connection is lost")?;
+        let streams: Vec<_> = copy.streams.iter().cloned().collect();
+        streams.chunks(STEP_KEYS).try_for_each(|names| copy.transfer(names, replay))?;
+        for source in copy.libraries()? {
+            replay.run(0, &[b"FUNCTION", b"LOAD", &source])?;
+        }
+        Ok(())
+    }
+}
+
+impl Pass {
+    fn begin(shard: &mut Shard, trusts_events: bool) -> Result<Pass> {
+        let mut link = shard.connect()?;
+        events::check_setting(&mut link, trusts_events)?;
+        let events = events::subscribe(shard.connect()?)?;
+        lock(&events).asked = 1;
+        let flushes = count_flushes(&mut link)?;
+        let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
+        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+        let info = shard::info(&mut link, "server")?;
+        let major = info.text("redis_version")?.split('.').next().unwrap_or_default();
+        let mut pass = Pass {
+            link,
+            events,
+            is_old: major.parse::<u32>()? < 7,
+            flushes,
+            checked_at: Instant::now(),
+            unscanned: keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect(),
+            queue: Vec::new(),
+            queued_at: 0,
+            reached: 0,
+            streams: HashSet::new(),
+            copied_count: 0,
+        };
+        // A missing right shows now, and not at the cut-over.
+        pass.libraries().map(|_| pass)
+    }
+
+    fn refill(&mut self) -> Result<()> {
+        lock(&self.events).failure.take().map_or(Ok(()), Err)?;
+        if self.checked_at.elapsed() > CHECK_EVERY {
+            let is_same = count_flushes(&mut self.link)? == self.flushes;
+            ensure!(is_same, std::io::Error::other("a database was flushed or swapped"));
+            self.checked_at = Instant::now();
+        }
+        let Some((database, cursor)) = self.unscanned.pop() else {
+            let mut events = lock(&self.events);
+            self.reached = std::mem::replace(&mut self.queued_at, events.heard);
+            let changed = std::mem::take(&mut events.changed);
+            drop(events);
+            self.queue.extend(changed);
+            return Ok(());
+        };
+        self.link.ask(&["SELECT", &database.to_string()])?;
+        let [next, keys] = self.link.ask(&["SCAN", &cursor, "COUNT", "1000"])?.pair()?;
+        self.unscanned.extend(Some((database, next.text()?)).filter(|(_, next)| next != "0"));
+        for key in keys.items()? {
+            self.queue.push((database, key.bytes()?));
+        }
+        Ok(())
+    }
+
+    /// A key that changes between its two questions has another event.
+    fn transfer(&mut self, names: &[Name], replay: &mut Replay) -> Result<()> {
+        let (deadline, base_ms) =
+            if self.is_old { ("PTTL", replay.now_ms()) } else { ("PEXPIRETIME", 0) };
+        let selects = |at: usize| at == 0 || names[at - 1].0 != names[at].0;
+        let mut questions = Vec::new();
+        for (at, (database, key)) in names.iter().enumerate() {
+            if selects(at) {
+                encode(&mut questions, &["SELECT", &database.to_string()]);
+            }
+            encode(&mut questions, &[&b"DUMP"[..], key]);
+            encode(&mut questions, &[deadline.as_bytes(), key]);
+        }
+        self.link.write(&questions)?;
+        for (at, name @ (database, key)) in names.iter().enumerate() {
+            if selects(at) {
+                self.link.read()?.checked()?;
+            }
+            let (payload, time_ms) = (self.link.read()?.checked()?, self.link.read()?.number()?);
+            self.streams.remove(name);
+            let (Value::Text(payload), -1..) = (payload, time_ms) else {
+                replay.run(*database, &[b"DEL", key])?;
+                continue;
+            };
+            if rdb::unseal(&payload).is_some_and(|(encoding, _)| encoding.is_stream()) {
+                self.streams.insert(name.clone());
+            }
+            let at_ms = (time_ms >= 0).then(|| base_ms.saturating_add(time_ms));
+            replay.restore(*database, key, &payload, at_ms)?;
+        }
+        self.copied_count += names.len() as u64;
+        Ok(())
+    }
+
+    fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
+        if self.is_old {
+            return Ok(Vec::new());
+        }
+        let payload = self.link.ask(&["FUNCTION", "DUMP"]).context("FUNCTION DUMP")?.bytes()?;
+        let sources = rdb::libraries::sources(&payload).ok().context("unsupported: a library")?;
+        Ok(sources.into_iter().map(Vec::from).collect())
+    }
+}
+
+/// The counts of the commands that change keys without an event, and the id of the counting run.
+fn count_flushes(link: &mut Link) -> Result<Vec<String>> {
+    let (stats, server) = (shard::info(link, "commandstats")?, shard::info(link, "server")?);
+    let lines =
+        ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"].map(|one| stats.text(one));
+    let first = |line: Result<&str>| line.unwrap_or("calls=0").split(',').take(1).collect();
+    Ok(lines.into_iter().chain([server.text("run_id")]).map(first).collect())
+}

@@ -1,0 +1,147 @@
+//! A primary of the source, and the slots that it has in a Redis Cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use engine::slot::{SLOT_COUNT, slot_of};
+
+use crate::ctl::import::link::{Link, UNEXPECTED, is_transient};
+use crate::ctl::import::replay::Replay;
+use crate::ctl::status::{Info, Server};
+
+/// A key that moves is in two streams, and nothing orders them.
+const SLOTS_MOVE: &str = "slots move at the source: migrate when the resharding is over";
+
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
+const RETRY_WAIT: Duration = Duration::from_millis(250);
+
+#[derive(Clone)]
+pub struct Shard {
+    server: Server,
+    /// Empty outside a cluster.
+    slots: Vec<bool>,
+    /// All nodes of the cluster. They know the primary after a failover.
+    nodes: Vec<Server>,
+}
+
+/// The time without a working connection to a shard.
+#[derive(Default)]
+pub struct Outage(Option<Instant>);
+
+pub fn discover(seed: &Server) -> Result<Vec<Shard>> {
+    let mut link = Link::open(seed)?;
+    if info(&mut link, "cluster")?.text("cluster_enabled").ok() != Some("1") {
+        return Ok(vec![Shard { server: seed.clone(), slots: Vec::new(), nodes: Vec::new() }]);
+    }
+    parse_nodes(&mut link, seed)
+}
+
+pub fn info(link: &mut Link, section: &str) -> Result<Info> {
+    Ok(Info::parse(&link.ask(&["INFO", section])?.text()?))
+}
+
+fn parse_nodes(link: &mut Link, asked: &Server) -> Result<Vec<Shard>> {
+    let (mut shards, mut nodes) = (Vec::new(), Vec::new());
+    for line in link.ask(&["CLUSTER", "NODES"])?.text()?.lines() {
+        let mut fields = line.split_whitespace();
+        let server = fields.nth(1).and_then(|address| parse_address(address, asked));
+        let (server, mut slots) = (server.context(UNEXPECTED)?, vec![false; SLOT_COUNT as usize]);
+        for range in fields.skip(6) {
+            ensure!(!range.starts_with('['), SLOTS_MOVE);
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            slots.get_mut(first.parse::<usize>()?..=last.parse()?).context(UNEXPECTED)?.fill(true);
+        }
+        nodes.push(server.clone());
+        if slots.contains(&true) {
+            shards.push(Shard { server, slots, nodes: Vec::new() });
+        }
+    }
+    let count = shards.iter().flat_map(|shard| &shard.slots).filter(|is_own| **is_own).count();
+    ensure!(count == SLOT_COUNT as usize, "only {count} slots of the source have a primary");
+    Ok(shards.into_iter().map(|shard| Shard { nodes: nodes.clone(), ..shard }).collect())
+}
+
+/// `IP:PORT@BUS[,HOSTNAME]`. A certificate has the name; a node alone does not know its address.
+fn parse_address(text: &str, asked: &Server) -> Option<Server> {
+    let (ip, port) = text.split(['@', ',']).next()?.rsplit_once(':')?;
+    let name = text.split(',').nth(1).filter(|_| asked.tls.is_some()).unwrap_or_default();
+    let host = [name, ip, &asked.host].into_iter().find(|host| !host.is_empty())?;
+    Some(Server { host: host.into(), port: port.parse().ok()?, ..asked.clone() })
+}
+
+impl Shard {
+    pub fn name(&self) -> String {
+        format!("{}:{}", self.server.host, self.server.port)
+    }
+
+    pub fn has_all_keys(&self) -> bool {
+        !self.slots.contains(&false)
+    }
+
+    pub fn owns(&self, key: &[u8]) -> bool {
+        self.slots.is_empty() || self.slots[usize::from(slot_of(key))]
+    }
+
+    pub fn check_key(&self, key: &[u8]) -> Result<()> {
+        ensure!(self.owns(key), "a key of slot {} has arrived; {SLOTS_MOVE}", slot_of(key));
+        Ok(())
+    }
+
+    /// Deletes the shard's data at the target.
+    pub fn clear(&self, replay: &mut Replay) -> Result<()> {
+        if !self.has_all_keys() {
+            return replay.delete_where(|key| self.owns(key));
+        }
+        replay.run(0, &[b"FLUSHALL"])?;
+        replay.run(0, &[b"FUNCTION", b"FLUSH"])
+    }
+
+    /// Connects to the present primary.
+    pub fn connect(&mut self) -> Result<Link> {
+        let ask = |node| self.primary(&mut Link::open(node)?, node);
+        let mut answers = std::iter::once(&self.server).chain(&self.nodes).map(ask);
+        if !self.slots.is_empty()
+            && let Some(answer) = answers.find(|answer| !answer.as_ref().is_err_and(is_transient))
+        {
+            self.server = answer?;
+        }
+        let mut link = Link::open(&self.server)?;
+        self.check_primary(&mut link).map(|()| link)
+    }
+
+    /// Fails unless the node is a primary, with the slots that the shard had at the start.
+    pub fn check_primary(&self, link: &mut Link) -> Result<()> {
+        let info = info(link, "replication")?;
+        ensure!(
+            info.text("role")? == "master",
+            "this is a replica, and its primary is at {}:{}",
+            info.text("master_host")?,
+            info.text("master_port")?
+        );
+        if self.slots.is_empty() { Ok(()) } else { self.primary(link, &self.server).map(drop) }
+    }
+
+    fn primary(&self, link: &mut Link, asked: &Server) -> Result<Server> {
+        let same = parse_nodes(link, asked)?.into_iter().find(|shard| shard.slots == self.slots);
+        Ok(same.context(SLOTS_MOVE)?.server)
+    }
+}
+
+impl Outage {
+    pub fn end(&mut self) {
+        self.0 = None;
+    }
+
+    /// Waits a moment before the next attempt, or returns the error if none is to follow.
+    pub fn bear(&mut self, shard: &Shard, error: anyhow::Error) -> Result<()> {
+        if !is_transient(&error) || self.0.is_some_and(|since| since.elapsed() > OUTAGE_MAX) {
+            anyhow::bail!("{error:#}");
+        }
+        if self.0.is_none() {
+            eprintln!("{}: {error:#}; connecting again", shard.name());
+            self.0 = Some(Instant::now());
+        }
+        std::thread::sleep(RETRY_WAIT);
+        Ok(())
+    }
+}

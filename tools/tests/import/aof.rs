@@ -1,0 +1,64 @@
+//! Append-only files.
+
+use tests::harness::client::encode;
+
+use crate::Target;
+use crate::redis::{Redis, WRITES, contents};
+
+fn commands(script: &str) -> Vec<u8> {
+    script.split("; ").flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect()
+}
+
+#[test]
+fn directories_and_single_files_give_the_data_of_their_server() {
+    let mut target = Target::start();
+    for preamble in ["yes", "no"] {
+        let flags = "--appendonly yes --aof-timestamp-enabled yes --aof-use-rdb-preamble";
+        let mut redis = Redis::start(&format!("{flags} {preamble}"));
+        redis.run(&format!("{WRITES}; BGREWRITEAOF"));
+        redis.client.await_reply("INFO persistence", "aof_rewrite_in_progress:0").unwrap();
+        redis.run(WRITES);
+        let (expected, directory) = (contents(&mut redis.client), redis.stop());
+        let [folder, single] = ["appendonlydir", "one.aof"].map(|name| directory.path().join(name));
+        let base = if preamble == "yes" { "base.rdb" } else { "base.aof" };
+        let paths = [base, "incr.aof"].map(|end| folder.join(format!("appendonly.aof.2.{end}")));
+        let parts = paths.each_ref().map(|path| std::fs::read(path).unwrap());
+        std::fs::write(&single, parts.concat()).unwrap();
+        for path in [&folder, &single] {
+            target.import_path(path, &[], 0, "imported");
+            assert_eq!(contents(&mut target.client), expected);
+            assert_eq!(target.run("FCALL one 0").flat(), "1");
+            target.import_path(path, &[], 2, "has keys");
+            target.run("FLUSHALL");
+        }
+        std::fs::write(&paths[0], &parts[0][..parts[0].len() - 3]).unwrap();
+        target.import_path(&folder, &[], 1, "Nothing was imported");
+    }
+}
+
+#[test]
+fn a_cut_end_is_left_out_and_damage_loads_nothing() {
+    let mut target = Target::start();
+    let sound = commands("SET a 1; MULTI; INCR a; INCR a; EXEC");
+    let text = String::from_utf8(sound.clone()).unwrap();
+    target.import(text.replace("$5", "$4").as_bytes(), &[], 1, "refused at offset 27");
+    target.import(text.replace("$5", "$500").as_bytes(), &[], 1, "reaches over");
+    target.import(&commands("SET a 1; JSON.SET j . 1; SHUTDOWN"), &[], 1, "2 unsupported");
+    assert_eq!(target.run("DBSIZE").flat(), "0");
+    for (len, says) in [(30, "is cut off"), (sound.len() - 1, "has no EXEC")] {
+        target.import(&sound[..len], &[], 0, says);
+        assert_eq!(target.run("GETDEL a").flat(), "1");
+    }
+    target.import(&commands("SET a 1; LPUSH a 1"), &[], 2, "refuses LPUSH a: WRONGTYPE");
+}
+
+#[test]
+fn past_deadlines_count_only_behind_the_last_command() {
+    let mut target = Target::start();
+    let script = "SET kept 1 PXAT 5; INCR kept; PERSIST kept; SET gone 1 PXAT 5; INCR gone; \
+                  HSET h a 1 b 1; HPEXPIREAT h 5 FIELDS 2 a b; \
+                  HPEXPIREAT h 4000000000000 GT FIELDS 1 a";
+    target.import(&commands(script), &[], 0, "8 commands");
+    assert_eq!(target.run("MGET kept gone").flat(), "2 nil");
+    assert_eq!(target.run("HPEXPIRETIME h FIELDS 2 a b").flat(), "4000000000000 -2");
+}

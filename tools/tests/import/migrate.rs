@@ -1,0 +1,258 @@
+//! Migrations from a running Redis.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use tests::harness::certificates::Authority;
+use tests::harness::{Client, Cluster};
+
+use crate::Target;
+use crate::redis::{Process, Redis, WRITES, await_that, contents};
+
+struct Migration {
+    process: Process,
+    directory: TempDir,
+}
+
+impl Migration {
+    fn start(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
+        let directory = TempDir::new().unwrap();
+        let log = File::create(directory.path().join("log")).unwrap();
+        let child = Command::new(env!("CARGO_BIN_EXE_quoring-ctl"))
+            .args(format!("migrate --from {from} --at {to} {flags}").split_whitespace())
+            .current_dir(&directory)
+            .stdout(log.try_clone().unwrap())
+            .stderr(log)
+            .spawn();
+        Migration { process: Process(child.unwrap()), directory }
+    }
+
+    fn following(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
+        let mut migration = Migration::start(from, to, flags);
+        migration.await_line("following");
+        migration
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.directory.path().join("log")).unwrap()
+    }
+
+    #[track_caller]
+    fn await_line(&mut self, part: &str) {
+        await_that(|| self.log().contains(part) || self.process.0.try_wait().unwrap().is_some());
+        assert!(self.log().contains(part), "no {part}");
+    }
+
+    #[track_caller]
+    fn ends(mut self, code: i32, says: &str) {
+        self.await_line(says);
+        assert_eq!(self.process.0.wait().unwrap().code(), Some(code));
+    }
+
+    fn ask_for_cut_over(&self) {
+        File::create(self.directory.path().join("cut-over")).unwrap();
+    }
+
+    #[track_caller]
+    fn cut_over(self, sources: &mut [&mut Redis], target: &mut Client) {
+        self.ask_for_cut_over();
+        self.ends(0, "move the clients");
+        let expected = sources.iter_mut().flat_map(|redis| contents(&mut redis.client)).collect();
+        assert_eq!(contents(target), expected);
+    }
+
+    fn while_stopped(&self, act: impl FnOnce()) {
+        kill_process(Pid::from_child(&self.process.0), Signal::STOP).unwrap();
+        act();
+        kill_process(Pid::from_child(&self.process.0), Signal::CONT).unwrap();
+    }
+}
+
+impl Drop for Migration {
+    fn drop(&mut self) {
+        println!("{}", self.log());
+    }
+}
+
+/// Increments a key until the source is paused and its clients are killed. Returns the last reply.
+fn count_up(address: SocketAddr) -> std::thread::JoinHandle<String> {
+    let mut client = Client::connect(address).unwrap();
+    let replies = std::iter::from_fn(move || client.run("INCR counter").ok());
+    std::thread::spawn(|| replies.last().unwrap().flat())
+}
+
+#[test]
+fn each_way_brings_all_writes_through_a_lost_connection() {
+    let mut target = Target::start();
+    for (settings, flags, partial_count) in [
+        ("--repl-diskless-sync yes", "", 1),
+        ("--repl-diskless-sync no --rename-command PSYNC other", "--psync-command other", 0),
+        ("--notify-keyspace-events EAm", "--scan", 0),
+    ] {
+        let mut redis = Redis::start(&format!("--repl-backlog-size 50mb {settings}"));
+        redis.run(WRITES);
+        let flags = format!("--flush-target {flags}");
+        let migration = Migration::following(redis.address, target.server.address(), &flags);
+        redis.run(&format!("CLIENT KILL TYPE replica; CLIENT KILL TYPE pubsub; {WRITES}"));
+        let writer = count_up(redis.address);
+        await_that(|| target.run("EXISTS counter").flat() == "1");
+        redis.run("XREADGROUP GROUP g c STREAMS x >; DEL s");
+        migration.cut_over(&mut [&mut redis], &mut target.client);
+        redis.run("CLIENT KILL TYPE normal");
+        assert_eq!(target.run("GET counter").flat(), writer.join().unwrap());
+        assert_eq!(target.run("FCALL one 0").flat(), "1");
+        redis.client.await_reply("INFO", &format!("sync_partial_ok:{partial_count}")).unwrap();
+    }
+}
+
+#[test]
+fn a_late_extension_finds_its_key_and_a_gap_brings_a_new_snapshot() {
+    let (mut redis, mut target) =
+        (Redis::start("--enable-debug-command yes --repl-diskless-sync no"), Target::start());
+    let migration = Migration::following(redis.address, target.server.address(), "--hold 10s");
+    migration.while_stopped(|| {
+        redis.run("MULTI; SET lease 1 PX 200; SET clock 1 PX 200; PERSIST lease; EXEC");
+        redis.client.await_reply("EXISTS clock", "0").unwrap();
+    });
+    redis.run("SET near 1 PX 10500");
+    await_that(|| target.run("TTL near").flat().len() > 9);
+    assert_eq!(target.run("GET lease").flat(), "1");
+    redis
+        .run("MULTI; DEBUG CHANGE-REPL-ID; CLIENT KILL TYPE replica; DEL lease near; INCR a; EXEC");
+    migration.cut_over(&mut [&mut redis], &mut target.client);
+}
+
+#[test]
+fn a_failover_of_the_target_neither_repeats_nor_skips_a_write() {
+    let (mut redis, mut cluster) = (Redis::start(""), Cluster::start(3).unwrap());
+    let leader = cluster.leader().unwrap();
+    let address = cluster.addresses()[(leader + 1) % 3];
+    let migration = Migration::following(redis.address, address, "--flush-target");
+    let writer = count_up(redis.address);
+    cluster.reader(leader).unwrap().await_reply("EXISTS counter", "1").unwrap();
+    cluster.kill(leader).unwrap();
+    redis.run(WRITES);
+    migration.cut_over(&mut [&mut redis], &mut Client::connect(address).unwrap());
+    drop(redis);
+    writer.join().unwrap();
+}
+
+/// Ends a connection at each new batch with INCR. In turn the batch has run, is lost, or arrives
+/// only when the program has asked about it.
+fn unreliable_relay(to: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let state = std::sync::Arc::new(std::sync::Mutex::new((0, Vec::new(), None::<TcpStream>)));
+    let serve = move |mut client: TcpStream| -> std::io::Result<()> {
+        let (mut server, mut buffer) = (TcpStream::connect(to)?, [0; 4096]);
+        let (mut replies, mut back) = (server.try_clone()?, client.try_clone()?);
+        server.set_nodelay(true).and(client.set_nodelay(true))?;
+        std::thread::spawn(move || std::io::copy(&mut replies, &mut back));
+        while let len @ 1.. = client.read(&mut buffer)? {
+            let (bytes, (count, last, late)) = (&buffer[..len], &mut *state.lock().unwrap());
+            if bytes == last {
+                late.take().map(|mut old| old.write_all(bytes)).transpose()?;
+            } else if bytes.windows(4).any(|word| word == b"INCR") {
+                (*count, *last) = (*count + 1, bytes.to_vec());
+                client.shutdown(Shutdown::Both)?;
+                *late = (*count % 3 == 2).then_some(server.try_clone()?);
+                return if *count % 3 == 0 { server.write_all(bytes) } else { Ok(()) };
+            }
+            server.write_all(bytes)?;
+        }
+        Ok(())
+    };
+    std::thread::spawn(move || {
+        for (client, serve) in listener.incoming().flatten().zip(std::iter::repeat(serve)) {
+            std::thread::spawn(move || serve(client));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_batch_in_doubt_runs_once() {
+    let (mut redis, mut target) = (Redis::start(""), Target::start());
+    let relay = unreliable_relay(target.server.address());
+    let migration = Migration::following(redis.address, relay, "");
+    for number in 0..9 {
+        redis.run(&format!("INCR n{number}"));
+        target.client.await_reply(&format!("EXISTS n{number}"), "1").unwrap();
+    }
+    assert!(migration.log().contains("connecting again"));
+    migration.cut_over(&mut [&mut redis], &mut target.client);
+}
+
+#[test]
+fn shards_are_followed_side_by_side_until_a_slot_moves() {
+    let mut target = Target::start();
+    let [mut low, mut high] = [(1, "0 8191"), (2, "8192 16383")].map(|(epoch, slots)| {
+        let mut redis = Redis::start("--cluster-enabled yes --cluster-port SPARE");
+        redis.run(&format!("CLUSTER SET-CONFIG-EPOCH {epoch}; CLUSTER ADDSLOTSRANGE {slots}"));
+        redis.run("CONFIG SET notify-keyspace-events EA");
+        redis
+    });
+    low.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", high.ports[0].number, high.ports[1].number));
+    // The slot of `b` is 3300, that of `a` 15495.
+    for flags in ["", "--flush-target --scan"] {
+        low.client.await_reply("SET b 1", "OK").unwrap();
+        high.client.await_reply("SET a 1", "OK").unwrap();
+        let migration = Migration::following(low.address, target.server.address(), flags);
+        low.run("FLUSHALL; INCR {b}2");
+        high.run("INCR a");
+        migration.cut_over(&mut [&mut low, &mut high], &mut target.client);
+        [&mut low, &mut high].into_iter().for_each(|redis| redis.run("CLIENT UNPAUSE"));
+    }
+    let migration = Migration::following(low.address, target.server.address(), "--flush-target");
+    let id = low.client.run("CLUSTER MYID").unwrap().flat();
+    high.run(&format!("CLUSTER SETSLOT 3300 IMPORTING {id}"));
+    low.run(&format!("MIGRATE 127.0.0.1 {} {{b}}2 0 5000", high.address.port()));
+    migration.ends(2, "slot 3300");
+}
+
+#[test]
+fn a_managed_source_comes_by_its_snapshot_and_events_over_tls() {
+    let (ca, mut target) = (Authority::create().unwrap(), Target::start());
+    let tls = "--tls-port SPARE --tls-cert-file @server.crt --tls-key-file @server.key \
+               --tls-ca-cert-file @ca.crt --notify-keyspace-events EA";
+    let mut redis = Redis::start(&ca.words(tls).join(" "));
+    redis.run(&format!("{WRITES}; ACL SETUSER u on >p ~* &* +@all -@admin -scan"));
+    let from = SocketAddr::new(redis.address.ip(), redis.ports[1].number);
+    let tls = ca.words("--from-cacert @ca.crt --from-cert @client.crt --from-key @client.key");
+    let (login, to) = (tls.join(" ") + " --from-user u --from-password p", target.server.address());
+    let start = |flags: &str| Migration::start(from, to, &format!("{login} {flags}"));
+    start("").ends(2, "--no-pause");
+    start("--no-pause").ends(2, "--scan");
+    start("--no-pause --scan").ends(2, "--trust-events");
+    let file = redis.directory.path().join("dump.rdb");
+    let flags = format!("--no-pause --scan --trust-events --snapshot {}", file.display());
+    let mut migration = start(&flags);
+    migration.await_line("take the snapshot");
+    redis.run("SAVE; DEL s; INCR n; XREADGROUP GROUP g c STREAMS x >");
+    migration.cut_over(&mut [&mut redis], &mut target.client);
+    start(&format!("--flush-target {flags}")).ends(2, "changes would be missing");
+    redis.run("ACL SETUSER u -@all +psync +replconf +info +client|pause +client|unpause");
+    start("--flush-target --cut-over").cut_over(&mut [&mut redis], &mut target.client);
+}
+
+#[test]
+fn a_failure_is_named_and_leaves_the_source_writable() {
+    let (mut redis, mut target) = (Redis::start("--databases 20"), Target::start());
+    let (from, to) = (redis.address, target.server.address());
+    let migration = Migration::following(from, to, "");
+    target.run("SET stranger 1");
+    migration.ask_for_cut_over();
+    migration.ends(2, "0 keys without a deadline, and the target 1");
+    Migration::start(from, to, "").ends(2, "the target has keys");
+    Migration::start(to, to, "--flush-target").ends(2, "the source is the target");
+    Migration::start(to, from, "--flush-target").ends(2, "does not name a Quoring server");
+    Migration::start(from, to, "--flush-target --scan").ends(2, "needs the letters");
+    let migration = Migration::following(from, to, "--flush-target");
+    redis.run("SET near 1 EX 99; SELECT 17; SET far 1");
+    migration.ends(2, "unsupported: SET far in database 17");
+    assert_eq!(target.run("TTL near").flat().len(), 2);
+}

@@ -1,0 +1,113 @@
+//! A real Redis as the source. QUORING_TEST_REDIS names another program than `redis-server`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use tests::harness::ports::Port;
+use tests::harness::{Client, Value};
+
+/// Writes that a source passes on in another form. `?` marks those that only newer servers know.
+pub const WRITES: &str = "SET a 1 EX 100; RENAME a b; COPY b c DB 2 REPLACE; SETEX d 200 x; \
+    SET d plain; SET e 1 EX 100; EXPIRE e 9000 GT; SET f 1 EX 50; MOVE f 3; SWAPDB 0 3; \
+    INCRBYFLOAT g 0.1; GETEX g EX 70; SADD s 1 2 3 4; SPOP s 2; RPUSH l a b; BLPOP l 1; \
+    MULTI; INCR n; SELECT 1; INCR n; PUBLISH c m; EXEC; SELECT 0; \
+    EVAL redis.call('INCR','n')redis.call('EXPIRE','n',99) 0; \
+    XADD x MAXLEN ~ 5 LIMIT 10 * LIMIT 1; XADD x * a 2; XGROUP DESTROY x g; XGROUP CREATE x g 0; \
+    XREADGROUP GROUP g c COUNT 1 STREAMS x >; XAUTOCLAIM x g d 0 0; SETRANGE long 700000 x; \
+    FUNCTION LOAD REPLACE #!lua\tname=lib\nredis.register_function('one',function()return(1)end); \
+    HSET h a 1 b 2; ?HEXPIRE h 100 FIELDS 1 a; ?HEXPIRE h 50 LT FIELDS 2 a b; \
+    ?HSETEX h EX 80 FIELDS 1 c 3; ?HGETEX h EX 90 FIELDS 1 a; RENAME h i; \
+    ?MSETEX 2 EX 1 m 2 EX 60; SET o EX; ?SET o v IFEQ EX EX 60; ?XADD x IDMP p i * a 3; \
+    ?INCREX q EX 100";
+
+pub struct Redis {
+    process: Process,
+    pub client: Client,
+    pub address: SocketAddr,
+    pub directory: TempDir,
+    /// For clients, and one that `SPARE` stands for in the flags.
+    pub ports: [Port; 2],
+}
+
+pub struct Process(pub Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl Redis {
+    pub fn start(flags: &str) -> Redis {
+        let (directory, ports) =
+            (TempDir::new().unwrap(), [0; 2].map(|_| Port::reserve().unwrap()));
+        let address = SocketAddr::from(([127, 0, 0, 1], ports[0].number));
+        let child =
+            Command::new(std::env::var("QUORING_TEST_REDIS").unwrap_or("redis-server".into()))
+                .args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""])
+                .args(["--repl-diskless-sync-delay", "0", "--hz", "100"])
+                .args(flags.replace("SPARE", &ports[1].number.to_string()).split_whitespace())
+                .current_dir(&directory)
+                .stdout(Stdio::null())
+                .spawn();
+        let process = Process(child.unwrap());
+        await_that(|| Client::connect(address).is_ok());
+        Redis { process, client: Client::connect(address).unwrap(), address, directory, ports }
+    }
+
+    /// Commands with semicolons between them.
+    pub fn run(&mut self, script: &str) {
+        for line in script.split("; ") {
+            let reply = self.client.run(line.trim_start_matches('?')).unwrap();
+            assert!(
+                line.starts_with('?') || !matches!(reply, Value::Error(_)),
+                "{line}: {reply:?}"
+            );
+        }
+    }
+
+    /// The files stay.
+    pub fn stop(mut self) -> TempDir {
+        self.client.send(&["SHUTDOWN"]).unwrap();
+        self.process.0.wait().unwrap();
+        self.directory
+    }
+}
+
+#[track_caller]
+pub fn await_that(mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < Duration::from_secs(30));
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// All keys of the first databases, with their values and deadlines.
+pub fn contents(client: &mut Client) -> BTreeMap<(usize, String), String> {
+    let (mut ask, mut all) = (|line: &str| client.run(line).unwrap().flat(), BTreeMap::new());
+    for database in (0..4).rev() {
+        if ask(&format!("SELECT {database}")) != "OK" {
+            continue;
+        }
+        for key in ask("KEYS *").split_whitespace() {
+            let questions = match &ask(&format!("TYPE {key}"))[..] {
+                "string" => "STRLEN @;GETRANGE @ -50 -1",
+                "list" => "LRANGE @ 0 -1",
+                "set" => "SORT_RO @",
+                "stream" => "XRANGE @ - +;XPENDING @ g",
+                _ if ask(&format!("HEXISTS {key} c")) == "1" => "HPEXPIRETIME @ FIELDS 3 a b c",
+                _ => "HMGET @ a b",
+            };
+            let questions = format!("PEXPIRETIME @;{questions}").replace('@', key);
+            all.insert(
+                (database, key.into()),
+                questions.split(';').map(|q| ask(q) + " ").collect(),
+            );
+        }
+    }
+    all
+}
