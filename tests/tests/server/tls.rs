@@ -223,7 +223,7 @@ fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
     ca.openssl("x509 -in server.crt -outform DER -out der")?;
     ca.openssl("pkey -in server.key -aes256 -passout pass:word -out sealed")?;
     ca.openssl("ec -in server.key -aes256 -passout pass:word -out legacy")?;
-    ca.openssl("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521 -out large")?;
+    ca.openssl("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-224 -out small")?;
     std::fs::write(ca.path("short"), &std::fs::read(ca.path("server.crt"))?[..200])?;
     for (flags, cause) in [
         ("--tls-cert-file=", "needs tls-cert-file"),
@@ -235,7 +235,7 @@ fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
         ("--tls-key-file @server.crt", "no whole private key"),
         ("--tls-key-file @sealed --tls-key-file-pass other", "missing or wrong"),
         ("--tls-key-file @legacy --tls-key-file-pass word", "openssl pkcs8"),
-        ("--tls-key-file @large", "openssl genpkey"),
+        ("--tls-key-file @small", "openssl genpkey"),
         ("--tls-ca-cert-file=", "need a CA"),
         ("--tls-ca-cert-file= --tls-ca-cert-dir @", "openssl rehash"),
         ("--tls-protocols TLSv1.1", "must name TLSv1.2"),

@@ -99,7 +99,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-groups",
         "LIST",
-        "Key exchanges among `P-384:P-256:X25519`; none: all. P-384 is preferred, and the slowest",
+        "Key exchanges among `X25519MLKEM768:P-384:X25519:P-256`; none: all, in this ranking",
         |c| c.tls.settings.groups.clone(),
         Text(|c, v| put(&mut c.tls.settings.groups, Ok(v.into()))),
     )

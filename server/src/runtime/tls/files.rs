@@ -5,7 +5,7 @@ use std::path::Path;
 
 use pkcs8::EncryptedPrivateKeyInfoRef;
 use rustls::RootCertStore;
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
@@ -21,8 +21,8 @@ pub fn read_identity(cert: &str, key: &str, password: &str) -> Result<CertifiedK
     let chain = read_certificates(Path::new(cert))?;
     let signer = any_supported_type(&read_key(key, password)?).map_err(|_| {
         TlsError(format!(
-            "the key in {key} is none of RSA with 2048 to 4096 bits, P-256, P-384 and Ed25519: \
-             make one with `{MAKE_KEY}`"
+            "the key in {key} is none of RSA with 2048 to 8192 bits, P-256, P-384, P-521 and \
+             Ed25519: make one with `{MAKE_KEY}`"
         ))
     })?;
     // The same check of `rustls` refuses X.509 version 1, which many clients accept.

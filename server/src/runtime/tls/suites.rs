@@ -1,7 +1,7 @@
 //! Protocol versions and cipher suites, by OpenSSL's names.
 
 use rustls::SupportedCipherSuite;
-use rustls::crypto::ring::{DEFAULT_KX_GROUPS, cipher_suite as suite, kx_group};
+use rustls::crypto::aws_lc_rs::{DEFAULT_KX_GROUPS, cipher_suite as suite, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 
 use super::error::TlsError;
@@ -66,8 +66,7 @@ pub fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
         "" => DEFAULT_KX_GROUPS.to_vec(),
         list => list.split(':').map(find_group).collect::<Result<_, _>>()?,
     };
-    #[allow(deprecated)] // For its lack of post-quantum key exchange, which ADR 45 accepts.
-    let rest = rustls::crypto::ring::default_provider();
+    let rest = rustls::crypto::aws_lc_rs::default_provider();
     Ok(CryptoProvider { cipher_suites, kx_groups, ..rest })
 }
 
@@ -76,7 +75,10 @@ fn find_group(name: &str) -> Result<&'static dyn SupportedKxGroup, TlsError> {
         "p-384" | "secp384r1" => Ok(kx_group::SECP384R1),
         "p-256" | "secp256r1" | "prime256v1" => Ok(kx_group::SECP256R1),
         "x25519" => Ok(kx_group::X25519),
-        _ => Err(TlsError(format!("tls-groups has '{name}', which is none of P-384:P-256:X25519"))),
+        "x25519mlkem768" => Ok(kx_group::X25519MLKEM768),
+        _ => Err(TlsError(format!(
+            "tls-groups has '{name}', which is none of P-384:P-256:X25519:X25519MLKEM768"
+        ))),
     }
 }
 
