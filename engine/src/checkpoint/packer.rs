@@ -30,7 +30,7 @@ impl Packer {
     }
 
     pub fn add_value(&mut self, head: Head<'_>, value: Value, hasher: &Hasher64) {
-        if value.memory_bytes() > CHECKPOINT_BLOCK_BYTES {
+        if value.view().plain_bytes() > CHECKPOINT_BLOCK_BYTES {
             let mut shard = Shard::new(0, hasher.clone());
             shard.insert_entry(
                 head.db,

@@ -308,7 +308,7 @@ impl Walker {
                 text = (bytes.len() > max).then(|| TextWalk::new(bytes.len()));
                 (text.is_some(), bytes.len())
             }
-            ValueMut::List(list) => (list.memory_bytes() > max && list.begin_walk(), list.len()),
+            ValueMut::List(list) => (list.plain_bytes() > max && list.begin_walk(), list.len()),
             ValueMut::Set(set) => (set.memory_bytes() > max && set.begin_walk(), set.len()),
             ValueMut::Hash(hash) => (hash.memory_bytes() > max && hash.begin_walk(), hash.len()),
             ValueMut::ZSet(zset) => (zset.memory_bytes() > max && zset.begin_walk(), zset.len()),

@@ -20,7 +20,8 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     }
     let clock = call.space.access_clock();
     let node_bytes = call.space.settings.encoding.list_max_listpack_size;
-    let entry = call.space.peek(args.at(2)).ok_or(NO_SUCH_KEY)?;
+    let compresses = u8::from(call.space.settings.encoding.list_compress_depth > 0);
+    let entry = call.space.peek_even_expired(args.at(2)).ok_or(NO_SUCH_KEY)?;
     let (value, access) = (entry.value(), entry.access());
     let mut bytes = Vec::new();
     image::write(value, &mut bytes);
@@ -42,7 +43,7 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
         let _ = write!(
             text,
             " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{node_bytes} \
-             ql_compressed:0 ql_uncompressed_size:{length}"
+             ql_compressed:{compresses} ql_uncompressed_size:{length}"
         );
     }
     call.reply.simple(&text);

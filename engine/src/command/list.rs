@@ -1,5 +1,7 @@
 //! Lists: pushing, popping, ranges, positions. Moves and blocking commands are in `list_move`.
 
+use std::borrow::Cow;
+
 use crate::effect::EFFECT_BYTES;
 use crate::error::{
     CommandError, CommandResult, INDEX_OUT_OF_RANGE, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX,
@@ -88,8 +90,8 @@ pub(super) fn ends(list: &List, end: End, count: usize) -> Vec<Vec<u8>> {
     let len = list.len();
     let count = count.min(len);
     match end {
-        End::Head => list.range(0..count).map(<[u8]>::to_vec).collect(),
-        End::Tail => list.range(len - count..len).rev().map(<[u8]>::to_vec).collect(),
+        End::Head => list.range(0..count).map(Cow::into_owned).collect(),
+        End::Tail => list.range(len - count..len).rev().map(Cow::into_owned).collect(),
     }
 }
 
@@ -123,7 +125,7 @@ pub fn lindex(call: &mut Call<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let index = integer(call.args.at(2))?;
-    call.reply.bulk_or_null(list.get(index));
+    call.reply.bulk_or_null(list.get(index).as_deref());
     Ok(())
 }
 
@@ -143,7 +145,7 @@ pub fn lrange(call: &mut Call<'_, '_>) -> CommandResult {
     };
     let range = index_range(start, stop, list.len());
     call.reply.array(range.len());
-    list.range(range).for_each(|element| call.reply.bulk(element));
+    list.range(range).for_each(|element| call.reply.bulk(&element));
     Ok(())
 }
 
@@ -198,7 +200,7 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn equal_places<'l>(
-    elements: impl Iterator<Item = (usize, &'l [u8])>,
+    elements: impl Iterator<Item = (usize, Cow<'l, [u8]>)>,
     wanted: &[u8],
     max: usize,
 ) -> Vec<usize> {
@@ -267,7 +269,7 @@ fn positions(list: &List, element: &[u8], options: &PositionOptions) -> Vec<usiz
     };
     let len_max = if options.len_max == 0 { usize::MAX } else { options.len_max };
     let len = list.len();
-    let elements: Box<dyn Iterator<Item = (usize, &[u8])>> = if options.rank > 0 {
+    let elements: Box<dyn Iterator<Item = (usize, Cow<'_, [u8]>)>> = if options.rank > 0 {
         Box::new(list.iter().enumerate())
     } else {
         Box::new(list.iter().rev().enumerate().map(move |(i, e)| (len - 1 - i, e)))

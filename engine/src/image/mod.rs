@@ -40,7 +40,9 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
         ValueRef::ExpiringHash(hash) => {
             return parts_of(hash).map(|part| bytes_max(part, small_bytes / 2)).sum();
         }
-        ValueRef::List(list) => (list.memory_bytes(), &|| list.iter().map(text_bytes).sum()),
+        ValueRef::List(list) => {
+            (list.plain_bytes(), &|| list.iter().map(|it| text_bytes(&it)).sum())
+        }
         ValueRef::Set(set) => (set.memory_bytes(), &|| set.iter().map(|m| text_bytes(&m)).sum()),
         ValueRef::Hash(hash) => (hash.memory_bytes(), &|| {
             hash.iter().map(|(field, value)| text_bytes(field) + text_bytes(value)).sum()
@@ -99,7 +101,7 @@ pub(crate) fn write_content(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::ExpiringHash(hash) => parts_of(hash).for_each(|part| write_content(part, out)),
         ValueRef::List(list) => {
             put_varint(out, list.len() as u64);
-            list.iter().for_each(|element| put_bytes(out, element));
+            list.iter().for_each(|element| put_bytes(out, &element));
         }
         ValueRef::Set(set) => {
             put_varint(out, set.len() as u64);

@@ -55,7 +55,7 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
         ValueRef::Embedded(text) => sum = Digest::of(&[b"string", text]),
         ValueRef::Raw(text) => sum = Digest::of(&[b"string", text]),
         ValueRef::List(list) => {
-            list.iter().for_each(|item| sum = Digest::of(&[b"list", &sum.bytes(), item]));
+            list.iter().for_each(|item| sum = Digest::of(&[b"list", &sum.bytes(), &item]));
         }
         ValueRef::Set(set) => set.iter().for_each(|member| sum ^= Digest::of(&[b"set", &member])),
         ValueRef::Hash(hash) => {

@@ -78,6 +78,11 @@ pub enum ValueRef<'a> {
 }
 
 impl ValueRef<'_> {
+    /// The measure of the work to write or copy it: its memory without compression.
+    pub fn plain_bytes(self) -> usize {
+        if let ValueRef::List(list) = self { list.plain_bytes() } else { self.memory_bytes() }
+    }
+
     /// What it takes beside the entry that holds it. A few additions: every value keeps count of
     /// its own memory.
     #[inline]

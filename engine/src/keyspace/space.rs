@@ -128,6 +128,14 @@ impl<'a> Space<'a> {
         shard.table(db).get(hash, key).filter(|entry| !is_hidden(entry, hidden_ms))
     }
 
+    /// For DEBUG OBJECT, which shows what is still in memory.
+    pub fn peek_even_expired(&mut self, key: &[u8]) -> Option<&Entry> {
+        let db = self.db;
+        let (shard, hash) = self.shard_of(key);
+        shard.observe(hash);
+        shard.table(db).get(hash, key)
+    }
+
     /// Asks the processor for what looking these keys up will touch, so that their cache misses
     /// overlap instead of following each other.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {

@@ -88,7 +88,7 @@ impl UndoLog {
     }
 
     fn is_large(&self, value: ValueRef<'_>) -> bool {
-        value.memory_bytes() > self.whole_bytes_max
+        value.plain_bytes() > self.whole_bytes_max
             && match value {
                 // The packed forms have an order, which their parts would not restore.
                 ValueRef::Hash(hash) => hash.encoding() == "hashtable",

@@ -81,7 +81,7 @@ impl Output {
             ValueRef::Raw(text) => self.string(text),
             ValueRef::List(list) => {
                 self.count(list.len());
-                list.iter().for_each(|element| self.string(element));
+                list.iter().for_each(|element| self.string(&element));
             }
             ValueRef::Set(set) => {
                 self.count(set.len());

@@ -15,6 +15,8 @@ pub struct EncodingLimits {
     pub zset_max_listpack_value: usize,
     /// Above 0: items a node. -1 to -5: 4, 8, 16, 32 or 64 KiB a node.
     pub list_max_listpack_size: i64,
+    /// Nodes at each end of a list that stay uncompressed; 0: all.
+    pub list_compress_depth: usize,
     /// A list's item of so many bytes has a node of its own (DEBUG QUICKLIST-PACKED-THRESHOLD).
     pub list_packed_threshold_bytes: usize,
     /// Bounds of a node of a stream; 0 for none.
@@ -34,6 +36,7 @@ impl Default for EncodingLimits {
             zset_max_listpack_entries: 128,
             zset_max_listpack_value: 64,
             list_max_listpack_size: -2,
+            list_compress_depth: 0,
             list_packed_threshold_bytes: LIST_PACKED_THRESHOLD_BYTES,
             stream_node_max_entries: 100,
             stream_node_max_bytes: 4096,

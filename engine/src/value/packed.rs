@@ -142,6 +142,10 @@ impl<'a> PackedRef<'a> {
         Iter { array: self, front, back, left: end - range.start }
     }
 
+    pub(super) fn bytes(self) -> &'a [u8] {
+        self.bytes
+    }
+
     pub fn to_packed(self) -> Packed {
         Packed { bytes: ThinBytes::from(self.bytes) }
     }

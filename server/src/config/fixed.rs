@@ -87,7 +87,6 @@ pub static FIXED: &[Fixed] = fixed! {
     "lazyfree-lazy-server-del" = "yes";
     "lazyfree-lazy-user-del" = "yes";
     "lazyfree-lazy-user-flush" = "yes";
-    "list-compress-depth" = "0";
     "logfile" = "": "the log goes to standard error";
     "loglevel" = "notice": "the environment's QUORING_LOG says what is logged";
     "masterauth" = "";

@@ -1,17 +1,20 @@
 //! Lists: one packed array while small, then a deque of packed nodes.
 //!
-//! No operation on a long list costs more than a walk over its nodes' lengths (16 bytes each, side
+//! No operation on a long list costs more than a walk over its nodes' lengths (24 bytes each, side
 //! by side) and work within two nodes; those that must read items (`remove`, `positions`) read
 //! them once.
 //!
 //! # Layout
-//! this file: the value and its encodings · `nodes` the deque · `search` by value
+//! this file: the value and its encodings · `nodes` the deque · `body` a node's items ·
+//! `search` by value
 
+mod body;
 mod nodes;
 mod search;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
@@ -95,12 +98,13 @@ impl List {
             (Form::B(mut nodes), _) => nodes.push(end, item, limits.list_node()),
             (Form::C(_), _) => unreachable!("a list has two forms"),
         }
+        self.compress(if end == End::Head { 0 } else { usize::MAX }, limits);
     }
 
     pub fn pop(&mut self, end: End, limits: &EncodingLimits) -> Option<Vec<u8>> {
         let last = self.len().checked_sub(1)?;
         let index = if end == End::Head { 0 } else { last };
-        let item = self.at(index)?.to_vec();
+        let item = self.at(index)?.into_owned();
         self.delete(index..index + 1, limits);
         Some(item)
     }
@@ -116,7 +120,7 @@ impl List {
     }
 
     /// The item of a client's index.
-    pub fn get(&self, index: i64) -> Option<&[u8]> {
+    pub fn get(&self, index: i64) -> Option<Cow<'_, [u8]>> {
         self.at(self.index_of(index)?)
     }
 
@@ -132,6 +136,7 @@ impl List {
             Form::B(mut nodes) => nodes.set(index, item, limits.list_node()),
             Form::C(_) => unreachable!("a list has two forms"),
         }
+        self.compress(index, limits);
         self.convert_back(limits);
         true
     }
@@ -144,6 +149,7 @@ impl List {
             Form::B(mut nodes) => nodes.insert(index, item, limits.list_node()),
             Form::C(_) => unreachable!("a list has two forms"),
         }
+        self.compress(index, limits);
     }
 
     /// Deletes a range of indices (cut to those there are); says how many there were.
@@ -159,6 +165,7 @@ impl List {
             Form::B(mut nodes) => nodes.delete(range.clone(), limits.list_node()),
             Form::C(_) => unreachable!("a list has two forms"),
         }
+        self.compress(range.start, limits);
         self.convert_back(limits);
         range.len()
     }
@@ -175,17 +182,17 @@ impl List {
     }
 
     /// Items of a range of indices, ascending; `rev` for the other way.
-    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &[u8]> {
+    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = Cow<'_, [u8]>> {
         let range = range.start..range.end.min(self.len());
         let (packed, nodes) = match self.repr.get() {
             Form::A(packed) => (Some(packed.iter_range(range)), None),
             Form::B(nodes) => (None, Some(nodes.range(range))),
             Form::C(never) => match never {},
         };
-        packed.into_iter().flatten().chain(nodes.into_iter().flatten())
+        packed.into_iter().flatten().map(Cow::Borrowed).chain(nodes.into_iter().flatten())
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Cow<'_, [u8]>> {
         self.range(0..self.len())
     }
 
@@ -206,6 +213,12 @@ impl List {
             Form::C(never) => match never {},
         };
         self.repr.block_bytes() + inner
+    }
+
+    /// About what they would take without compression.
+    pub fn plain_bytes(&self) -> usize {
+        let saved = if let Form::B(nodes) = self.repr.get() { nodes.saved_bytes() } else { 0 };
+        self.memory_bytes() + saved
     }
 
     /// Frees some `max` items of a long list that nobody will use again (beyond that at most the
@@ -243,11 +256,20 @@ impl List {
         self.convert_back(limits);
     }
 
-    fn at(&self, index: usize) -> Option<&[u8]> {
+    fn at(&self, index: usize) -> Option<Cow<'_, [u8]>> {
         match self.repr.get() {
-            Form::A(packed) => packed.get(index),
+            Form::A(packed) => packed.get(index).map(Cow::Borrowed),
             Form::B(nodes) => nodes.get(index),
             Form::C(never) => match never {},
+        }
+    }
+
+    #[inline]
+    fn compress(&mut self, changed: usize, limits: &EncodingLimits) {
+        if limits.list_compress_depth > 0
+            && let Form::B(mut nodes) = self.repr.get_mut()
+        {
+            nodes.compress(changed, limits.list_compress_depth);
         }
     }
 
@@ -269,10 +291,10 @@ impl List {
         let limit = NodeLimit { bytes_max: limit.bytes_max / 2, len_max: limit.len_max / 2 };
         if let Some(packed) = nodes.single().filter(|packed| {
             let by_len = limits.list_max_listpack_size >= 0;
-            let bytes = if by_len { 0 } else { packed.entry_bytes() };
+            let bytes = if by_len { 0 } else { packed.view().entry_bytes() };
             limit.admits(bytes, packed.len())
         }) {
-            let packed = packed.to_packed();
+            let packed = packed.view().to_packed();
             self.repr.replace(Form::A(packed));
         }
     }

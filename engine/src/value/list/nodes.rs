@@ -6,6 +6,7 @@
 //! A walk numbers the nodes when it begins. Before a numbered node is changed, a copy is kept for
 //! the walk; one that is dropped is kept itself. Numbers of nodes ascend, whatever is between.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -14,13 +15,14 @@ use super::super::limits::NodeLimit;
 use super::super::packed::{Packed, PackedRef, packed_bytes};
 use super::super::walk::{NodeWalk, Piece};
 use super::End;
+use super::body::Body;
 use crate::effect::log::put_bytes;
 
 /// What a node's block has besides its entries.
 const NODE_FRAME_BYTES: usize = 12;
 
 struct Node {
-    packed: Packed,
+    body: Body,
     /// Here too, so that to find an index does not touch every node.
     len: u32,
     /// Its number in the walk under way; 0 once that has it, or if it is new.
@@ -33,13 +35,17 @@ pub(super) struct Nodes {
     len: usize,
     /// Sum of the nodes' blocks.
     packed_bytes: usize,
-    walk: Option<Box<NodeWalk<Packed>>>,
+    /// By compression.
+    saved_bytes: usize,
+    /// The node changed last, counted from both ends. It stays uncompressed until the next change.
+    open: (usize, usize),
+    walk: Option<Box<NodeWalk<Body>>>,
 }
 
 impl Node {
     fn new(packed: Packed) -> Self {
         let len = packed.len() as u32;
-        Self { packed, len, unwalked: 0 }
+        Self { body: Body::new(packed), len, unwalked: 0 }
     }
 
     fn len(&self) -> usize {
@@ -48,7 +54,7 @@ impl Node {
 
     /// Whether it may take one more item: the node's whole block stays within the limit.
     fn has_room(&self, item_len: usize, limit: NodeLimit) -> bool {
-        let bytes = self.packed.view().entry_bytes() + packed_bytes(item_len);
+        let bytes = self.body.entry_bytes() + packed_bytes(item_len);
         bytes + NODE_FRAME_BYTES <= limit.bytes_max && self.len() < limit.len_max
     }
 }
@@ -67,10 +73,10 @@ impl Nodes {
     }
 
     /// The array of the only node, or an empty one.
-    pub(super) fn single(&self) -> Option<PackedRef<'_>> {
+    pub(super) fn single(&self) -> Option<Cow<'_, Packed>> {
         match self.deque.len() {
-            0 => Some(PackedRef::new(&[])),
-            1 => Some(self.deque[0].packed.view()),
+            0 => Some(Cow::Owned(Packed::new())),
+            1 => Some(self.deque[0].body.read()),
             _ => None,
         }
     }
@@ -84,9 +90,41 @@ impl Nodes {
         alloc_size(self.deque.capacity() * size_of::<Node>()) + self.packed_bytes + walk
     }
 
-    pub(super) fn get(&self, index: usize) -> Option<&[u8]> {
+    pub(super) fn saved_bytes(&self) -> usize {
+        self.saved_bytes
+    }
+
+    pub(super) fn get(&self, index: usize) -> Option<Cow<'_, [u8]>> {
         let (node, index) = self.locate(index)?;
-        self.deque[node].packed.view().get(index)
+        match self.deque[node].body.read() {
+            Cow::Borrowed(packed) => packed.view().get(index).map(Cow::Borrowed),
+            Cow::Owned(packed) => packed.view().get(index).map(|item| item.to_vec().into()),
+        }
+    }
+
+    /// After a change at an index: the nodes beyond `depth` from both ends are compressed.
+    /// A change reaches two nodes to each side, and moves two across the depth at most.
+    #[cold]
+    pub(super) fn compress(&mut self, index: usize, depth: usize) {
+        let count = self.deque.len();
+        let inner = depth..count.saturating_sub(depth);
+        let changed = self.locate(index).map_or(count, |(node, _)| node);
+        // It has kept its distance to one of the ends.
+        let (before, behind) = std::mem::replace(&mut self.open, (changed, count - changed));
+        let places = [inner.start, inner.end, changed, before, count.saturating_sub(behind)];
+        let around = |node: usize| node.saturating_sub(2)..count.min(node.saturating_add(3));
+        for at in places.into_iter().flat_map(around) {
+            let body = &mut self.deque[at].body;
+            self.packed_bytes -= body.memory_bytes();
+            self.saved_bytes -= body.saved_bytes();
+            if !inner.contains(&at) {
+                body.open();
+            } else if at != changed {
+                body.compress();
+            }
+            self.packed_bytes += body.memory_bytes();
+            self.saved_bytes += body.saved_bytes();
+        }
     }
 
     pub(super) fn push(&mut self, end: End, item: &[u8], limit: NodeLimit) {
@@ -141,7 +179,8 @@ impl Nodes {
 
     pub(super) fn set(&mut self, index: usize, item: &[u8], limit: NodeLimit) {
         let (node, offset) = self.locate(index).expect("the caller has checked the index");
-        let view = self.deque[node].packed.view();
+        let packed = self.deque[node].body.read();
+        let view = packed.view();
         let position = view.seek(offset).expect("the index is within the node");
         let old_bytes = packed_bytes(view.at(position).len());
         let bytes = view.entry_bytes() - old_bytes + packed_bytes(item.len());
@@ -176,14 +215,18 @@ impl Nodes {
         }
         for node in self.deque.drain(whole) {
             self.len -= node.len();
-            self.packed_bytes -= node.packed.memory_bytes();
+            self.packed_bytes -= node.body.memory_bytes();
+            self.saved_bytes -= node.body.saved_bytes();
             keep(&mut self.walk, node);
         }
         self.join(first, limit);
         self.join(first.saturating_sub(1), limit);
     }
 
-    pub(super) fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &[u8]> {
+    pub(super) fn range(
+        &self,
+        range: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Cow<'_, [u8]>> {
         let (first, offset) = self.locate(range.start).unwrap_or((self.deque.len(), 0));
         let (last, end) = match range.end.checked_sub(1).and_then(|last| self.locate(last)) {
             Some((node, index)) if !range.is_empty() => (node, index + 1),
@@ -193,7 +236,7 @@ impl Nodes {
         nodes.flat_map(move |node| {
             let from = if node == first { offset } else { 0 };
             let to = if node == last { end } else { self.deque[node].len() };
-            self.deque[node].packed.view().iter_range(from..to)
+            self.deque[node].body.items(from..to)
         })
     }
 
@@ -203,12 +246,13 @@ impl Nodes {
             let Some(node) = self.deque.pop_back() else { break };
             freed += node.len();
             self.len -= node.len();
-            self.packed_bytes -= node.packed.memory_bytes();
+            self.packed_bytes -= node.body.memory_bytes();
+            self.saved_bytes -= node.body.saved_bytes();
         }
         self.deque.is_empty()
     }
 
-    /// Begins a walk: 16 bytes are touched for each node.
+    /// Begins a walk: 24 bytes are touched for each node.
     pub(super) fn begin_walk(&mut self) {
         self.walk = Some(NodeWalk::new());
         for (node, number) in self.deque.iter_mut().zip(1..) {
@@ -223,16 +267,16 @@ impl Nodes {
     /// The next piece, a node; `None` when all were given.
     pub(super) fn next_piece(&mut self) -> Option<Piece> {
         let walk = self.walk.as_mut()?;
-        if let Some((number, packed)) = walk.kept.pop_front() {
-            walk.kept_bytes -= packed.memory_bytes();
-            return Some(piece_of(number, packed.view()));
+        if let Some((number, body)) = walk.kept.pop_front() {
+            walk.kept_bytes -= body.memory_bytes();
+            return Some(piece_of(number, body.read().view()));
         }
         let left = self.deque.range_mut(walk.from.min(self.deque.len())..);
         for (index, node) in left.enumerate() {
             if node.unwalked != 0 {
                 walk.from += index + 1;
                 let number = std::mem::take(&mut node.unwalked);
-                return Some(piece_of(number, node.packed.view()));
+                return Some(piece_of(number, node.body.read().view()));
             }
         }
         walk.from = self.deque.len();
@@ -247,10 +291,14 @@ impl Nodes {
     /// Everything that must hold between the parts.
     #[cfg(test)]
     pub(super) fn check(&self) {
-        assert!(self.deque.iter().all(|node| node.len() == node.packed.len() && node.len() > 0));
+        assert!(
+            self.deque.iter().all(|node| node.len() == node.body.read().len() && node.len() > 0)
+        );
         assert_eq!(self.deque.iter().map(Node::len).sum::<usize>(), self.len);
-        let bytes: usize = self.deque.iter().map(|node| node.packed.memory_bytes()).sum();
+        let bytes: usize = self.deque.iter().map(|node| node.body.memory_bytes()).sum();
         assert_eq!(bytes, self.packed_bytes);
+        let saved: usize = self.deque.iter().map(|node| node.body.saved_bytes()).sum();
+        assert_eq!(saved, self.saved_bytes);
     }
 
     /// The node of an index, and the index within it, found from the nearer end.
@@ -281,7 +329,7 @@ impl Nodes {
     fn put_node(&mut self, at: usize, packed: Packed) {
         let node = Node::new(packed);
         self.len += node.len();
-        self.packed_bytes += node.packed.memory_bytes();
+        self.packed_bytes += node.body.memory_bytes();
         self.deque.insert(at, node);
     }
 
@@ -291,16 +339,18 @@ impl Nodes {
         if node.unwalked != 0
             && let Some(walk) = &mut self.walk
         {
-            let copy = node.packed.clone();
+            let copy = node.body.clone();
             walk.kept_bytes += copy.memory_bytes();
             walk.kept.push_back((node.unwalked, copy));
             node.unwalked = 0;
         }
-        self.packed_bytes -= node.packed.memory_bytes();
+        self.packed_bytes -= node.body.memory_bytes();
+        self.saved_bytes -= node.body.saved_bytes();
         self.len -= node.len();
-        let result = change(&mut node.packed);
-        node.len = node.packed.len() as u32;
-        self.packed_bytes += node.packed.memory_bytes();
+        let packed = node.body.open();
+        let result = change(packed);
+        node.len = packed.len() as u32;
+        self.packed_bytes += node.body.memory_bytes();
         self.len += node.len();
         result
     }
@@ -312,28 +362,29 @@ impl Nodes {
         else {
             return;
         };
-        let bytes = one.packed.view().entry_bytes() + two.packed.view().entry_bytes();
+        let bytes = one.body.entry_bytes() + two.body.entry_bytes();
         let fits = bytes + NODE_FRAME_BYTES <= limit.bytes_max / 4 * 3
             && one.len() + two.len() <= limit.len_max / 4 * 3;
         if fits && let Some(two) = self.deque.remove(node + 1) {
             self.len -= two.len();
-            self.packed_bytes -= two.packed.memory_bytes();
+            self.packed_bytes -= two.body.memory_bytes();
+            self.saved_bytes -= two.body.saved_bytes();
             if let Some(walk) = &mut self.walk {
                 walk.from = walk.from.saturating_sub(1);
             }
-            self.edit(node, |packed| packed.append(&two.packed));
+            self.edit(node, |packed| packed.append(&two.body.read()));
             keep(&mut self.walk, two);
         }
     }
 }
 
 /// What becomes of a node that leaves the list.
-fn keep(walk: &mut Option<Box<NodeWalk<Packed>>>, node: Node) {
+fn keep(walk: &mut Option<Box<NodeWalk<Body>>>, node: Node) {
     if node.unwalked != 0
         && let Some(walk) = walk
     {
-        walk.kept_bytes += node.packed.memory_bytes();
-        walk.kept.push_back((node.unwalked, node.packed));
+        walk.kept_bytes += node.body.memory_bytes();
+        walk.kept.push_back((node.unwalked, node.body));
     }
 }
 
@@ -345,10 +396,9 @@ fn piece_of(number: u32, packed: PackedRef<'_>) -> Piece {
 
 impl Clone for Nodes {
     fn clone(&self) -> Self {
-        let mut copy = Self::default();
-        for (at, node) in self.deque.iter().enumerate() {
-            copy.put_node(at, node.packed.clone());
-        }
-        copy
+        let copy = |node: &Node| Node { body: node.body.clone(), len: node.len, unwalked: 0 };
+        let deque: VecDeque<Node> = self.deque.iter().map(copy).collect();
+        let packed_bytes = deque.iter().map(|node| node.body.memory_bytes()).sum();
+        Self { deque, packed_bytes, walk: None, ..*self }
     }
 }

@@ -1,5 +1,7 @@
 //! Lists searched by value: LREM, LPOS, LINSERT.
 
+use std::borrow::Cow;
+
 use super::{EncodingLimits, End, List};
 
 impl List {
@@ -19,7 +21,7 @@ impl List {
         compare_max: usize,
     ) -> Vec<usize> {
         let looked_at = if compare_max == 0 { usize::MAX } else { compare_max };
-        let matches = |(index, item): (usize, &[u8])| (item == wanted).then_some(index);
+        let matches = |(index, item): (usize, Cow<'_, [u8]>)| (item == wanted).then_some(index);
         match from {
             End::Head => {
                 let items = self.iter().enumerate().take(looked_at);

@@ -53,7 +53,7 @@ fn edit(list: &mut List, model: &mut Vec<Vec<u8>>, limits: &EncodingLimits, act:
             assert_eq!(list.set(signed, &item, limits), target < model.len());
             if target < model.len() {
                 model[target] = item;
-                assert_eq!(list.get(signed), Some(&model[target][..]));
+                assert_eq!(list.get(signed).as_deref(), Some(&model[target][..]));
             }
         }
         12 => {
@@ -104,9 +104,10 @@ proptest! {
     #[test]
     fn agrees_with_a_vector(
         size in prop_oneof![Just(-1_i64), Just(-2), Just(1), Just(3), Just(8)],
+        list_compress_depth in 0..3_usize,
         acts in prop::collection::vec((0..16_u8, any::<u32>(), any::<u32>()), 0..120),
     ) {
-        let limits = limits(size);
+        let limits = EncodingLimits { list_compress_depth, ..limits(size) };
         let mut list = List::new();
         let mut model = Vec::new();
         for act in acts {
@@ -180,4 +181,24 @@ fn sizes() {
         }
         assert!(slices > 100 && list.is_empty());
     }
+}
+
+#[test]
+fn inner_nodes_stay_compressed_through_changes_and_walks() {
+    let limits = EncodingLimits { list_compress_depth: 1, ..EncodingLimits::default() };
+    let (mut list, item) = (List::new(), [b'x'; 100]);
+    for end in [End::Head, End::Tail] {
+        (0..20_000).for_each(|_| list.push(end, &item, &limits));
+    }
+    assert!(list.begin_walk());
+    for round in 0..100 {
+        list.insert(round * 151, b"new", &limits);
+        list.set(-(round as i64) * 149, b"other", &limits);
+        list.delete(0..200, &limits);
+    }
+    let walked: u64 = std::iter::from_fn(|| list.next_piece()).map(|piece| piece.elements).sum();
+    list.end_walk(&limits);
+    assert_eq!(walked, 40_000);
+    assert!(list.plain_bytes() > 2_000_000);
+    assert!(list.memory_bytes() < 120_000, "{}", list.memory_bytes());
 }

@@ -473,6 +473,7 @@ static PACKED: &[Setting] = &[
     packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, "Longest sparse HyperLogLog, in bytes"),
     packed_lists!("list-max-listpack-size"),
     packed_lists!("list-max-ziplist-size").second_name_of("list-max-listpack-size"),
+    packed!("list-compress-depth", list_compress_depth, "Uncompressed nodes at each end; 0: all"),
     packed!("set-max-intset-entries", set_max_intset_entries, "Most members of a set of numbers"),
     packed!("set-max-listpack-entries", set_max_listpack_entries, "Most members of a packed set"),
     packed!("set-max-listpack-value", set_max_listpack_value, "Longest one in it, in bytes"),
