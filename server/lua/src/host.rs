@@ -3,6 +3,7 @@
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
 use engine::reply::Protocol;
+use engine::system::Bytes;
 
 /// The host's verdict on a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,11 @@ pub trait Host {
         false
     }
 
+    /// The text of what runs, for its errors.
+    fn source(&self, _callee: &Callee) -> Option<&[u8]> {
+        None
+    }
+
     /// For `os.clock`.
     fn clock_s(&mut self) -> f64;
 
@@ -41,6 +47,26 @@ pub trait Host {
 
     /// `redis.log`: from 0 (debug) to 3 (warning).
     fn log(&mut self, level: u8, text: &[u8]);
+}
+
+/// The name of what runs.
+#[derive(Clone)]
+pub enum Callee {
+    Script([u8; 40]),
+    Function(Bytes),
+}
+
+impl Callee {
+    pub fn name(&self) -> &[u8] {
+        match self {
+            Callee::Script(sha) => sha,
+            Callee::Function(name) => name,
+        }
+    }
+
+    pub fn is_function(&self) -> bool {
+        matches!(self, Callee::Function(_))
+    }
 }
 
 /// The state that the libraries keep during one run.

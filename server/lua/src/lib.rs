@@ -22,9 +22,9 @@ mod state;
 mod tests;
 mod wording;
 
-pub use host::{Host, Pace};
+pub use host::{Callee, Host, Pace};
 pub use library::redis::{Sha, sha_of};
 pub use registration::Registered;
-pub use sandbox::{Callee, Run, Sandbox};
+pub use sandbox::{Run, Sandbox};
 pub use stack::Bytecode;
 pub use state::Function;

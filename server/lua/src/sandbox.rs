@@ -4,17 +4,15 @@ use std::sync::LazyLock;
 
 use engine::args::Args;
 use engine::reply::Reply;
-use engine::system::Bytes;
 
-use crate::host::{Host, Pace, Session};
-use crate::library::redis::Sha;
+use crate::host::{Callee, Host, Pace, Session};
 use crate::library::{LIBRARIES, PRELUDE};
 use crate::limits::{BUFFER_KEPT_BYTES_MAX, IDLE_GARBAGE_BYTES_MAX, MEMORY_BYTES_MAX};
 use crate::registration::{self, Registered};
 use crate::replies::write_value;
 use crate::stack::{Bytecode, Value};
 use crate::state::{Ending, Exit, Frame, Function, Resumed, State, Thread};
-use crate::wording::{reword, with_number};
+use crate::wording::{name_called_field, reword, with_number};
 
 pub struct Sandbox {
     state: State,
@@ -30,26 +28,6 @@ pub struct Run {
     thread: Thread,
     session: Session,
     callee: Callee,
-}
-
-/// The name of what runs.
-#[derive(Clone)]
-pub enum Callee {
-    Script(Sha),
-    Function(Bytes),
-}
-
-impl Callee {
-    pub fn name(&self) -> &[u8] {
-        match self {
-            Callee::Script(sha) => sha,
-            Callee::Function(name) => name,
-        }
-    }
-
-    pub fn is_function(&self) -> bool {
-        matches!(self, Callee::Function(_))
-    }
 }
 
 impl Default for Sandbox {
@@ -133,10 +111,18 @@ impl Sandbox {
     ) -> Pace {
         let Some(mut run) = place.take() else { return Pace::Stop };
         let Run { thread, session, callee } = &mut *run;
-        match self.state.resume(thread, session, host, |frame, ending| {
-            write_ending(frame, ending, callee, reply)
+        match self.state.resume(thread, session, host, |frame, ending| match ending {
+            Ending::Returned => Ok(write_result(frame, reply)),
+            Ending::Failed { line } => Err((error_text(frame), line)),
         }) {
-            Resumed::Ended(pace) => {
+            Resumed::Ended(result) => {
+                let pace = result.unwrap_or_else(|(text, line)| {
+                    reply.error(match line {
+                        Some(line) => locate_error(text, line as usize, callee, host),
+                        None => text,
+                    });
+                    Pace::Go
+                });
                 self.keep(run);
                 pace
             }
@@ -186,34 +172,29 @@ impl Sandbox {
     }
 }
 
-fn write_ending(
-    frame: &mut Frame<'_>,
-    ending: Ending,
-    callee: &Callee,
-    reply: &mut Reply<'_>,
-) -> Pace {
+fn write_result(frame: &mut Frame<'_>, reply: &mut Reply<'_>) -> Pace {
+    if frame.stack.arguments() == 0 {
+        reply.null();
+        return Pace::Go;
+    }
     let start = reply.position();
-    match ending {
-        Ending::Returned if frame.stack.arguments() == 0 => reply.null(),
-        Ending::Returned => match write_value(frame, 1, 0, reply) {
-            Ok(()) => {}
-            Err(Exit::Error(text)) => {
-                reply.truncate(start);
-                reply.error(format!("ERR {text}"));
-            }
-            Err(_) => return Pace::Stop,
-        },
-        Ending::Failed { line } => {
-            let mut text = error_text(frame);
-            if let Some(line) = line {
-                let chunk = if callee.is_function() { "user_function" } else { "user_script" };
-                let name = callee.name().escape_ascii();
-                text.extend(format!(" script: {name}, on @{chunk}:{line}.").bytes());
-            }
-            reply.error(text);
+    match write_value(frame, 1, 0, reply) {
+        Ok(()) => {}
+        Err(Exit::Error(text)) => {
+            reply.truncate(start);
+            reply.error(format!("ERR {text}"));
         }
+        Err(_) => return Pace::Stop,
     }
     Pace::Go
+}
+
+#[cold]
+fn locate_error(text: Vec<u8>, line: usize, callee: &Callee, host: &dyn Host) -> Vec<u8> {
+    let named = host.source(callee).and_then(|source| name_called_field(&text, source, line));
+    let chunk = if callee.is_function() { "user_function" } else { "user_script" };
+    let place = format!(" script: {}, on @{chunk}:{line}.", callee.name().escape_ascii());
+    [named.unwrap_or(text), place.into_bytes()].concat()
 }
 
 fn error_text(Frame { stack, .. }: &mut Frame<'_>) -> Vec<u8> {

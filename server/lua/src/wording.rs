@@ -42,6 +42,18 @@ pub fn reword(error: &[u8]) -> Option<String> {
     Some(format!("{position}{}", reword_text(text)?))
 }
 
+/// Names the field in the error for a call of nil, if its line has no other call.
+pub fn name_called_field(error: &[u8], source: &[u8], line: usize) -> Option<Vec<u8>> {
+    let head = error.strip_suffix(b"a nil value")?;
+    head.strip_suffix(format!(":{line}: attempt to call ").as_bytes())?;
+    let code = source.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;
+    let (called, rest) = std::str::from_utf8(code).ok()?.split_once('(')?;
+    let (table, name) = called.trim_end().rsplit_once('.')?;
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    (is_name && !table.ends_with('.') && !rest.contains('('))
+        .then(|| [head, format!("field '{name}' (a nil value)").as_bytes()].concat())
+}
+
 fn reword_text(text: &str) -> Option<String> {
     if let Some(rest) = text.strip_prefix("invalid argument #") {
         return Some(format!("bad argument #{rest}"));
@@ -72,4 +84,20 @@ fn reword_text(text: &str) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_called_field_is_named_where_it_is_the_only_call() {
+        let error = b"user_script:2: attempt to call a nil value";
+        let named = |source: &str| name_called_field(error, source.as_bytes(), 2);
+        let expected = b"user_script:2: attempt to call field 'cal' (a nil value)";
+        assert_eq!(named("f()\nreturn redis.cal('ping')").unwrap(), expected);
+        for source in ["\nredis.call(f())", "\nreturn a..f()", "\nx = a.b + f()", "a.b()"] {
+            assert_eq!(named(source), None, "{source}");
+        }
+    }
 }

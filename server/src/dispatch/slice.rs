@@ -331,6 +331,10 @@ impl Slice<'_> {
 }
 
 impl Host for Slice<'_> {
+    fn source(&self, callee: &lua::Callee) -> Option<&[u8]> {
+        self.core.scripts.source(callee)
+    }
+
     fn call(
         &mut self,
         args: Args<'_>,

@@ -35,6 +35,11 @@ pub struct Callable {
 }
 
 impl Libraries {
+    /// The text of a function's library.
+    pub fn source(&self, function: &[u8]) -> Option<&[u8]> {
+        Some(Library::decode(self.records.get(&self.get(function)?.library)?)?.source)
+    }
+
     pub fn function_count(&self) -> usize {
         self.functions.len()
     }

@@ -60,6 +60,13 @@ pub struct Scripts {
 }
 
 impl Scripts {
+    pub fn source(&self, callee: &Callee) -> Option<&[u8]> {
+        match callee {
+            Callee::Script(sha) => Some(&self.cache.get(sha)?.script.source),
+            Callee::Function(name) => self.libraries.source(name),
+        }
+    }
+
     /// The script of an EVAL or its kin if it is cached, or the function of an FCALL.
     pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, Habits)> {
         match calls_function(spec) {
