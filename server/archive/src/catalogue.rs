@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::limits::{MARKS_MAX, NUMBER_MAX};
-use crate::object::fetch_head;
+use crate::object::{DAMAGED, fetch_head};
 use crate::store::ObjectStore;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -136,11 +136,23 @@ impl Catalogue {
         while let Some(name) = store.list(LOG_PREFIX, &after, 1)?.pop().filter(|name| *name > after)
         {
             match log_number(&name) {
-                Some(number) => return Ok(Some(Head::fetch(store, number)?.catalogue)),
+                Some(number) => return Catalogue::fetch_newest(store, number).map(Some),
                 None => after = name,
             }
         }
         Ok(None)
+    }
+
+    /// An older catalogue never stands in by itself: the latest cut would go back unnoticed.
+    fn fetch_newest(store: &dyn ObjectStore, number: u64) -> Result<Catalogue> {
+        Head::fetch(store, number).map(|head| head.catalogue).map_err(|error| {
+            match error.contains(DAMAGED) {
+                true => {
+                    format!("{error}. It is the newest. Move it away to use the cuts before it")
+                }
+                false => error,
+            }
+        })
     }
 
     /// Whether the next cut can be restored without a new base.

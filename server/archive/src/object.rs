@@ -10,6 +10,9 @@ use crate::store::ObjectStore;
 
 const MAGIC: &[u8] = b"QUORARC1";
 
+/// In every error for bytes that are no whole object.
+pub(crate) const DAMAGED: &str = "is damaged";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Entry = 1,
@@ -90,7 +93,7 @@ impl<'a> Reader<'a> {
     fn begin<H: DeserializeOwned>(name: &'a str, bytes: &'a [u8]) -> Result<(H, Reader<'a>)> {
         let rest = bytes
             .strip_prefix(MAGIC)
-            .ok_or_else(|| format!("{name} is no object of an archive, or of a newer format"))?;
+            .ok_or_else(|| format!("the object {name} {DAMAGED}, or of a newer format"))?;
         let mut reader = Reader { name, len: bytes.len(), rest, checksum: crc32c(name.as_bytes()) };
         let head = serde_json::from_slice(&reader.section()?);
         Ok((head.map_err(|error| format!("the head of {name} is invalid: {error}"))?, reader))
@@ -125,7 +128,7 @@ impl<'a> Reader<'a> {
     }
 
     fn damage(&self) -> String {
-        format!("the object {} is damaged at offset {}", self.name, self.len - self.rest.len())
+        format!("the object {} {DAMAGED} at offset {}", self.name, self.len - self.rest.len())
     }
 }
 

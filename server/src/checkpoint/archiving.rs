@@ -58,13 +58,14 @@ impl Archiving {
     /// Whether a step and a cut are due. `lead` is `None` at a follower.
     pub fn take_due(&mut self, context: &Context, lead: Option<Period>) -> (bool, bool) {
         let (now_ns, cut_ms) = (context.now.mono_ns, context.config.archive.cut_ms);
+        self.figures.is_leader = lead.is_some();
         let is_new = lead != self.lead;
         let step = !self.is_stepping && (now_ns >= self.next_step_ns || is_new);
         let cut = now_ns >= self.next_cut_ns;
         if cut {
             // Shortly before the next whole second, so that it is the cut for that second.
-            let past_ms = (context.now.unix_ms as u64).wrapping_add(cut_ms / 50) % cut_ms;
-            self.next_cut_ns = now_ns + (cut_ms - past_ms + cut_ms / 100) * 1_000_000;
+            let past_ms = (context.now.unix_ms as u64).wrapping_add(cut_ms / 10) % cut_ms;
+            self.next_cut_ns = now_ns + (cut_ms - past_ms + cut_ms / 20) * 1_000_000;
         }
         self.due_ns = self.next_cut_ns;
         if !step && !self.is_stepping {
@@ -196,7 +197,7 @@ impl Archiving {
         }
         figures.errors += u64::from(error.is_some());
         (figures.catalogue, figures.written, figures.error) = (new, step.archiver.written, error);
-        (figures.is_leader, figures.makes_base) = (self.lead.is_some(), self.need != Need::Nothing);
+        figures.makes_base = self.need != Need::Nothing;
     }
 }
 

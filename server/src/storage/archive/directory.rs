@@ -83,7 +83,12 @@ impl ObjectStore for Directory {
         let (path, linked) = (self.path(name)?, self.link(&draft, name, bytes));
         // A later `open` removes one that stays.
         let _ = fs::remove_file(draft);
-        linked.map_err(failure("write", &path))
+        linked.map_err(failure("write", &path)).map_err(|error| {
+            match self.0.join(DRAFTS).exists() {
+                true => error,
+                false => format!("{error}. Mount the volume again, or make its folder `{DRAFTS}`"),
+            }
+        })
     }
 
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {

@@ -1,10 +1,12 @@
 //! Orders to a server about its archive. Each waits for its result.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Error, Result, bail};
-use archive::catalogue::Catalogue;
+use archive::catalogue::{Catalogue, LOG_PREFIX, log_name, log_number};
+use archive::store::ObjectStore;
 
 use super::location::Location;
 use super::time;
@@ -12,6 +14,9 @@ use crate::ctl::status::{Server, command};
 
 const PAUSE: Duration = Duration::from_millis(200);
 const MARK_PAUSES_MAX: usize = 300;
+/// The time in which a store that has failed may come back.
+const MARK_RETRY_PAUSES: usize = 75;
+const NAMES_PER_LISTING: usize = 1000;
 
 pub fn mark(
     location: &Location,
@@ -24,19 +29,48 @@ pub fn mark(
     if !before.is_whole() {
         bail!("the archive awaits a base, so this moment could not be restored");
     }
+    check_presence(&*store, &before)?;
     if let Some((_, point)) = find(before) {
         bail!("this mark exists, at {}. Choose another name", time::utc(point.time_ms));
     }
     command(server, &["ARCHIVE", "MARK", name])?;
-    for _ in 0..MARK_PAUSES_MAX {
+    for pauses in 0..MARK_PAUSES_MAX {
         std::thread::sleep(PAUSE);
         if let Some((_, point)) = Catalogue::fetch(&*store).map_err(Error::msg)?.and_then(find) {
             writeln!(out, "{name} is restorable: {}", time::both(point.time_ms))?;
             return Ok(true);
         }
+        let info = command(server, &["INFO", "archive"])?;
+        let error = info.lines().find_map(|line| line.strip_prefix("archive_last_error:"));
+        if let Some(error) = error.filter(|error| !error.is_empty() && pauses >= MARK_RETRY_PAUSES)
+        {
+            writeln!(out, "the mark has not reached {}: {error}", location.archive)?;
+            return Ok(false);
+        }
     }
     writeln!(out, "the mark has not reached {} in a minute; see INFO archive", location.archive)?;
     Ok(false)
+}
+
+/// Looks for every object that the next cut needs. Only `verify` reads them.
+fn check_presence(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
+    let Some(base) = catalogue.bases.last() else { return Ok(()) };
+    let advice = |error: String| Error::msg(format!("{error}. ARCHIVE BASE makes a new base"));
+    for part in base.fetch_images(store).map_err(advice)?.iter().flat_map(|image| &image.parts) {
+        let first_byte = store.get(part, Some(1)).map_err(Error::msg)?;
+        first_byte.ok_or_else(|| advice(format!("the object {part} is missing")))?;
+    }
+    let (mut found, mut after) = (BTreeSet::new(), String::new());
+    while after < log_name(base.first_object) {
+        let mut names = store.list(LOG_PREFIX, &after, NAMES_PER_LISTING).map_err(Error::msg)?;
+        found.extend(names.iter().filter_map(|name| log_number(name)));
+        let Some(last) = names.pop().filter(|last| *last > after) else { break };
+        after = last;
+    }
+    match (base.first_object..=catalogue.object).find(|number| !found.contains(number)) {
+        Some(number) => Err(advice(format!("the object {} is missing", log_name(number)))),
+        None => Ok(()),
+    }
 }
 
 pub fn rehearse(server: &Server, out: &mut impl Write) -> Result<bool> {
