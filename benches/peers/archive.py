@@ -4,7 +4,8 @@
 history: three nodes take writes, lose their leader twice, and their archive for a fifth of the
 time. Then seconds are drawn and restored. Each must lie between the reads around its cut.
 cost: SET at 50x16, with and without an archive in turns.
-restore: mixed keys from a base, beside Redis's load of its RDB file. Redis is found in $PEERS_DIR.
+restore: mixed keys from a base and by `import --dir`, beside Redis's load of its RDB file.
+Redis is found in $PEERS_DIR.
 """
 
 import argparse
@@ -312,7 +313,15 @@ def restore(site: Site) -> None:
         client.run("EVAL", FILL, "0", str(first), str(min(BATCH, keys - first)))
     client.run("SAVE")
     source.kill()
-    site.ctl("import dump.rdb --dir data")
+
+    def timed_ctl(name: str, words: str) -> float:
+        before = os.times()
+        site.ctl(f"{name} {words}")
+        _, _, user, system, seconds = (b - a for a, b in zip(before, os.times(), strict=True))
+        print(f"{name:12} {seconds:6.2f} s, CPU {user + system:.2f} s")
+        return seconds
+
+    import_s = timed_ctl("import", "dump.rdb --dir data")
     debug = "--enable-debug-command yes"
     server = site.serve(f"--dir data --archive {site.archive} {debug}")
     digest = Client(server.port, PATIENCE_S).run("DEBUG", "DIGEST")
@@ -329,12 +338,11 @@ def restore(site: Site) -> None:
         server.kill()
         return seconds
 
-    load_s, before = timed_start(peer.name, "--dir .", peer), os.times()
-    site.ctl(f"restore {site.archive} --latest --dir restored")
-    _, _, user, system, restore_s = (b - a for a, b in zip(before, os.times(), strict=True))
-    print(f"{'restore':12} {restore_s:6.2f} s, CPU {user + system:.2f} s")
+    load_s = timed_start(peer.name, "--dir .", peer)
+    restore_s = timed_ctl("restore", f"{site.archive} --latest --dir restored")
     both_s = restore_s + timed_start("start", f"--dir restored {debug}")
     print(f"of the peer's time: {restore_s / load_s:.2f}, with the start {both_s / load_s:.2f}")
+    print(f"the import of the peer's file: {import_s / load_s:.2f}")
 
 
 def main() -> None:
