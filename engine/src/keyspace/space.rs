@@ -130,10 +130,9 @@ impl<'a> Space<'a> {
 
     /// For DEBUG OBJECT, which shows what is still in memory.
     pub fn peek_even_expired(&mut self, key: &[u8]) -> Option<&Entry> {
-        let db = self.db;
-        let (shard, hash) = self.shard_of(key);
+        let (shard, hash) = self.shards.of_key(key);
         shard.observe(hash);
-        shard.table(db).get(hash, key)
+        shard.table(self.db).get(hash, key)
     }
 
     /// Asks the processor for what looking these keys up will touch, so that their cache misses
