@@ -10,58 +10,58 @@ use crate::planted::{Finding, planted, try_plan};
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 98
+    group_answers_before_sync GroupAnswersBeforeSync 105
     lease_for_ever LeaseForEver 4176
-    answers_uncommitted AnswersUncommitted 28
-    replies_unleased RepliesUnleased 63
-    effects_kept EffectsKept 65
+    answers_uncommitted AnswersUncommitted 37
+    replies_unleased RepliesUnleased 102
+    effects_kept EffectsKept 67
     applies_uncommitted AppliesUncommitted 0
-    decided_ahead DecidedAhead 366
+    decided_ahead DecidedAhead 418
     serves_at_once ServesAtOnce 0
     follower_answers FollowerAnswers 2
-    end_forgotten EndForgotten 183
-    open_taken OpenTaken 8
-    directories_unchecked DirectoriesUnchecked 18
-    tunnel_repeats TunnelRepeats 64
-    watch_forgotten WatchForgotten 100
-    leases_told_kept LeasesToldKept 143
-    removes_anyway RemovesAnyway 1076
+    end_forgotten EndForgotten 217
+    open_taken OpenTaken 30
+    directories_unchecked DirectoriesUnchecked 23
+    tunnel_repeats TunnelRepeats 81
+    watch_forgotten WatchForgotten 345
+    leases_told_kept LeasesToldKept 190
+    removes_anyway RemovesAnyway 1111
     received_unchecked ReceivedUnchecked 196
     emits_unraised EmitsUnraised 12
-    versions_unchecked VersionsUnchecked 83
+    versions_unchecked VersionsUnchecked 90
     checkpoint_unsynced CheckpointUnsynced 0
     handover_undrained HandoverUndrained 346
     expiry_unlogged ExpiryUnlogged 0
     follower_expires FollowerExpires 0
-    sends_only_serving SendsOnlyServing 22
-    pieces_mixed PiecesMixed 1021
+    sends_only_serving SendsOnlyServing 24
+    pieces_mixed PiecesMixed 1092
     first_entry_ignored FirstEntryIgnored 60
     own_entry_uncounted OwnEntryUncounted 0
-    full_awaits_marker FullAwaitsMarker 0
-    marker_unsaid MarkerUnsaid 14
-    replay_overtaken ReplayOvertaken 830
-    out_ignored OutIgnored 116
-    leaves_alone LeavesAlone 3214
+    full_awaits_marker FullAwaitsMarker 1
+    marker_unsaid MarkerUnsaid 16
+    replay_overtaken ReplayOvertaken 860
+    out_ignored OutIgnored 141
+    leaves_alone LeavesAlone 3245
     waiting_queued WaitingQueued 1897
-    askers_unseen AskersUnseen 7
+    askers_unseen AskersUnseen 8
     shorter_at_once ShorterAtOnce 3068
-    starts_unchecked StartsUnchecked 354
+    starts_unchecked StartsUnchecked 399
     holders_assumed HoldersAssumed 0
-    heard_unreleased HeardUnreleased 407
-    notified_unreleased NotifiedUnreleased 5
+    heard_unreleased HeardUnreleased 418
+    notified_unreleased NotifiedUnreleased 9
     cache_outlives_leader CacheOutlivesLeader 149
-    witness_forgotten WitnessForgotten 1581
+    witness_forgotten WitnessForgotten 1850
     moved_unnoted MovedUnnoted 0
-    doubt_denied DoubtDenied 32
+    doubt_denied DoubtDenied 103
     grows_undrained GrowsUndrained 7
     grows_undecided GrowsUndecided 29
-    aside_unchecked AsideUnchecked 224
+    aside_unchecked AsideUnchecked 450
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 0
-    gap_unrecorded GapUnrecorded 0
+    gap_unrecorded GapUnrecorded 7
     base_too_early BaseTooEarly 0
-    time_goes_back TimeGoesBack 0
-    archives_undecided ArchivesUndecided 0
+    time_goes_back TimeGoesBack 2
+    archives_undecided ArchivesUndecided 20
     names_forgotten NamesForgotten 1
 }
 
