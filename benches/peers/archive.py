@@ -301,7 +301,7 @@ def cost(site: Site) -> None:
     payload = turns * requests * (len("key:") + 12 + 64)
     print(f"a byte of keys and values: {entries / payload:.2f} bytes before compression, ", end="")
     print(f"{stored / payload:.2f} stored (all values are equal)")
-    print(f"{objects / busy_s * 86400:.0f} PUT requests a day at this rate, without bases")
+    print(f"{objects / busy_s * 86400:.0f} PUTs a day, and about as many GETs, without bases")
 
 
 def restore(site: Site) -> None:

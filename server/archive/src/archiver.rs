@@ -12,6 +12,9 @@ use crate::{Result, expiry, object};
 
 const PROBE: &str = "probe";
 
+/// An object's first bytes, through the checksum of its head.
+const STAMP_BYTES: usize = 20;
+
 #[derive(Default)]
 pub struct Archiver {
     /// The newest catalogue that is known to be in the store.
@@ -24,6 +27,8 @@ pub struct Archiver {
     draft: Option<Draft>,
     /// The draft as it was sent. After an error the same bytes go again.
     unsent: Option<Vec<u8>>,
+    /// Name and first bytes of the last object written.
+    stamp: Option<(String, Vec<u8>)>,
     is_swept: bool,
 }
 
@@ -53,7 +58,7 @@ impl Archiver {
         files: &mut dyn NodeFiles,
         now: &Situation,
     ) -> Result<(Need, bool)> {
-        if now.cores.is_empty() || !self.is_current {
+        if now.cores.is_empty() || !self.is_current || self.is_other_store(store)? {
             self.fetch(store, now)?;
             return Ok((Need::Nothing, self.is_current));
         }
@@ -73,6 +78,7 @@ impl Archiver {
                 self.reset();
                 return Ok((Need::Nothing, true));
             }
+            self.stamp = Some((name, bytes[..STAMP_BYTES].to_vec()));
             self.written.objects += 1;
             self.written.stored_bytes += bytes.len() as u64;
             self.written.entry_bytes += std::mem::take(&mut draft.body).len() as u64;
@@ -94,6 +100,12 @@ impl Archiver {
             self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
         }
         Ok((need, has_more))
+    }
+
+    /// As when a volume was mounted over it, or it was emptied.
+    fn is_other_store(&self, store: &dyn ObjectStore) -> Result<bool> {
+        let Some((name, stamp)) = &self.stamp else { return Ok(false) };
+        Ok(!store.get(name, Some(STAMP_BYTES as u64))?.is_some_and(|it| it.starts_with(stamp)))
     }
 
     fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {

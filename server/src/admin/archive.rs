@@ -18,6 +18,9 @@ pub(crate) fn archive_command(
     let is_name =
         |name: &str| (1..=MARK_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
     let order = match args.get(2).map(std::str::from_utf8) {
+        _ if !context.config.archive.is_on() && context.config.cluster.is_some() => {
+            Err("ERR This node or its leader runs without --archive".into())
+        }
         _ if !context.config.archive.is_on() => {
             Err("ERR This server runs without --archive".into())
         }

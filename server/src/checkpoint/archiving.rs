@@ -17,6 +17,8 @@ use crate::mesh::question::Asker;
 use crate::metrics::archive::ArchiveFigures;
 use crate::storage::orders::{ArchiveStep, StorageOperation};
 
+const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
+
 #[derive(Default)]
 pub struct Archiving {
     /// By shard: entries up to here need not stay in the log.
@@ -162,8 +164,12 @@ impl Archiving {
         context.config.archive.rehearse_every_ms.is_some_and(|every_ms| passed_ms >= every_ms)
     }
 
-    /// False if one is under way.
+    /// False if one is under way, or has failed at once.
     pub fn start_rehearsal(&mut self, context: &mut Context) -> bool {
+        if let Some(error) = self.figures.error.clone().filter(|_| !self.figures.rehearses) {
+            self.on_rehearsed(context, Err(error));
+            return false;
+        }
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
         context
             .outputs
@@ -180,14 +186,30 @@ impl Archiving {
         self.figures.rehearsed = Some((context.now.unix_ms / 1000, result));
     }
 
+    /// A follower has found the same old cut twice.
+    fn lacks_writer(
+        &self,
+        ArchiveStep { archiver, settings, situation, .. }: &ArchiveStep,
+    ) -> bool {
+        let age_ms_max = 2 * (settings.cut_ms * ARCHIVE_IDLE_CUTS + settings.every_ms);
+        let last = &self.figures.catalogue.last_cut;
+        self.lead.is_none()
+            && archiver.stored.as_ref().is_some_and(|new| new.last_cut == *last)
+            && last.iter().any(|cut| situation.unix_ms - cut.point.time_ms > age_ms_max as i64)
+    }
+
     fn report(&mut self, step: &ArchiveStep) {
-        let (figures, error) = (&mut self.figures, step.result.clone().err());
+        let error = step.result.clone().err().or(self.lacks_writer(step).then(|| NO_WRITER.into()));
+        let figures = &mut self.figures;
         match &error {
             _ if error == figures.error => {}
             Some(error) => tracing::error!("the archive fails, and is tried again: {error}"),
             None => tracing::info!("the archive works again"),
         }
         let new = step.archiver.stored.clone().unwrap_or_default();
+        if figures.catalogue.shards.is_empty() && new.object == 0 && !new.shards.is_empty() {
+            tracing::warn!("a new archive begins at {}", step.settings.location);
+        }
         if figures.catalogue.is_whole() && !new.is_whole() {
             tracing::error!("the archive has a gap: the log had let go of writes. A base follows");
         }

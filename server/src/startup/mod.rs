@@ -62,6 +62,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     if config.archive.is_on() && config.durability == Durability::None {
         return Err("--archive reads the log, and durability none has no log".into());
     }
+    if !config.archive.is_on() && config.archive.rehearse_every_ms.is_some() {
+        return Err("--archive-rehearse-every needs --archive".into());
+    }
     crate::storage::archive::check(&config.archive)?;
     let io = settle_io(&mut config)?;
     runtime::signals::outlive_file_size_limit()?;

@@ -172,3 +172,27 @@ fn expiry_spares_the_window_and_a_running_restore() {
     site.run(&server, "archive mark @archive later", true);
     site.ctl("archive verify @archive", true);
 }
+
+#[test]
+fn an_archive_that_comes_back_keeps_its_past() {
+    let (site, server, mut client) = Site::filled();
+    let rename = |from, to| std::fs::rename(site.expand(from), site.expand(to)).unwrap();
+    // As a volume that goes, leaves an empty mount point, and is mounted again.
+    rename("@archive", "@volume");
+    client.await_reply("INFO archive", "archive_status:failing").unwrap();
+    site.run(&server, "archive rehearse", false);
+    std::fs::create_dir_all(site.expand("@archive/drafts")).unwrap();
+    client.await_reply("INFO archive", "archive_status:ok").unwrap();
+    for round in 0..8 {
+        site.run(&server, &format!("archive mark @archive astray{round}"), true);
+    }
+    rename("@archive", "@covered");
+    client.await_reply("INFO archive", "archive_status:failing").unwrap();
+    rename("@volume", "@archive");
+    client.await_reply("INFO archive", "archive_status:ok").unwrap();
+    client.run("ARCHIVE BASE").unwrap();
+    client.await_reply("INFO archive", "archive_bases:2").unwrap();
+    site.ctl("restore @archive --to-mark full --dry-run", true);
+    rename("@archive/base", "@lost");
+    assert!(site.run(&server, "archive mark @archive late", false).contains("is missing"));
+}

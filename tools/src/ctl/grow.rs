@@ -44,6 +44,12 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
     // Another server's error would repeat the words of a command that it does not know.
     command(server, &["NODES"])?;
     tell(server, &words, &mut std::io::sink())?;
+    if command(server, &["INFO", "archive"]).is_ok_and(|info| info.contains("archive_enabled:1")) {
+        writeln!(
+            out,
+            "give each new node the same --archive: a leader without it makes no backup"
+        )?;
+    }
     let (began, mut said) = (Instant::now(), Vec::new());
     loop {
         let nodes = command(server, &["NODES"])?;

@@ -35,6 +35,8 @@ use pipeline::{Moved, Pipeline};
 use progress::Progress;
 use source::{Entry, Source, Unreadable};
 
+pub(super) const RESUME: &str = "--resume goes on from there";
+
 /// One leads from a follower to the leader, and each hand-over adds one.
 const REDIRECTS_MAX: usize = 8;
 
@@ -148,7 +150,7 @@ fn load(
         anyhow::Ok(count)
     });
     // Flattened, since a broken pipe to the server must not pass for one of standard output.
-    let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; --resume goes on from there"))?;
+    let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME}"))?;
     let Transfer { progress, server_evicts, evicted_count, .. } = transfer;
     progress.remove()?;
     writeln!(out, "imported {} keys of {}", count - evicted_count, contents.key_count)?;

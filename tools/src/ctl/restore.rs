@@ -45,7 +45,7 @@ pub struct Options {
     #[arg(long, value_name = "PATTERN", conflicts_with = "dir")]
     keys: Vec<String>,
     /// Only those of this database
-    #[arg(long, requires = "keys")]
+    #[arg(long, requires = "keys", conflicts_with_all = ["dir", "all"])]
     db: Option<u16>,
     /// Bring all keys and libraries into the running server or cluster, which is empty
     #[arg(long, conflicts_with_all = ["dir", "keys"])]
@@ -82,7 +82,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         return Ok(true);
     }
     if path.is_none() && !options.dry_run && import::has_keys(server)? && options.all {
-        anyhow::bail!("the server has keys. --keys '*' restores over them");
+        anyhow::bail!("the server has keys. --keys '*' restores over them, without libraries");
     }
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     let directory = path.map(destination::begin).transpose()?;
@@ -143,8 +143,11 @@ fn announce(
             )?;
         }
         None => {
-            writeln!(out, "The archive does not have this moment. --latest takes the newest of:")?;
+            writeln!(out, "The archive does not have this moment. It has:")?;
             list(catalogue, out)?;
+            if catalogue.ranges.last().is_some_and(|range| Some(range.last.time_ms) < options.to) {
+                writeln!(out, "A running server sends it within about a minute. Repeat then.")?;
+            }
         }
     }
     out.flush()?;
@@ -213,5 +216,9 @@ fn send(
     }
     file.write_all(&writer.finish())?;
     file.flush()?;
-    import::import(&import::Options::replacing(file.get_ref().path().into()), server, out)
+    let sent =
+        import::import(&import::Options::replacing(file.get_ref().path().into()), server, out);
+    sent.map_err(|error| {
+        anyhow!(format!("{error:#}").replace(import::RESUME, "keys that were sent stay"))
+    })
 }

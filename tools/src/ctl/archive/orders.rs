@@ -25,6 +25,12 @@ pub fn mark(
     out: &mut impl Write,
 ) -> Result<bool> {
     let find = |catalogue: Catalogue| catalogue.marks.into_iter().find(|mark| mark.0 == name);
+    for _ in 0..MARK_PAUSES_MAX {
+        if !command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base") {
+            break;
+        }
+        std::thread::sleep(PAUSE);
+    }
     let (store, before) = location.open()?;
     if !before.is_whole() {
         bail!("the archive awaits a base, so this moment could not be restored");
@@ -48,7 +54,11 @@ pub fn mark(
             return Ok(false);
         }
     }
-    writeln!(out, "the mark has not reached {} in a minute; see INFO archive", location.archive)?;
+    writeln!(
+        out,
+        "the mark has not reached {} in a minute. Is it this server's?",
+        location.archive
+    )?;
     Ok(false)
 }
 
