@@ -127,6 +127,7 @@ fn main() -> Result<ExitCode> {
                     proves: Plan::proves_of(seed),
                     redirects: Plan::redirects_of(seed),
                     named: Plan::named_of(seed),
+                    hesitates: false,
                     grows: options.grows || nodes > 2 && !options.upgrades && Plan::grows_of(seed),
                     transactions_percent: Plan::transactions_of(seed),
                     forgetful: options.forgetful,

@@ -51,6 +51,8 @@ pub struct Plan {
     pub redirects: bool,
     /// Nodes have names, and may all get other addresses at once.
     pub named: bool,
+    /// Clients pause in the middle of the operations that follow another one in a pipeline.
+    pub hesitates: bool,
     /// The first machine begins as a lone server and grows. The others join it.
     pub grows: bool,
 }

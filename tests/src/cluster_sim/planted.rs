@@ -11,7 +11,7 @@ use crate::planted::{Finding, planted, try_plan};
 planted! {
     5_000;
     group_answers_before_sync GroupAnswersBeforeSync 105
-    lease_for_ever LeaseForEver 4176
+    lease_for_ever LeaseForEver 5371
     answers_uncommitted AnswersUncommitted 37
     replies_unleased RepliesUnleased 102
     effects_kept EffectsKept 67
@@ -42,7 +42,7 @@ planted! {
     replay_overtaken ReplayOvertaken 860
     out_ignored OutIgnored 141
     leaves_alone LeavesAlone 3245
-    waiting_queued WaitingQueued 1897
+    waiting_queued WaitingQueued 111
     askers_unseen AskersUnseen 8
     shorter_at_once ShorterAtOnce 3068
     starts_unchecked StartsUnchecked 399
@@ -58,10 +58,10 @@ planted! {
     aside_unchecked AsideUnchecked 450
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 0
-    gap_unrecorded GapUnrecorded 7
+    gap_unrecorded GapUnrecorded 15
     base_too_early BaseTooEarly 0
     time_goes_back TimeGoesBack 2
-    archives_undecided ArchivesUndecided 20
+    archives_undecided ArchivesUndecided 1
     names_forgotten NamesForgotten 1
 }
 
@@ -99,6 +99,7 @@ pub fn plan(seed: u64) -> Plan {
         proves: false,
         redirects: false,
         named: false,
+        hesitates: false,
         grows: false,
     }
 }
@@ -154,8 +155,8 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         Fault::RemovesAnyway => Plan { only: Some(Trouble::Remove), buggify: true, ..longer },
         Fault::WaitingQueued => {
             let only = Some(Trouble::Failover);
-            let wide = Plan { nodes: 5, shards: 1, cores: 1, only, buggify: true, ..longer };
-            Plan { transactions_percent: 75, ..wide }
+            let wide = Plan { clients: 12, shards: 1, cores: 1, only, buggify: true, ..longer };
+            Plan { transactions_percent: 75, hesitates: true, ..wide }
         }
         Fault::ReplayOvertaken => {
             Plan { only: Some(Trouble::Failover), cores: 2, buggify: true, ..usual }

@@ -15,6 +15,8 @@ use crate::sim::node::Waiting;
 /// Clients wait so long for an answer, or less: some hardly, some longer than an election takes.
 const PATIENCE_NS_MAX: [u64; 2] = [150_000_000, 1_000_000_000];
 const PIPELINE_MAX: u64 = 3;
+/// About as long as a hand-over.
+const HESITATION_NS: u64 = 20_000_000;
 /// Longer than some clients have patience; 0 is for ever.
 const WAIT_MS_MAX: u64 = 400;
 /// Keys that end by themselves, and when at most.
@@ -206,7 +208,13 @@ impl World {
             Operation::Transaction(super::transaction::Transaction::Move { .. }) => bytes,
             _ => crate::sim::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes),
         };
-        self.send_bytes(wire, 0, bytes, 0);
+        if self.plan.hesitates && self.clients[client].asked.len() > 1 {
+            let (first, rest) = bytes.split_at(bytes.len() / 2);
+            self.send_bytes(wire, 0, first.to_vec(), 0);
+            self.send_bytes(wire, 0, rest.to_vec(), HESITATION_NS);
+        } else {
+            self.send_bytes(wire, 0, bytes, 0);
+        }
         self.history.note(now_ns, || {
             let reader = if stale { " (reader)" } else { "" };
             format!("client {client}{reader} asks node {}: {operation:?}", machine + 1)
