@@ -17,7 +17,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -31,8 +31,9 @@ CONNECTIONS_PER_SECOND = 1000
 CONNECTORS = 8
 # The measuring client leaves its processor some time for the new ones.
 PROBES_PER_SECOND = 4000
-# Measuring clients, and the only key exchange that new clients offer.
-STORMS = [(1, "prime256v1"), (50, "prime256v1"), (50, "secp384r1")]
+# Measuring clients, and the only key exchange that new clients offer. With "hello" they leave once
+# the server has done its key exchange and signature, so one processor makes 1,000 a second.
+STORMS = [(1, "prime256v1"), (50, "prime256v1"), (50, "secp384r1"), (50, "prime256v1 hello")]
 CERTIFICATE = (
     "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=server "
     "-keyout server.key -out server.crt"
@@ -111,15 +112,24 @@ def paced(per_second: float, seconds: float) -> Iterator[None]:
 
 
 def connect_often(port: int, group: str, seconds: float) -> int:
-    """Returns the number of full handshakes, each with a PING."""
+    """Returns the number of handshakes. A full one has a PING."""
     os.sched_setaffinity(0, range(2, os.cpu_count() or 0) or [1])
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     context, count = trusting(), 0
-    context.set_ecdh_curve(group)
+    context.set_ecdh_curve(group.split()[0])
+    written = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), written).do_handshake()
+    hello = written.read()
     for _ in paced(CONNECTIONS_PER_SECOND / CONNECTORS, seconds):
-        with connect(context, port) as client:
-            client.sendall(b"PING\r\n")
-            assert client.recv(16) == b"+PONG\r\n"
+        if group.endswith("hello"):
+            with socket.create_connection((HOST, port), timeout=30) as plain:
+                plain.sendall(hello)
+                assert plain.recv(4096).startswith(b"\x16")
+        else:
+            with connect(context, port) as client:
+                client.sendall(b"PING\r\n")
+                assert client.recv(16) == b"+PONG\r\n"
         count += 1
     return count
 
