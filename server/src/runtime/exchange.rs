@@ -22,10 +22,14 @@ pub fn carry_out(exchange: &mut Exchange) {
 fn converse(exchange: &mut Exchange) -> Result<TcpStream, Failure> {
     let timeout = Duration::from_millis(exchange.timeout_ms.min(i32::MAX as u64));
     let kept = exchange.socket.take().and_then(|socket| socket.downcast::<TcpStream>().ok());
-    let stream = match kept.filter(|stream| is_open(stream)) {
-        Some(stream) => *stream,
-        None => connect(&exchange.target, timeout)?,
-    };
+    if let Some(stream) = kept.filter(|stream| is_open(stream)) {
+        match ask(&stream, &exchange.commands, timeout, &mut exchange.outcome) {
+            // The target's close was still on its way. Redis tries once more too.
+            Err(_) if exchange.outcome.confirmed.is_empty() && !is_open(&stream) => {}
+            asked => return asked.map(|()| *stream),
+        }
+    }
+    let stream = connect(&exchange.target, timeout)?;
     ask(&stream, &exchange.commands, timeout, &mut exchange.outcome)?;
     Ok(stream)
 }

@@ -90,6 +90,27 @@ fn migrate_keeps_keys_that_changed_or_were_not_confirmed() {
 }
 
 #[test]
+fn migrate_connects_anew_when_a_kept_connection_ends_without_a_reply() {
+    with_cores(&[], |server| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (port, client) = (listener.local_addr().unwrap().port(), &mut server.client().unwrap());
+        run_all(client, "SET a first");
+        send(client, port, "a 0 60000");
+        let mut kept = accept(&listener);
+        kept.write_all(b"+OK\r\n").unwrap();
+        assert_eq!(client.read().unwrap().flat(), "OK");
+        run_all(client, "SET a second");
+        send(client, port, "a 0 60000");
+        assert!(BufReader::new(kept).split(b'\n').any(|line| line.unwrap() == b"RESTORE\r"));
+        let _next = std::thread::spawn(move || {
+            let mut next = accept(&listener);
+            next.write_all(b"+OK\r\n").map(|()| next)
+        });
+        assert_eq!(client.read().unwrap().flat(), "OK");
+    });
+}
+
+#[test]
 fn more_migrations_than_sockets_wait_in_line() {
     with_cores(&[], |server| {
         let mut clients: Vec<_> = (0..24).map(|_| server.client().unwrap()).collect();
