@@ -330,13 +330,13 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let (code, said) = ctl(&["nodes", "--at", &at]);
     assert!(code == 0 && said.contains("cluster version=4"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
-    assert!(code == 0 && said.contains("cluster version   4; this program applies 1-4"), "{said}");
-    for version in [&[][..], &["4"]] {
+    assert!(code == 0 && said.contains("cluster version   5; this program applies 1-5"), "{said}");
+    for version in [&[][..], &["5"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
-    let (code, said) = ctl(&["raise-version", "5", "--at", &at]);
-    assert!(code == 2 && said.contains("applies versions 1 to 4, not 5"), "{said}");
+    let (code, said) = ctl(&["raise-version", "6", "--at", &at]);
+    assert!(code == 2 && said.contains("applies versions 1 to 5, not 6"), "{said}");
 }
 
 #[test]
