@@ -10,7 +10,7 @@ use server::config::flags::Flags;
 use server::config::log_filter::log_filter;
 use server::runtime::log_output::LogOutput;
 use server::runtime::supervisor;
-use server::startup::{self, Banner};
+use server::startup;
 use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
 use tracing_subscriber::EnvFilter;
@@ -58,29 +58,8 @@ fn start(flags: Flags) -> Result<(), StartError> {
         return Ok(rehearsal::run(&config, &least)?);
     }
     let keeps = config.durability != Durability::None;
-    startup::run(config, |running, banner| {
-        announce(running.addresses(), banner);
-        supervisor::tell_ready();
-    })?;
+    startup::run(config, |_| supervisor::tell_ready())?;
     let stopped = if keeps { "stopped; everything acknowledged is durable" } else { "stopped" };
     tracing::info!("{stopped}");
     Ok(())
-}
-
-fn announce(addresses: &[std::net::SocketAddr], banner: &Banner) {
-    let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
-        cores = banner.cores,
-        io = banner.io.name(),
-        shards = banner.shards,
-        directory = banner.directory.as_deref().unwrap_or("none"),
-        durability = banner.durability.name(),
-        entries_recovered = banner.entries_recovered,
-        records_cut = banner.records_cut,
-        entries_cut = banner.entries_cut,
-        serves = banner.is_member.then_some("only if its cluster agrees: ask quoring-ctl ready"),
-        address = %addresses.join(" "),
-        "ready"
-    );
 }

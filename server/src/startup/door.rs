@@ -61,8 +61,8 @@ impl Door {
     }
 }
 
-/// Compares the stored users with the configuration, once the data are loaded.
-pub fn check_users(config: &Config, records: &Records) -> Result<(), String> {
+/// Compares the stored users with the configuration, once the data are loaded. Returns all.
+pub fn check_users(config: &Config, records: &Records) -> Result<Users, String> {
     let mut users = config.users();
     users.set_records(records);
     let names = users.overruled_names().join(", ");
@@ -72,7 +72,10 @@ pub fn check_users(config: &Config, records: &Records) -> Result<(), String> {
              ACL SETUSER or ACL LOAD changes them"
         );
     }
-    if users.is_open() { config.check_protection() } else { Ok(()) }
+    if users.is_open() {
+        config.check_protection()?;
+    }
+    Ok(users)
 }
 
 #[cfg(test)]
@@ -101,6 +104,6 @@ mod tests {
         assert!(check_users(&config, shard.system.records()).is_err());
         let off = Record::of(User::new(DEFAULT, Default::default())).edit(DEFAULT);
         shard.edit_system(&config.engine_settings(), Section::Users, vec![off]).unwrap();
-        assert_eq!(check_users(&config, shard.system.records()), Ok(()));
+        assert!(check_users(&config, shard.system.records()).is_ok());
     }
 }

@@ -4,9 +4,10 @@
 //! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
 //!   id. [`asking`]: whom they ask, and [`talks`]: with whoever connects.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
-//!   cores. `tls`: certificates, and the layer around each core.
+//!   cores. `tls`: certificates, and the layer around each core. `banner`: the lines at the end.
 
 pub mod asking;
+mod banner;
 mod door;
 pub mod founding;
 pub mod joining;
@@ -50,11 +51,12 @@ use crate::storage::recovery::{self, Recovered};
 use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::{checkpoint_files, origin};
+use banner::Banner;
 use reception::{Hearing, Reception};
 use tls::TlsStart;
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
-pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Result<(), StartError> {
+pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
     check_sentinel_port(&config)?;
@@ -107,19 +109,21 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running, &Banner)) -> Resu
     };
     let listening = hearing.map(Hearing::end).transpose()?.unwrap_or_default();
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals) };
-    let directory = config.dir.clone();
     let removed = Arc::new(AtomicUsize::new(0));
     let starts = prepared.into_starts(&config, chance[0], &removed, &tls);
-    door::check_users(&config, &starts[0].system)?;
+    let users = door::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
         let mut starts = starts.lock().map_err(|_| "another core's start failed")?;
         let start = starts[usize::from(core.0)].take().ok_or("a core starts once")?;
         Ok(Core::new(start))
     };
-    tls.run(runtime_config, make, |running| on_ready(running, &banner))?;
+    tls.run(runtime_config, make, |running| {
+        banner.announce(running, &config, &users);
+        on_ready(running);
+    })?;
     if lock.is_some() {
-        check_left(&directory, removed.load(Ordering::Relaxed) > 0)?;
+        check_left(&config.dir, removed.load(Ordering::Relaxed) > 0)?;
     }
     drop(lock);
     Ok(())
@@ -282,21 +286,6 @@ fn warn_of_unread_data(config: &Config) {
              it begins empty, and leaves them as they are"
         );
     }
-}
-
-/// What the start banner says.
-pub struct Banner {
-    pub cores: usize,
-    pub io: Io,
-    /// A node learns only later whether it has a leader, or was removed.
-    pub is_member: bool,
-    pub shards: usize,
-    pub directory: Option<String>,
-    pub durability: Durability,
-    pub entries_recovered: u64,
-    pub records_cut: u64,
-    /// Entries of transactions that were not whole in all their logs.
-    pub entries_cut: u64,
 }
 
 /// The state with which the cores begin.

@@ -10,8 +10,5 @@ fn main() -> Result<(), StartError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let mut config = Flags::from_command_line().into_config(1)?;
     config.applied = Versions::UNSAID;
-    startup::run(config, |running, _| {
-        let addresses: Vec<String> = running.addresses().iter().map(ToString::to_string).collect();
-        eprintln!("address={} ready", addresses.join(" "));
-    })
+    startup::run(config, |_| {})
 }
