@@ -3,6 +3,7 @@
 //! # Layout
 //! From the top down. A module knows only modules below it; the tidy check has the arrows.
 //! - [`startup`]: from flags to running cores. [`glue`]: a core as the runtime drives it.
+//! - [`endpoint`]: the metrics port, beside the cores.
 //! - Flows over several parts: [`dispatch`] for commands, [`core`] for the turn.
 //! - [`admin`]: the handlers of the server's own commands.
 //! - Parts of a core: [`tunnel`], [`pubsub`], [`crossing`], [`clients`], [`replica`] with its
@@ -26,6 +27,7 @@ pub mod context;
 pub mod core;
 pub mod crossing;
 pub mod dispatch;
+pub mod endpoint;
 pub mod eviction;
 pub mod glue;
 pub mod limits;

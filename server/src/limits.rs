@@ -486,6 +486,21 @@ pub const SCRIPT_STALL_MS: u64 = 200;
 /// Most shards: their numbers are 16 bits wide, and a slot belongs to one shard.
 pub const SHARDS_MAX: i64 = 4096;
 
+/// Connections of the metrics port: a few scrapers and probes, several times over.
+pub const METRICS_CONNECTIONS_MAX: usize = 32;
+
+/// The head of a request there; proxies allow as much.
+pub const METRICS_REQUEST_BYTES_MAX: usize = 8 << 10;
+
+/// A connection there, from its accept to its end: the usual timeout of a scrape.
+pub const METRICS_EXCHANGE_MS_MAX: u64 = 10_000;
+
+/// Deadlines of that port are looked at so often.
+pub const METRICS_TICK_MS: u64 = 100;
+
+/// A core that does not answer for so long is stuck. The longest commands take 2 s.
+pub const CORE_STUCK_MS: u64 = 3_000;
+
 /// Data that rests gets every so many cuts: 1,440 objects a day.
 pub const ARCHIVE_IDLE_CUTS: u64 = 60;
 

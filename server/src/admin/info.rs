@@ -1,4 +1,5 @@
 //! INFO: the server in Redis's sections and field names, and our own fields beside them.
+//! The metrics port shows every number of this text; `metrics::prometheus` has their names.
 
 use std::path::Path;
 
@@ -73,6 +74,10 @@ pub(crate) fn info(inquiries: &mut Inquiries, args: Args<'_>) {
         .map(|section| (*section).to_owned())
         .collect();
     inquiries.ask(Question::Snapshot, Purpose::Info { sections });
+}
+
+pub(crate) fn all_sections() -> Vec<String> {
+    SECTIONS.iter().map(|section| (*section).to_owned()).collect()
 }
 
 pub(crate) fn info_text(

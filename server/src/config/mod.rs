@@ -132,6 +132,10 @@ pub struct Config {
     /// What each core reads of log and checkpoints for them; 0: no limit.
     pub catch_up_bytes_per_second: u64,
     pub bind: Vec<IpAddr>,
+    /// 0: none.
+    pub metrics_port: u16,
+    /// `None`: as `bind`.
+    pub metrics_bind: Option<Vec<IpAddr>>,
     pub dir: PathBuf,
     pub cores: usize,
     /// Shards of a new data directory; an existing one keeps its own.
@@ -226,6 +230,8 @@ impl Default for Config {
             catch_up_log_bytes: crate::limits::CATCH_UP_LOG_BYTES,
             catch_up_bytes_per_second: crate::limits::CATCH_UP_BYTES_PER_SECOND,
             bind: vec![IpAddr::from([127, 0, 0, 1])],
+            metrics_port: 0,
+            metrics_bind: None,
             dir: PathBuf::from("quoring-data"),
             cores: 1,
             shards: None,
@@ -321,6 +327,12 @@ impl Config {
     pub fn names_of_nodes(&self) -> impl Iterator<Item = &String> {
         let of_cluster = self.cluster.iter().flat_map(|cluster| &cluster.names);
         self.join.iter().flat_map(|join| &join.named).chain(of_cluster.map(|(_, name)| name))
+    }
+
+    /// None without a metrics port.
+    pub fn metrics_addresses(&self) -> Vec<std::net::SocketAddr> {
+        let bind = self.metrics_bind.as_ref().unwrap_or(&self.bind).iter();
+        bind.filter(|_| self.metrics_port != 0).map(|ip| (*ip, self.metrics_port).into()).collect()
     }
 
     /// Whether other nodes may come.

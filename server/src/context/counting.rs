@@ -33,7 +33,7 @@ impl Context {
         args: Args<'_>,
     ) -> Option<SlowCommand> {
         let ns = self.host.monotonic_ns().saturating_sub(timing.began_ns);
-        self.measures.calls.add_time(spec, timing.sample, ns);
+        self.measures.add_time(spec, timing.sample, ns);
         // One that takes long counts for those that would have run meanwhile.
         let meanwhile = (ns / COMMAND_NS) as usize;
         self.budget.spend_time(meanwhile);

@@ -189,6 +189,7 @@ impl Core {
             }
             LogDone::Archived(_)
             | LogDone::Rehearsed(_)
+            | LogDone::Probed(_)
             | LogDone::Exchanged(_)
             | LogDone::GrowthPrepared(_) => {
                 unreachable!("it concerns no log")

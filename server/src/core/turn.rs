@@ -90,6 +90,7 @@ impl Machine for Core {
             Input::Log(LogDone::Rehearsed(result)) => {
                 self.checkpoints.archiving.on_rehearsed(&self.context, result)
             }
+            Input::Log(LogDone::Probed(probe)) => self.on_probe(*probe),
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }

@@ -6,7 +6,7 @@
 //! - [`execution`]: it runs. [`server_commands`]: those that the server runs itself.
 //! - [`gathering`]: its shards are at other cores. [`waiting`]: it has waited, and goes on.
 //! - `users`: changes of users; the second check of a woken command.
-//! - `migration`: MIGRATE, which waits for another server.
+//! - `migration`: MIGRATE, which waits for another server. `probes`: the metrics port asks.
 //! - `scripts`, `slice`: jobs with a script, and one slice of such a job.
 
 pub mod admission;
@@ -14,6 +14,7 @@ pub mod clients;
 pub mod execution;
 pub mod gathering;
 mod migration;
+mod probes;
 mod scripts;
 pub mod server_commands;
 mod slice;

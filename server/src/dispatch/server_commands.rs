@@ -374,7 +374,7 @@ impl Core {
         }
     }
 
-    fn snapshot(&mut self) -> Snapshot {
+    pub(super) fn snapshot(&mut self) -> Snapshot {
         let Core { context, store, memory, replication, waiting, .. } = self;
         memory.note_all_memory(context, store, self.clients.connections.bytes());
         let (mut effect_bytes, mut unfreed) = (0, 0);
@@ -428,6 +428,7 @@ impl Core {
             turns: context.turn_meter.times.clone(),
             calls: context.measures.calls.all(),
             histograms: context.measures.histograms.all().into_iter().collect(),
+            durations: context.measures.durations.clone().unwrap_or_default(),
             unfreed,
             archive: (context.is_coordinator() && context.config.archive.is_on())
                 .then(|| self.checkpoints.archiving.figures.clone()),
@@ -439,8 +440,7 @@ impl Core {
     fn reset_stats(&mut self) {
         self.scripts.reset_figures();
         self.context.stats = Default::default();
-        self.context.measures.histograms.reset();
-        self.context.measures.calls = Default::default();
+        self.context.measures.reset_counts();
         self.context.turn_meter.times = Default::default();
         for shard in self.store.shards.held_mut() {
             shard.stats = ShardStats::default();

@@ -10,7 +10,7 @@ use engine::command::spec::CommandSpec;
 
 /// Calls of a command of which one is timed. Reading the clock twice costs about a tenth of a small
 /// command, so this is a five-hundredth of its time.
-const SAMPLED_EVERY: u64 = 64;
+pub(super) const SAMPLED_EVERY: u64 = 64;
 
 /// Places of the table: a power of two, at least twice the number of commands and subcommands.
 const PLACES: usize = 1024;

@@ -8,8 +8,8 @@ const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 
 /// The server's own codes, which are always counted by name.
 const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT INVALIDOBJ IOERR MISCONF \
-    MOVED NOAUTH NOGROUP NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED UNKILLABLE WRONGPASS \
-    WRONGTYPE";
+    MASTERDOWN MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED \
+    UNKILLABLE WRONGPASS WRONGTYPE";
 
 /// Redis looks for the space behind a code within so many bytes.
 const CODE_BYTES_MAX: usize = 31;
@@ -26,7 +26,7 @@ impl ErrorCounts {
         if let Some(known) = self.0.get_mut(code) {
             return *known += 1;
         }
-        let has_room = self.0.len() < CODES_MAX || OWN_CODES.split(' ').any(|own| own == code);
+        let has_room = self.0.len() < CODES_MAX || is_own_code(code);
         *self.0.entry(if has_room { code } else { OVERFLOW }.into()).or_default() += 1;
     }
 
@@ -47,6 +47,10 @@ impl ErrorCounts {
             text + &format!("errorstat_{code}:count={count}\r\n")
         })
     }
+}
+
+pub(super) fn is_own_code(code: &str) -> bool {
+    OWN_CODES.split(' ').any(|own| own == code)
 }
 
 #[cfg(test)]

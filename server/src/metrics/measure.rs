@@ -5,12 +5,15 @@
 //! others take microseconds unless they are large, and large ones are timed too. Every command is
 //! timed when the threshold is below a millisecond or `latency-tracking` asks for it.
 
+use std::collections::BTreeMap;
+
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::category::STRING;
 use engine::command::spec::flag::{FAST, SKIP_SLOWLOG, WRITE};
 
-use super::calls::Calls;
+use super::calls::{Calls, SAMPLED_EVERY};
+use super::durations::Durations;
 use super::events::Events;
 use super::histogram::Histograms;
 use super::rates::Rates;
@@ -45,14 +48,34 @@ pub struct Measures {
     pub events: Events,
     pub histograms: Histograms,
     pub calls: Calls,
+    /// By command; `None` without a metrics port.
+    pub durations: Option<BTreeMap<&'static str, Durations>>,
     pub rates: Rates,
 }
 
 impl Measures {
     pub fn new(config: &Config) -> Measures {
-        let mut measures = Measures::default();
+        let durations = (config.metrics_port != 0).then(BTreeMap::new);
+        let mut measures = Measures { durations, ..Measures::default() };
         measures.configure(config);
         measures
+    }
+
+    /// Counts the time of a command.
+    #[inline]
+    pub fn add_time(&mut self, spec: &'static CommandSpec, sample: bool, ns: u64) {
+        self.calls.add_time(spec, sample, ns);
+        if let Some(durations) = &mut self.durations {
+            let calls = if sample { SAMPLED_EVERY } else { 1 };
+            durations.entry(spec.full_name).or_default().add(ns, calls);
+        }
+    }
+
+    /// CONFIG RESETSTAT.
+    pub fn reset_counts(&mut self) {
+        self.histograms.reset();
+        self.calls = Calls::default();
+        self.durations.iter_mut().for_each(BTreeMap::clear);
     }
 
     /// Takes what CONFIG says; called at the start and after every CONFIG SET.

@@ -4,15 +4,20 @@
 //!   all at one moment.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
 //! - [`memory_figures`]: memory, as INFO and MEMORY show it.
+//! - For the metrics port: [`probe`] asks a core, [`prometheus`] makes metrics of INFO, and
+//!   [`durations`] has the histograms of commands.
 
 pub mod archive;
 pub mod calls;
+pub mod durations;
 pub mod errors;
 pub mod events;
 pub mod groups;
 pub mod histogram;
 pub mod measure;
 pub mod memory_figures;
+pub mod probe;
+pub mod prometheus;
 pub mod rates;
 pub mod redact;
 pub mod scripts;

@@ -7,6 +7,7 @@ use engine::limits::DATABASE_COUNT;
 
 use super::archive::ArchiveFigures;
 use super::calls::CallCounts;
+use super::durations::Durations;
 use super::groups::GroupsSeen;
 use super::histogram::Histogram;
 use super::rates::PerSecond;
@@ -50,6 +51,7 @@ pub struct Snapshot {
     pub turns: TurnTimes,
     pub calls: BTreeMap<String, CallCounts>,
     pub histograms: BTreeMap<String, Histogram>,
+    pub durations: BTreeMap<&'static str, Durations>,
     /// Values and databases deleted and not yet freed.
     pub unfreed: usize,
     pub groups: GroupsSeen,
@@ -92,12 +94,7 @@ impl Snapshot {
         self.clients += other.clients;
         self.checkpoints.add(&other.checkpoints);
         self.turns.merge(&other.turns);
-        for (name, counts) in &other.calls {
-            self.calls.entry(name.clone()).or_default().add(counts);
-        }
-        for (name, histogram) in &other.histograms {
-            self.histograms.entry(name.clone()).or_default().merge(histogram);
-        }
+        self.add_commands(other);
         self.tracked = (self.tracked.0 + other.tracked.0, self.tracked.1 + other.tracked.1);
         self.blocked += other.blocked;
         self.blocked_with_timeout += other.blocked_with_timeout;
@@ -123,6 +120,18 @@ impl Snapshot {
         for (sum, more) in self.databases.iter_mut().zip(&other.databases) {
             sum.0 += more.0;
             sum.1 += more.1;
+        }
+    }
+
+    fn add_commands(&mut self, other: &Snapshot) {
+        for (name, counts) in &other.calls {
+            self.calls.entry(name.clone()).or_default().add(counts);
+        }
+        for (name, histogram) in &other.histograms {
+            self.histograms.entry(name.clone()).or_default().merge(histogram);
+        }
+        for (name, durations) in &other.durations {
+            self.durations.entry(name).or_default().merge(durations);
         }
     }
 }

@@ -29,6 +29,7 @@ pub struct TurnTimes {
     /// millisecond used is not asked: it counts as its whole time.
     powers: Powers,
     powers_cpu: Powers,
+    pub sum_ns: u64,
     pub longest_ns: u64,
     /// Turns longer than the promise that none is.
     pub long: u64,
@@ -42,7 +43,16 @@ impl Default for TurnTimes {
         let buckets = [0; POWERS * PARTS];
         let (powers, powers_cpu) = ([0; POWERS], [0; POWERS]);
         let (longest_ns, long, longest_cpu_ns, long_cpu) = (0, 0, 0, 0);
-        TurnTimes { buckets, powers, powers_cpu, longest_ns, long, longest_cpu_ns, long_cpu }
+        TurnTimes {
+            buckets,
+            powers,
+            powers_cpu,
+            sum_ns: 0,
+            longest_ns,
+            long,
+            longest_cpu_ns,
+            long_cpu,
+        }
     }
 }
 
@@ -52,6 +62,7 @@ impl TurnTimes {
         self.buckets[bucket_of(ns)] += 1;
         self.powers[power_of(ns)] += 1;
         self.powers_cpu[power_of(ns)] += 1;
+        self.sum_ns = self.sum_ns.wrapping_add(ns);
         self.longest_ns = self.longest_ns.max(ns);
     }
 
@@ -70,9 +81,15 @@ impl TurnTimes {
         self.powers.iter_mut().zip(&other.powers).for_each(add);
         self.powers_cpu.iter_mut().zip(&other.powers_cpu).for_each(add);
         self.longest_ns = self.longest_ns.max(other.longest_ns);
+        self.sum_ns = self.sum_ns.wrapping_add(other.sum_ns);
         self.long += other.long;
         self.longest_cpu_ns = self.longest_cpu_ns.max(other.longest_cpu_ns);
         self.long_cpu += other.long_cpu;
+    }
+
+    /// The ends of all buckets except the last, and the turns in each.
+    pub fn by_powers(&self) -> (Vec<u64>, &[u64]) {
+        ((0..POWERS - 1).map(|power| 1_000 << power).collect(), &self.powers)
     }
 
     fn count(&self) -> u64 {

@@ -339,6 +339,8 @@ impl<M: Drives> Driver<M> {
                 self.event_armed = false;
                 if !self.draining {
                     self.arm_event()?;
+                    let letters = self.bell().take_letters();
+                    self.done.extend(letters.into_iter().map(Done::Job));
                 }
             }
             Kind::Wake => {

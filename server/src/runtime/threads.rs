@@ -13,6 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::config::Config;
 use super::driver::{Driver, Drives};
 use super::error::{MachineError, RuntimeError};
+use super::jobs::JobDone;
 use super::limits::{
     CORE_STACK_BYTES, CORES_MAX, DESCRIPTORS_CORE, DESCRIPTORS_LINKS_CORE, DESCRIPTORS_PROCESS,
 };
@@ -45,6 +46,20 @@ pub struct Running {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
     ends: Receiver<(CoreId, Result<(), RuntimeError>)>,
+}
+
+/// The way of another thread to the cores.
+pub struct Messenger(Arc<Shared>);
+
+impl Messenger {
+    pub fn core_count(&self) -> usize {
+        self.0.bells.len()
+    }
+
+    /// The core's machine gets this as it gets the result of a job.
+    pub fn send(&self, core: usize, letter: JobDone) {
+        self.0.bells[core].post(letter);
+    }
 }
 
 /// With one a processor they are. With fewer, several processes that share a machine would all
@@ -152,6 +167,10 @@ impl Running {
     /// Clients there are descriptors for: what was asked, or what the limit of open files leaves.
     pub fn clients_max(&self) -> u32 {
         self.clients_max
+    }
+
+    pub fn messenger(&self) -> Messenger {
+        Messenger(self.shared.clone())
     }
 
     /// Asks every core to drain and stop.

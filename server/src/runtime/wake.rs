@@ -14,8 +14,10 @@
 //! that is an argument, not a measurement. A run with one core waking several on a quiet machine
 //! should decide it; `ring_event` is all it takes to switch. Cores without io_uring use that.
 
+use std::any::Any;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering, fence};
+use std::sync::{Mutex, PoisonError};
 
 use rustix::event::{EventfdFlags, eventfd};
 
@@ -30,6 +32,8 @@ pub struct Bell {
     pub clients: AtomicU32,
     /// For signals and the end, and for cores without io_uring.
     event: OwnedFd,
+    /// From threads beside the cores. The core looks here only when `event` has rung.
+    letters: Mutex<Vec<Box<dyn Any + Send>>>,
 }
 
 impl Bell {
@@ -39,6 +43,7 @@ impl Bell {
             ring_fd: AtomicI32::new(-1),
             clients: AtomicU32::new(0),
             event: eventfd(0, EventfdFlags::CLOEXEC)?,
+            letters: Mutex::default(),
         })
     }
 
@@ -71,6 +76,15 @@ impl Bell {
         let fd = self.ring_fd.load(Ordering::Acquire);
         assert!(fd >= 0, "a core sleeps only after it has published its ring");
         fd
+    }
+
+    pub fn post(&self, letter: Box<dyn Any + Send>) {
+        self.letters.lock().unwrap_or_else(PoisonError::into_inner).push(letter);
+        self.ring_event();
+    }
+
+    pub fn take_letters(&self) -> Vec<Box<dyn Any + Send>> {
+        std::mem::take(&mut self.letters.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Wakes the owner by a system call, asleep or not: from a thread without a ring.

@@ -52,6 +52,9 @@ fn protections(running: &Running, config: &Config, users: &Users) -> Vec<String>
     let mut lines = Vec::new();
     lines.extend(running.addresses().iter().map(|at| client_listener(*at, config, users)));
 
+    let http = |at: SocketAddr| listener(at, "scrapers and probes", "without a login", "no TLS");
+    lines.extend(config.metrics_addresses().into_iter().map(http));
+
     let nodes = |at: &SocketAddr| listener(*at, "nodes", "with the cluster's token", "no TLS");
     lines.extend(running.peer_addresses().iter().map(nodes));
 

@@ -35,6 +35,7 @@ use replication::log::{LogIdentity, Tail};
 use crate::config::cluster::Cluster;
 use crate::config::{Config, Durability};
 use crate::core::{Core, CoreStart};
+use crate::endpoint::Endpoint;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
 use crate::machine::host::Host;
 use crate::runtime::config::LogSync;
@@ -61,14 +62,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let signals = Signals::listen()?;
     check_sentinel_port(&config)?;
     let mut tls = TlsStart::load(&config)?;
-    if config.archive.is_on() && config.durability == Durability::None {
-        return Err("--archive reads the log, and durability none has no log".into());
-    }
-    if !config.archive.is_on() && config.archive.rehearse_every_ms.is_some() {
-        return Err("--archive-rehearse-every needs --archive".into());
-    }
-    crate::storage::archive::check(&config.archive)?;
+    check_archive(&config)?;
     let io = settle_io(&mut config)?;
+    let endpoint = Endpoint::open(&config)?;
     runtime::signals::outlive_file_size_limit()?;
     let chance = random_seeds()?;
     // Of its own: clients see it.
@@ -87,14 +83,10 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     };
     config.warn_of_plain_links();
     warn_of_torn_ends(&prepared.recovered.tails);
-    if let Some(lock) = &mut lock {
-        adopt_copy(lock, &config.dir, &prepared.recovered.tails)?;
-    }
+    lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
+    let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
     config.limit_clients(tls.reserve(descriptors, config.cores));
-    let count_keys = |shard: &Shard| {
-        (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum::<usize>()
-    };
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner {
         cores: config.cores,
@@ -119,6 +111,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         Ok(Core::new(start))
     };
     tls.run(runtime_config, make, |running| {
+        endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
         banner.announce(running, &config, &users);
         on_ready(running);
     })?;
@@ -182,6 +175,20 @@ fn adopt_copy(lock: &mut DataLock, directory: &Path, tails: &[Tail]) -> Result<(
     }
     lock.adopt().map_err(|e| format!("cannot write LOCK of {}: {e}", directory.display()))?;
     Ok(())
+}
+
+fn count_keys(shard: &Shard) -> usize {
+    (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum()
+}
+
+fn check_archive(config: &Config) -> Result<(), StartError> {
+    if config.archive.is_on() && config.durability == Durability::None {
+        return Err("--archive reads the log, and durability none has no log".into());
+    }
+    if !config.archive.is_on() && config.archive.rehearse_every_ms.is_some() {
+        return Err("--archive-rehearse-every needs --archive".into());
+    }
+    Ok(crate::storage::archive::check(&config.archive)?)
 }
 
 fn check_sentinel_port(config: &Config) -> Result<(), StartError> {

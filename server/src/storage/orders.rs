@@ -22,6 +22,7 @@ use crate::config::archive::Archive;
 use crate::machine::exchange::Exchange;
 use crate::machine::founding::{Preparation, Prepared};
 use crate::machine::io::OsError;
+use crate::metrics::probe::Probe;
 
 #[derive(Debug)]
 pub enum StorageOperation {
@@ -83,6 +84,8 @@ pub enum LogDone {
         order: Box<LogPieceOrder>,
         bytes: Result<Vec<u8>, String>,
     },
+    /// No result of an order: the thread of the metrics port asks.
+    Probed(Box<Probe>),
     Exchanged(Box<Exchange>),
     Archived(Box<ArchiveStep>),
     Rehearsed(Result<(), String>),

@@ -12,6 +12,7 @@ pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod files;
+pub mod metrics;
 pub mod network;
 pub mod ports;
 pub mod server;

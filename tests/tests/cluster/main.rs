@@ -10,6 +10,7 @@ mod growth;
 mod handover;
 mod logins;
 mod members;
+mod metrics;
 mod moves;
 mod network;
 mod scripts;

@@ -14,6 +14,7 @@ mod faults;
 mod functions;
 mod limits;
 mod memory;
+mod metrics;
 mod migrate;
 mod notifications;
 mod processes;

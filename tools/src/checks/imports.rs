@@ -18,9 +18,9 @@ const ARROWS: &[(&str, &str)] = &[
     ("resp", ""),
     ("runtime", ""),
     ("config", "runtime::Io runtime::limits"),
-    ("storage", "config runtime"),
     ("connection", "resp"),
     ("metrics", "config connection process"),
+    ("storage", "config metrics::probe runtime"),
     ("mesh", "connection metrics"),
     ("links", "mesh"),
     ("context", "config connection mesh metrics storage::orders"),
@@ -57,7 +57,8 @@ const ARROWS: &[(&str, &str)] = &[
          pubsub replica resp script store tunnel",
     ),
     ("glue", "core runtime storage"),
-    ("startup", "admin checkpoint config core links process resp runtime storage"),
+    ("endpoint", "config metrics runtime storage"),
+    ("startup", "admin checkpoint config core endpoint links process resp runtime storage"),
 ];
 
 /// Checks the files of `server/src`, given by their paths below it and their texts.

@@ -48,6 +48,20 @@ static SERVER: &[Setting] = &[
         Text(|c, v| put(&mut c.bind, addresses(v))),
     ),
     Setting::new(
+        "metrics-port",
+        "PORT",
+        "Port of `/metrics`, `/healthz` and `/readyz`, in HTTP without a password; 0: none",
+        |c| c.metrics_port.to_string(),
+        Text(|c, v| put(&mut c.metrics_port, number(v, 0, u16::MAX.into()))),
+    ),
+    Setting::new(
+        "metrics-bind",
+        "ADDRESS…",
+        "Addresses of that port; none: those of `bind`",
+        |c| c.metrics_bind.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+        Text(|c, v| put(&mut c.metrics_bind, (!v.is_empty()).then(|| addresses(v)).transpose())),
+    ),
+    Setting::new(
         "dir",
         "DIRECTORY",
         "Where the data is",

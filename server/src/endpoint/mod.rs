@@ -1,0 +1,149 @@
+//! The metrics port: `/metrics`, `/healthz` and `/readyz`. One thread beside the cores serves it,
+//! from before the data are loaded until the cores have ended. It never waits for one connection,
+//! nor for a core.
+//!
+//! - `http`: one connection. `rounds`: the questions to the cores, and the pages made of them.
+
+mod http;
+mod rounds;
+
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::config::Config;
+use crate::limits::{METRICS_CONNECTIONS_MAX, METRICS_TICK_MS};
+use crate::runtime::socket::listen_early;
+use crate::runtime::threads::Messenger;
+use crate::storage::error::StartError;
+use http::{Exchange, Route};
+use rounds::{Health, Mailbox, Scrape};
+
+/// The port closes when this is dropped.
+pub struct Endpoint {
+    mailbox: Arc<Mailbox>,
+    ends: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+    /// The most that it has open.
+    pub descriptors: usize,
+}
+
+impl Endpoint {
+    /// `None` without a metrics port.
+    pub fn open(config: &Config) -> Result<Option<Endpoint>, StartError> {
+        let port = config.metrics_port;
+        if port == 0 {
+            return Ok(None);
+        }
+        let mut others = config.client_ports().chain([config.discovery.sentinel_port]);
+        if others.any(|other| other == port) || config.peer_port == port {
+            return Err(format!("--metrics-port {port} is another port of this server").into());
+        }
+        let listeners = listen_early(&config.metrics_addresses(), 0)
+            .map_err(|error| format!("--metrics-port: {error}"))?;
+        // The mailbox has one, and a new connection comes before the oldest goes.
+        let descriptors = listeners.len() + METRICS_CONNECTIONS_MAX + 2;
+        let failed = |error: std::io::Error| format!("cannot serve --metrics-port: {error}");
+        let mailbox = Arc::new(Mailbox::new().map_err(failed)?);
+        let ends = Arc::new(AtomicBool::new(false));
+        let server = Server {
+            listeners,
+            exchanges: Vec::new(),
+            health: Health::new(&mailbox),
+            scrape: Scrape::new(&mailbox),
+            mailbox: mailbox.clone(),
+        };
+        let (builder, ended) = (std::thread::Builder::new().name("metrics".into()), ends.clone());
+        let thread = Some(builder.spawn(move || server.run(&ended)).map_err(failed)?);
+        Ok(Some(Endpoint { mailbox, ends, thread, descriptors }))
+    }
+
+    /// The data are loaded, and these cores run.
+    pub fn attach(&self, cores: Messenger) {
+        self.mailbox.cores.get_or_init(|| cores);
+    }
+}
+
+impl Drop for Endpoint {
+    fn drop(&mut self) {
+        self.ends.store(true, Ordering::Release);
+        self.mailbox.ring();
+        // A panic has been reported on the thread.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+struct Server {
+    listeners: Vec<TcpListener>,
+    /// Oldest first.
+    exchanges: Vec<Exchange>,
+    health: Health,
+    scrape: Scrape,
+    mailbox: Arc<Mailbox>,
+}
+
+impl Server {
+    fn run(mut self, ends: &AtomicBool) {
+        while !ends.load(Ordering::Acquire) {
+            self.wait();
+            self.accept();
+            let now = Instant::now();
+            self.exchanges.retain_mut(|exchange| exchange.advance(now));
+            self.answer(now);
+        }
+    }
+
+    fn wait(&self) {
+        let listeners = self.listeners.iter().map(|it| PollFd::new(it, PollFlags::IN));
+        let exchanges = self.exchanges.iter().filter_map(Exchange::interest);
+        let bell = PollFd::new(&self.mailbox.event, PollFlags::IN);
+        let mut watched: Vec<PollFd<'_>> = listeners.chain(exchanges).chain([bell]).collect();
+        let tick = Timespec { tv_sec: 0, tv_nsec: METRICS_TICK_MS as i64 * 1_000_000 };
+        // Whatever ends the wait, everything is looked at next.
+        let _ = poll(&mut watched, (!self.exchanges.is_empty()).then_some(&tick));
+        self.mailbox.silence();
+    }
+
+    /// One connection a listener, so that each is read before many others come.
+    fn accept(&mut self) {
+        for listener in &self.listeners {
+            let stream = match listener.accept() {
+                Ok((stream, _)) => stream,
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => continue,
+                Err(_) => {
+                    // No descriptor or memory: the listener stays readable.
+                    std::thread::sleep(Duration::from_millis(METRICS_TICK_MS));
+                    continue;
+                }
+            };
+            // Connections that say nothing must not keep a probe out.
+            if self.exchanges.len() == METRICS_CONNECTIONS_MAX {
+                let idle = self.exchanges.iter().position(|it| it.awaited().is_none());
+                self.exchanges.remove(idle.unwrap_or(0));
+            }
+            self.exchanges.extend(Exchange::new(stream));
+        }
+    }
+
+    fn answer(&mut self, now: Instant) {
+        let is_awaited = |route| self.exchanges.iter().any(|it| it.awaited() == Some(route));
+        let is_probed = is_awaited(Route::Health) || is_awaited(Route::Readiness);
+        let probes = self.health.advance(is_probed, now);
+        let metrics = self.scrape.advance(is_awaited(Route::Metrics), now);
+        for exchange in &mut self.exchanges {
+            let response = match exchange.awaited() {
+                Some(Route::Health) => probes.as_ref().map(|it| &it.health),
+                Some(Route::Readiness) => probes.as_ref().map(|it| &it.readiness),
+                Some(Route::Metrics) => metrics.as_ref(),
+                None => None,
+            };
+            if let Some(response) = response {
+                exchange.respond(response);
+            }
+        }
+    }
+}

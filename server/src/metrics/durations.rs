@@ -1,0 +1,38 @@
+//! The histograms of commands at the metrics port. They are filled from the commands that are timed
+//! anyway: a sample stands for all the calls that were not.
+
+/// The last duration that each bucket counts. One more bucket holds what is beyond.
+pub const ENDS_NS: [u64; 14] = [
+    1_000,
+    2_500,
+    5_000,
+    10_000,
+    25_000,
+    50_000,
+    100_000,
+    250_000,
+    1_000_000,
+    2_500_000,
+    10_000_000,
+    25_000_000,
+    100_000_000,
+    1_000_000_000,
+];
+
+#[derive(Clone, Debug, Default)]
+pub struct Durations {
+    pub buckets: [u64; ENDS_NS.len() + 1],
+    pub sum_ns: u64,
+}
+
+impl Durations {
+    pub fn add(&mut self, ns: u64, calls: u64) {
+        self.buckets[ENDS_NS.partition_point(|end| *end < ns)] += calls;
+        self.sum_ns += ns * calls;
+    }
+
+    pub fn merge(&mut self, other: &Durations) {
+        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, more)| *sum += more);
+        self.sum_ns += other.sum_ns;
+    }
+}

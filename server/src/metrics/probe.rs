@@ -1,0 +1,24 @@
+//! The questions of the metrics port to a core. Plain data, and the way back.
+
+use super::snapshot::Snapshot;
+
+pub struct Probe {
+    pub asked: Asked,
+    /// Called once, on the core; it does not wait.
+    pub reply: Box<dyn FnOnce(Told) + Send>,
+}
+
+pub enum Asked {
+    Readiness,
+    Snapshot,
+    /// All sections of INFO, for this sum of the cores' snapshots.
+    Info(Box<Snapshot>),
+}
+
+pub enum Told {
+    /// Why the node serves no clients, if so.
+    Readiness(Option<&'static str>),
+    Snapshot(Box<Snapshot>),
+    /// The text, and the sum that was given.
+    Info(String, Box<Snapshot>),
+}

@@ -1,0 +1,124 @@
+# Alert rules for Prometheus. The first one expects the job to be named quoring.
+groups:
+  - name: quoring
+    rules:
+      - alert: QuoringDown
+        expr: up{job="quoring"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer at its metrics port."
+      - alert: QuoringStuck
+        expr: quoring_stuck_cores > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has a core that does not answer. Look at its log and its disk."
+      - alert: QuoringNotReady
+        expr: quoring_ready == 0 and quoring_loading == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} serves no clients. /readyz has the reason."
+      - alert: QuoringStillLoading
+        expr: quoring_loading == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} still loads its data, or waits for its cluster."
+      - alert: QuoringRefusesWrites
+        expr: quoring_writes_refused{state!="no"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses or holds writes: {{ $labels.state }}."
+      - alert: QuoringNoLeader
+        expr: quoring_leader == 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader. Nothing is acknowledged."
+      - alert: QuoringNodeMissing
+        expr: >-
+          quoring_peer_link{state="down"} == 1
+          and on (job, instance) quoring_role{state="master"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no link to node {{ $labels.node }}. The next loss may cost the majority."
+      - alert: QuoringFollowerBehind
+        expr: quoring_peer_entries_behind > 1000 and deriv(quoring_peer_entries_behind[5m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} leads, and node {{ $labels.node }} falls behind."
+      - alert: QuoringScriptBusy
+        expr: quoring_busy_shards > 0
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} runs a script that holds up clients. SCRIPT KILL undoes it."
+      - alert: QuoringCheckpointFails
+        expr: quoring_checkpoint_status{state="err"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write checkpoints. Its log grows."
+      - alert: QuoringMemoryNearlyFull
+        expr: >-
+          quoring_memory_used_bytes > 0.9 * (quoring_memory_max_bytes > 0)
+          and on (job, instance) quoring_server_info{maxmemory_policy="noeviction"}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90 % of maxmemory. Writes get -OOM at 100 %."
+      - alert: QuoringProcessTooLarge
+        expr: quoring_memory_resident_bytes > 0.9 * quoring_memory_system_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90 % of the machine's memory. The kernel may kill it."
+      - alert: QuoringRefusesClients
+        expr: increase(quoring_connections_rejected_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has reached maxclients."
+      - alert: QuoringPauses
+        expr: rate(quoring_turns_long_cpu_total[5m]) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} runs large commands that hold up other clients. SLOWLOG names them."
+      - alert: QuoringCertificateExpires
+        expr: quoring_tls_certificate_remaining_seconds < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a certificate that expires within a week."
+      - alert: QuoringArchiveFails
+        expr: quoring_archive_status{state="ok"} == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has an archive that fails or lacks a base. INFO archive says why."
+      - alert: QuoringArchiveBehind
+        expr: >-
+          quoring_archive_lag_seconds > 180
+          and on (job, instance) quoring_archive_role{state="writer"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has writes of over three minutes that cannot be restored."
+      - alert: QuoringArchiveGap
+        expr: delta(quoring_archive_gaps[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a new gap in its archive."
+      - alert: QuoringRehearsalFailed
+        expr: quoring_archive_rehearsal_status{state="failed"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has failed its rehearsal. A restore may fail too."
+      - alert: QuoringRehearsalOverdue
+        expr: time() - quoring_archive_rehearsal_timestamp_seconds > 8 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not rehearsed a restore for eight days."
