@@ -17,6 +17,8 @@ pub enum Fault {
     CorruptionCut,
     /// A record need not name the one before it.
     ChainUnchecked,
+    /// Each start draws the same salts for its encryption.
+    SaltsRepeated,
     /// Entries that an operation left in several shards do not name each other.
     LinkForgotten,
     /// What an operation only read does not take part.

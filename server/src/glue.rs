@@ -70,6 +70,10 @@ impl Drives for Core {
             StorageOperation::Rehearse(least) => Operation::Job(Box::new(move || {
                 Box::new(LogDone::Rehearsed(crate::storage::archive::rehearsal::spawn(&least)))
             })),
+            StorageOperation::Keys(order) => Operation::Job(Box::new(move || {
+                let result = crate::storage::keys::obey(&order);
+                Box::new(LogDone::Keys { asker: order.asker, result })
+            })),
             StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
                 let (found, unknown) = look_up(&order.names, &order.own);
                 Box::new(LogDone::LookedUp { found, unknown })

@@ -17,6 +17,7 @@ use engine::settings::Settings;
 use engine::value::{Hash, ZSet};
 use replication::checkpoint::file::Encoder;
 use replication::checkpoint::{CheckpointIdentity, CheckpointReader, CheckpointSource};
+use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 
 #[global_allocator]
@@ -209,7 +210,7 @@ impl Sets {
 fn load(file: Vec<u8>, contents: Contents, settings: &Settings) -> anyhow::Result<()> {
     let before = resident_bytes()?;
     let (mut read, mut load) = (Times::default(), Times::default());
-    let mut reader = CheckpointReader::open(InMemory(file))?;
+    let mut reader = CheckpointReader::open(InMemory(file), &Keyring::default())?;
     let bytes = reader.summary().payload_bytes;
     let hasher = Hasher64::new([5, 6, 7, 8]);
     let began = Instant::now();

@@ -66,6 +66,7 @@ pub enum ServerCommand {
     Script,
     Function,
     Archive,
+    Encryption,
     Select,
     Shutdown,
     Slowlog,

@@ -1,6 +1,7 @@
 //! The catalogue of a shard's checkpoints: the one to begin with, what may be removed, and from
 //! where on the log is needed. A pure decision over what was found in the directory.
 
+use crate::cipher::CipherError;
 use crate::ids::{Index, ShardId};
 
 use super::file::{CheckpointIdentity, FileError};
@@ -73,6 +74,8 @@ pub enum Unusable {
     Newer { name: String, version: u32 },
     /// The same, of a cluster's version.
     Version { name: String, error: NotApplied },
+    /// A file is encrypted with a key that is not here.
+    Key { name: String, error: CipherError },
     /// Entries are in no checkpoint that can be used, nor in the log.
     Missing {
         /// The first one.
@@ -94,6 +97,7 @@ impl std::fmt::Display for Unusable {
             Unusable::Version { name, error } => {
                 write!(f, "{name} is of {error}. Nothing was changed")
             }
+            Unusable::Key { name, error } => write!(f, "{name}: {error}. Nothing was changed"),
             Unusable::Missing { index, log_first, damaged } => {
                 write!(
                     f,
@@ -133,6 +137,9 @@ pub fn decide(shard: ShardId, files: &[Found], log_first: Index) -> Result<Decis
             }
             Err(FileError::Version(error)) => {
                 return Err(Unusable::Version { name: name.clone(), error: *error });
+            }
+            Err(FileError::Cipher { error, .. }) if error.lacks_key() => {
+                return Err(Unusable::Key { name: name.clone(), error: *error });
             }
             Err(error) => {
                 others.push((index, name.clone()));

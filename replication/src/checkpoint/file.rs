@@ -1,11 +1,14 @@
 //! Header, blocks and trailer of `FORMAT.md`, written and read.
 
+use crate::cipher::{CipherError, LABEL_BYTES, Label};
 use crate::group::Members;
 use crate::ids::{Index, ShardId, Term};
 use crate::version::NotApplied;
 
 /// 1 had nothing of a group.
 pub const FORMAT_VERSION: u32 = 2;
+/// Of the page before an encrypted file. Older programs refuse it as a newer format.
+const VERSION_ENCRYPTED: u32 = 3;
 /// Header, trailer and the unit of the file's length.
 pub const PAGE_BYTES: usize = 4096;
 /// Longest contents that a header carries.
@@ -87,6 +90,10 @@ pub enum FileError {
         offset: u64,
         what: &'static str,
     },
+    Cipher {
+        offset: u64,
+        error: CipherError,
+    },
     /// It belongs to another cluster, node or shard, or its name says so.
     Foreign {
         found: CheckpointIdentity,
@@ -110,11 +117,12 @@ impl std::fmt::Display for FileError {
         match self {
             FileError::Newer { version } => write!(
                 f,
-                "it has format version {version}; this program knows up to {FORMAT_VERSION}: start \
-                 a newer one"
+                "it has format version {version}; this program knows up to {VERSION_ENCRYPTED}: \
+                 start a newer one"
             ),
             FileError::Version(error) => write!(f, "it is of {error}"),
             FileError::Damaged { offset, what } => write!(f, "damaged at byte {offset}: {what}"),
+            FileError::Cipher { offset, error } => write!(f, "at byte {offset}: {error}"),
             FileError::Foreign { found } => write!(
                 f,
                 "it is of cluster {:032x}, node {}, shard {}, index {}: it belongs elsewhere",
@@ -246,6 +254,33 @@ fn encode_header(
     page
 }
 
+/// The first page of an encrypted file.
+pub(super) fn encode_label(label: Label) -> [u8; PAGE_BYTES] {
+    let mut page = [0; PAGE_BYTES];
+    page[..8].copy_from_slice(MAGIC);
+    page[8..12].copy_from_slice(&VERSION_ENCRYPTED.to_le_bytes());
+    page[16..16 + LABEL_BYTES].copy_from_slice(&label.encode());
+    let crc = crc32c::crc32c(&page[..CHECKSUM_AT]);
+    page[CHECKSUM_AT..].copy_from_slice(&crc.to_le_bytes());
+    page
+}
+
+/// `None` for the first page of a plain file.
+pub(super) fn decode_label(page: &[u8; PAGE_BYTES]) -> Result<Option<Label>, FileError> {
+    check_header(page)?;
+    match u32_at(page, 8) {
+        VERSION_ENCRYPTED => Ok(Label::split(&page[16..]).map(|(label, _)| label)),
+        version => check_version(version).map(|()| None),
+    }
+}
+
+fn check_header(page: &[u8; PAGE_BYTES]) -> Result<(), FileError> {
+    if page[..8] != MAGIC[..] || crc32c::crc32c(&page[..CHECKSUM_AT]) != u32_at(page, CHECKSUM_AT) {
+        return Err(FileError::Damaged { offset: 0, what: "this is no header of a checkpoint" });
+    }
+    Ok(())
+}
+
 /// The header and trailer of a file of this length, both whole.
 pub fn decode_summary(
     header: &[u8; PAGE_BYTES],
@@ -255,9 +290,7 @@ pub fn decode_summary(
     let damaged = |offset, what| Err(FileError::Damaged { offset, what });
     let trailer_at = file_bytes.saturating_sub(PAGE_BYTES as u64);
     let header_crc = u32_at(header, CHECKSUM_AT);
-    if header[..8] != MAGIC[..] || crc32c::crc32c(&header[..CHECKSUM_AT]) != header_crc {
-        return damaged(0, "this is no header of a checkpoint");
-    }
+    check_header(header)?;
     check_version(u32_at(header, 8))?;
     let contents_len = usize::from(u16::from_le_bytes([header[14], header[15]]));
     if contents_len > CONTENTS_BYTES_MAX {

@@ -5,11 +5,12 @@
 //! undecided transaction (`release`). The caller sees to that before [`CheckpointWriter::finish`];
 //! it waits with that call as long as it takes.
 //!
-//! - [`file`]: header, blocks and trailer as bytes.
+//! - [`file`]: header, blocks and trailer as bytes. [`encrypted`]: the layer around them.
 //! - [`writer`]: from blocks to a named file, step by step. [`reader`]: from a file to blocks.
 //! - [`catalogue`]: the newest good one, what may go, and from where on the log is needed.
 
 pub mod catalogue;
+pub mod encrypted;
 pub mod file;
 pub mod reader;
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Reads a checkpoint file from its first block to its last and believes nothing that is not
 //! checked. Memory: one block as stored, one as it was, and what is read ahead.
 
+use super::encrypted::PlainFile;
 use super::file::{
     BLOCK_HEADER_BYTES, BlockHeader, FileError, PAGE_BYTES, Summary, block_crc, decode_summary,
     start_crc,
 };
 
+use crate::cipher::Keyring;
 use crate::fault::{Fault, is_planted};
 
 /// Bytes asked for at once: what a disk gives in about a millisecond.
@@ -31,7 +33,7 @@ impl<S: CheckpointSource + ?Sized> CheckpointSource for Box<S> {
 }
 
 pub struct CheckpointReader<S> {
-    source: S,
+    source: PlainFile<S>,
     summary: Summary,
     start_crc: u32,
     previous_crc: u32,
@@ -51,16 +53,16 @@ pub struct CheckpointReader<S> {
 
 impl<S: CheckpointSource> CheckpointReader<S> {
     /// Checks header and trailer. Whose checkpoint it is, is for the caller to check.
-    pub fn open(mut source: S) -> Result<CheckpointReader<S>, FileError> {
-        let read_error = |offset, message| FileError::Read { offset, message };
-        let file_bytes = source.size_bytes().map_err(|message| read_error(0, message))?;
+    pub fn open(source: S, keyring: &Keyring) -> Result<CheckpointReader<S>, FileError> {
+        let mut source = PlainFile::open(source, keyring)?;
+        let file_bytes = source.size_bytes();
         let trailer_at = match file_bytes.checked_sub(PAGE_BYTES as u64) {
             Some(at) if at >= PAGE_BYTES as u64 && at.is_multiple_of(PAGE_BYTES as u64) => at,
             _ => return Err(FileError::Damaged { offset: file_bytes, what: "the file was cut" }),
         };
         let (mut header, mut trailer) = ([0; PAGE_BYTES], [0; PAGE_BYTES]);
-        source.read(0, &mut header).map_err(|message| read_error(0, message))?;
-        source.read(trailer_at, &mut trailer).map_err(|m| read_error(trailer_at, m))?;
+        source.read(0, &mut header)?;
+        source.read(trailer_at, &mut trailer)?;
         let summary = decode_summary(&header, &trailer, file_bytes)?;
         Ok(CheckpointReader {
             source,
@@ -148,8 +150,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         }
         let mut padding = [0; PAGE_BYTES];
         let padding = &mut padding[..(end.next_multiple_of(PAGE_BYTES as u64) - end) as usize];
-        let read = self.source.read(end, padding);
-        read.map_err(|message| FileError::Read { offset: end, message })?;
+        self.source.read(end, padding)?;
         match padding.iter().position(|byte| *byte != 0) {
             None => Ok(()),
             Some(at) => Err(FileError::Damaged {
@@ -174,7 +175,6 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         self.window.drain(..self.used);
         self.used = 0;
         self.window.resize(have + more, 0);
-        let read = self.source.read(from, &mut self.window[have..]);
-        read.map_err(|message| FileError::Read { offset: from, message })
+        self.source.read(from, &mut self.window[have..])
     }
 }

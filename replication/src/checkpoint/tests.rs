@@ -8,6 +8,7 @@ use super::catalogue::Unusable;
 use super::catalogue::{check_identity, file_name, is_temporary, parse_name, temporary_name};
 use super::file::{Encoder, PAGE_BYTES};
 use super::*;
+use crate::cipher::Keyring;
 use crate::group::{Members, NodeId};
 use crate::ids::{Index, ShardId, Term};
 
@@ -42,7 +43,7 @@ fn encode(identity: &CheckpointIdentity, contents: &[u8], payloads: &[Vec<u8>]) 
 }
 
 fn decode(file: &[u8]) -> Result<(Summary, Vec<Vec<u8>>), FileError> {
-    let mut reader = CheckpointReader::open(file)?;
+    let mut reader = CheckpointReader::open(file, &Keyring::default())?;
     let mut payloads = Vec::new();
     while let Some(payload) = reader.next_payload()? {
         payloads.push(payload.to_vec());
@@ -220,7 +221,7 @@ impl Disk {
 
 /// Writes a checkpoint; the operation of number `fails_at` fails. Calls `after` after each.
 fn write(disk: &mut Disk, fails_at: usize, mut after: impl FnMut(&Disk)) -> Outcome {
-    let mut writer = CheckpointWriter::new(IDENTITY, None, b"contents");
+    let mut writer = CheckpointWriter::new(IDENTITY, None, b"contents", &Keyring::default());
     let mut blocks = vec![noise(150_000); 12].into_iter().chain(payloads());
     let mut steps = 0;
     loop {
@@ -294,7 +295,7 @@ fn a_failure_at_any_step_gives_it_up_and_leaves_nothing_behind() {
 
 #[test]
 fn one_given_up_is_removed() {
-    let mut writer = CheckpointWriter::new(IDENTITY, None, b"");
+    let mut writer = CheckpointWriter::new(IDENTITY, None, b"", &Keyring::default());
     let mut disk = Disk::default();
     disk.run(writer.poll_operation().unwrap());
     writer.abandon("the server stops");
@@ -311,7 +312,7 @@ fn one_given_up_is_removed() {
 #[test]
 fn one_given_up_during_any_operation_comes_to_an_end() {
     for (given_up_at, result) in (0..6).flat_map(|at| [(at, Ok(())), (at, Err(28))]) {
-        let mut writer = CheckpointWriter::new(IDENTITY, None, b"contents");
+        let mut writer = CheckpointWriter::new(IDENTITY, None, b"contents", &Keyring::default());
         let mut disk = Disk::default();
         writer.end_blocks();
         writer.on_released();

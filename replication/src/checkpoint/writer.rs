@@ -8,10 +8,12 @@
 //! A failure costs this checkpoint and nothing else: the log still has everything. A failed sync
 //! is not tried again; the next checkpoint is another file.
 
+use crate::cipher::Keyring;
 use crate::fault::{Fault, is_planted};
 use crate::log::{BlockBuffer, Lack};
 
 use super::catalogue::{file_name, temporary_name};
+use super::encrypted::FileEncryptor;
 use super::file::{CheckpointIdentity, Encoder, OfGroup};
 
 /// Bytes of a write, a multiple of 4096: long enough for the device, short beside the log's.
@@ -105,11 +107,10 @@ pub struct CheckpointWriter {
     busy: bool,
     /// Encoded, not yet handed out.
     encoded: Vec<u8>,
-    offset: u64,
+    encryptor: FileEncryptor,
     /// No more blocks come, and the trailer is encoded.
     ended: bool,
     released: bool,
-    file_bytes: u64,
     failure: Option<Abandoned>,
     outcome: Option<Outcome>,
 }
@@ -120,6 +121,7 @@ impl CheckpointWriter {
         identity: CheckpointIdentity,
         group: Option<&OfGroup>,
         contents: &[u8],
+        keyring: &Keyring,
     ) -> CheckpointWriter {
         let mut encoded = Vec::new();
         let encoder = Encoder::begin(&identity, group, contents, &mut encoded);
@@ -129,10 +131,9 @@ impl CheckpointWriter {
             step: Step::Create,
             busy: false,
             encoded,
-            offset: 0,
+            encryptor: FileEncryptor::new(keyring),
             ended: false,
             released: false,
-            file_bytes: 0,
             failure: None,
             outcome: None,
         }
@@ -144,7 +145,7 @@ impl CheckpointWriter {
 
     /// Bytes handed out for writing.
     pub fn written_bytes(&self) -> u64 {
-        self.offset
+        self.encryptor.written_bytes()
     }
 
     /// Whether the next block may come.
@@ -163,7 +164,7 @@ impl CheckpointWriter {
     /// All blocks were given.
     pub fn end_blocks(&mut self) {
         if !std::mem::replace(&mut self.ended, true) {
-            self.file_bytes = self.encoder.end(&mut self.encoded);
+            self.encoder.end(&mut self.encoded);
         }
     }
 
@@ -213,11 +214,9 @@ impl CheckpointWriter {
         if len == 0 || len < WRITE_BYTES && !self.ended {
             return None;
         }
-        let mut buffer = BlockBuffer::with_capacity(len);
-        buffer.extend(&self.encoded[..len]);
+        let ends = self.ended && len == self.encoded.len();
+        let (offset, buffer) = self.encryptor.write(&self.encoded[..len], ends);
         self.encoded.drain(..len);
-        let offset = self.offset;
-        self.offset += len as u64;
         Some(FileOperation::Write { offset, buffer })
     }
 
@@ -261,7 +260,7 @@ impl CheckpointWriter {
         };
         if self.step == Step::Over {
             let name = file_name(self.identity.shard, self.identity.index);
-            self.outcome = Some(Outcome::Catalogued { name, file_bytes: self.file_bytes });
+            self.outcome = Some(Outcome::Catalogued { name, file_bytes: self.written_bytes() });
         }
     }
 

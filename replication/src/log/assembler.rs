@@ -109,6 +109,7 @@ mod tests {
             shard: ShardId(0),
             participants: 0,
             decided: Index(0),
+            is_encrypted: false,
             payload_len: 10,
             previous_crc: 0,
         }

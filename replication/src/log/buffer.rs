@@ -62,6 +62,11 @@ impl BlockBuffer {
         &bytemuck::cast_slice(&self.blocks)[..self.len]
     }
 
+    pub fn bytes_mut(&mut self) -> &mut [u8] {
+        let len = self.len;
+        &mut self.all_mut()[..len]
+    }
+
     fn all_mut(&mut self) -> &mut [u8] {
         bytemuck::cast_slice_mut(&mut self.blocks)
     }

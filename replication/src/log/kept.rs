@@ -71,6 +71,7 @@ mod tests {
 
     fn note(kept: &mut Kept, kind: RecordKind, incarnation: u64, (index, term): (u64, u64)) {
         kept.note(&RecordHeader {
+            is_encrypted: false,
             kind,
             fragment: Fragment::WHOLE,
             lsn: Lsn(0),

@@ -2,6 +2,7 @@
 //! own: [`LogWriter`] says what to write, [`recover`] reads through [`SegmentSource`].
 //!
 //! - `FORMAT.md`: the bytes. [`record`], [`segment`]: encode and decode them.
+//!   [`envelope`]: their encryption.
 //! - [`writer`]: what to write, and what is durable; [`buffer`]: the buffers it fills; `entries`:
 //!   what is appended.
 //! - [`recovery`]: the records of a log, and where it ends. [`assembler`]: payloads from their
@@ -14,6 +15,7 @@
 pub mod assembler;
 pub mod buffer;
 mod entries;
+pub mod envelope;
 pub mod kept;
 pub mod limits;
 pub mod reader;

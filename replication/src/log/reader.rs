@@ -4,12 +4,14 @@
 //! Every record has to continue the chain, or nothing more is given; and of the shard's entries
 //! only the one of each index that the group has there now, which its term tells.
 
+use crate::cipher::Keyring;
 use crate::fault::{Fault, is_planted};
 use crate::group::Entry;
 use crate::group::payload::from_record;
 use crate::ids::{Index, Lsn, ShardId, Term};
 use crate::release::resolve::{Content, Placed};
 
+use super::envelope::Decryptor;
 use super::limits::BLOCK_BYTES;
 use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
 use super::runs::Place;
@@ -39,6 +41,7 @@ struct Partial {
 
 pub struct LogReader {
     checksum_start: u32,
+    decryptor: Decryptor,
     shard: ShardId,
     /// The entry that comes next.
     next: Index,
@@ -55,12 +58,19 @@ pub struct LogReader {
 
 impl LogReader {
     /// Begins with an entry that is found from `place` on.
-    pub fn new(identity: LogIdentity, shard: ShardId, next: Index, place: Place) -> LogReader {
+    pub fn new(
+        identity: LogIdentity,
+        keyring: &Keyring,
+        shard: ShardId,
+        next: Index,
+        place: Place,
+    ) -> LogReader {
         let Place { segment, offset, lsn } = place;
         let (buffer, checksum_start) = (Vec::new(), identity.checksum_start());
         let (previous_crc, partial) = (None, None);
         LogReader {
             checksum_start,
+            decryptor: Decryptor::new(identity, keyring),
             shard,
             next,
             segment,
@@ -153,6 +163,9 @@ impl LogReader {
         if partial.term != term {
             return Err(self.fail("the parts of an entry do not fit together"));
         }
+        let Ok(payload) = self.decryptor.payload(header, payload) else {
+            return Err(self.fail("a record fails authentication"));
+        };
         if !fragment.last {
             partial.payload.extend_from_slice(payload);
             self.partial = Some(partial);
@@ -165,23 +178,22 @@ impl LogReader {
                 &partial.payload
             }
         };
-        entries.push(self.entry_of(header, whole)?);
+        entries.push(entry_of(header, whole).map_err(|why| self.fail(why))?);
         self.next = Index(index.0 + 1);
         Ok(())
-    }
-
-    fn entry_of(&self, header: &RecordHeader, payload: &[u8]) -> Result<Entry, Unreadable> {
-        let RecordHeader { kind, incarnation, shard, index, term, decided, participants, .. } =
-            *header;
-        let content = Content::decode(kind, participants, (shard, index), payload);
-        let content = content.map_err(|_| self.fail("an entry is malformed"))?;
-        let placed = Placed { incarnation, shard, index, term, decided, content };
-        from_record(&placed).ok_or_else(|| self.fail("a record is no entry"))
     }
 
     fn fail(&self, why: &'static str) -> Unreadable {
         Unreadable { file: file_name(self.segment), offset: self.at, why }
     }
+}
+
+fn entry_of(header: &RecordHeader, payload: &[u8]) -> Result<Entry, &'static str> {
+    let RecordHeader { kind, incarnation, shard, index, term, decided, participants, .. } = *header;
+    let content = Content::decode(kind, participants, (shard, index), payload);
+    let content = content.map_err(|_| "an entry is malformed")?;
+    let placed = Placed { incarnation, shard, index, term, decided, content };
+    from_record(&placed).ok_or("a record is no entry")
 }
 
 #[cfg(test)]

@@ -9,8 +9,10 @@ use super::segment::field;
 
 pub const HEADER_BYTES: usize = 72;
 const MAGIC: &[u8; 4] = b"QREC";
-/// Versions that are read; the last one is written. 2 lacked the records of groups.
-pub(super) const FORMAT_VERSIONS: std::ops::RangeInclusive<u8> = 2..=3;
+/// Versions that are read. 2 lacked the records of groups.
+pub(super) const FORMAT_VERSIONS: std::ops::RangeInclusive<u8> = 2..=VERSION_ENCRYPTED;
+const VERSION_PLAIN: u8 = 3;
+const VERSION_ENCRYPTED: u8 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -95,6 +97,8 @@ pub struct RecordHeader {
     pub participants: u16,
     /// Highest index of the shard known to be decided when this record was built.
     pub decided: Index,
+    pub is_encrypted: bool,
+    /// As stored.
     pub payload_len: u32,
     /// Checksum of the record before.
     pub previous_crc: u32,
@@ -118,9 +122,22 @@ impl RecordHeader {
         let payload_bytes = payload[0].len() + payload[1].len();
         assert_eq!(self.payload_len as usize, payload_bytes);
         assert!(HEADER_BYTES + payload_bytes <= RECORD_BYTES_MAX);
-        let mut header = [0u8; HEADER_BYTES];
+        let fields = self.encode();
+        let parts = [&fields[..], payload[0], payload[1]];
+        let crc = parts.iter().fold(start, |crc, part| crc32c::crc32c_append(crc, part));
+        out.extend(&fields);
+        out.extend(&crc.to_le_bytes());
+        out.extend(payload[0]);
+        out.extend(payload[1]);
+        crc
+    }
+
+    /// The header without its checksum.
+    #[inline]
+    pub(super) fn encode(&self) -> [u8; HEADER_BYTES - 4] {
+        let mut header = [0u8; HEADER_BYTES - 4];
         header[..4].copy_from_slice(MAGIC);
-        header[4] = *FORMAT_VERSIONS.end();
+        header[4] = if self.is_encrypted { VERSION_ENCRYPTED } else { VERSION_PLAIN };
         header[5] = self.kind as u8;
         header[6] = u8::from(self.fragment.first) | u8::from(self.fragment.last) << 1;
         header[8..16].copy_from_slice(&self.lsn.0.to_le_bytes());
@@ -133,13 +150,7 @@ impl RecordHeader {
         header[52..56].copy_from_slice(&self.payload_len.to_le_bytes());
         header[56..64].copy_from_slice(&self.decided.0.to_le_bytes());
         header[64..68].copy_from_slice(&self.previous_crc.to_le_bytes());
-        let parts = [&header[..68], payload[0], payload[1]];
-        let crc = parts.iter().fold(start, |crc, part| crc32c::crc32c_append(crc, part));
-        header[68..].copy_from_slice(&crc.to_le_bytes());
-        out.extend(&header);
-        out.extend(payload[0]);
-        out.extend(payload[1]);
-        crc
+        header
     }
 
     /// The number that whatever begins here says to have, be it whole or not.
@@ -184,6 +195,7 @@ impl RecordHeader {
             shard: ShardId(u16::from_le_bytes(field(header, 48))),
             participants: u16::from_le_bytes(field(header, 50)),
             decided: Index(u64::from_le_bytes(field(header, 56))),
+            is_encrypted: header[4] == VERSION_ENCRYPTED,
             payload_len,
             previous_crc: u32::from_le_bytes(field(header, 64)),
         };
@@ -208,6 +220,7 @@ mod tests {
             shard: ShardId(0x3344),
             participants: 0x0506,
             decided: Index(0x21),
+            is_encrypted: false,
             payload_len: 5,
             previous_crc: 0xdead_beef,
         }

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use crate::cipher::{CipherError, Keyring};
 use crate::fault::{Fault, is_planted};
 use crate::group::{NodeId, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 use super::assembler::Assembler;
+use super::envelope::Decryptor;
 use super::kept::Kept;
 use super::limits::{BLOCK_BYTES, READ_BYTES};
 use super::record::{HEADER_BYTES, RecordHeader, RecordKind};
@@ -119,6 +121,12 @@ pub enum RecoveryError {
         file: String,
         version: u32,
     },
+    /// A record is whole by its checksum, and cannot be decrypted.
+    Cipher {
+        file: String,
+        offset: u64,
+        error: CipherError,
+    },
     /// The visitor would not take an entry.
     Refused {
         file: String,
@@ -170,6 +178,9 @@ impl std::fmt::Display for RecoveryError {
                 "{file} has format version {version}, which this program does not know; start \
                  one that does"
             ),
+            RecoveryError::Cipher { file, offset, error } => {
+                write!(f, "{file}, record at offset {offset}: {error}. Nothing was changed")
+            }
             RecoveryError::Refused { file, offset, message } => {
                 write!(f, "{file} at offset {offset}: {message}")
             }
@@ -214,11 +225,12 @@ pub fn decide(next: Lsn, beyond: Beyond) -> Verdict {
 pub fn recover<S: SegmentSource>(
     source: &mut S,
     identity: LogIdentity,
+    keyring: &Keyring,
     visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
 ) -> Result<Tail, RecoveryError> {
     let Some(mut scan) = Scan::new(source, identity)? else { return Ok(Tail::default()) };
     let first = scan.segments[0].0;
-    scan.run(visit)?;
+    scan.run(keyring, visit)?;
     let next = Lsn(scan.tail.last_lsn.0 + 1);
     let beyond = scan.look_beyond()?;
     let damaged_at = beyond.first.map(|first| scan.damaged_at(first)).transpose()?;
@@ -252,10 +264,11 @@ pub fn recover<S: SegmentSource>(
 pub fn read_chain<S: SegmentSource>(
     source: &mut S,
     identity: LogIdentity,
+    keyring: &Keyring,
     visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
 ) -> Result<Tail, RecoveryError> {
     let Some(mut scan) = Scan::new(source, identity)? else { return Ok(Tail::default()) };
-    scan.run(visit)?;
+    scan.run(keyring, visit)?;
     Ok(scan.tail)
 }
 
@@ -377,8 +390,10 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
     /// Follows the chain to its end.
     fn run(
         &mut self,
+        keyring: &Keyring,
         visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
     ) -> Result<(), RecoveryError> {
+        let mut decryptor = Decryptor::new(self.identity, keyring);
         for place in 0..self.segments.len() {
             let (number, size) = self.segments[place];
             let mut window = Window::new(number, size, &self.identity);
@@ -387,7 +402,10 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
             while let Some((header, end, crc)) = self.advance(&mut window, &mut offset)? {
                 let start = offset;
                 let payload_at = start + HEADER_BYTES as u64;
-                let payload = window.bytes(payload_at, header.payload_len as usize);
+                let stored = window.bytes(payload_at, header.payload_len as usize);
+                let payload = decryptor.payload(&header, stored).map_err(|error| {
+                    RecoveryError::Cipher { file: file_name(number), offset: start, error }
+                })?;
                 self.assembler.take(&header, payload, visit).map_err(|message| {
                     RecoveryError::Refused { file: file_name(number), offset: start, message }
                 })?;

@@ -12,6 +12,7 @@ use super::window::Window;
 pub struct Stored<'a> {
     pub offset: u64,
     pub header: RecordHeader,
+    /// As stored.
     pub payload: &'a [u8],
     pub crc: u32,
 }

@@ -10,12 +10,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::buggify::{Point, is_taken};
+use crate::cipher::Keyring;
 use crate::fault::{Fault, is_planted};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 use super::buffer::BlockBuffer;
 use super::entries::Subject;
 pub use super::entries::{EntryRef, GroupEntryRef};
+use super::envelope::Encryptor;
 use super::limits::{
     BLOCK_BYTES, FRAGMENT_BYTES_MIN, NEXT_WRITE_PART, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MIN,
     SPARE_BUFFERS_MAX, WRITE_BUFFER_BYTES, WRITES_IN_FLIGHT_DEFAULT,
@@ -73,7 +75,7 @@ enum NextSegment {
 
 pub struct LogWriter {
     identity: LogIdentity,
-    checksum_start: u32,
+    encryptor: Encryptor,
     /// Size of segments to be made.
     segment_bytes: u64,
     /// Size of the segment being written, which another start may have made.
@@ -124,6 +126,7 @@ impl LogWriter {
     /// Continues behind what recovery found. `incarnation` is above every one in the directory.
     pub fn new(
         identity: LogIdentity,
+        keyring: &Keyring,
         segment_bytes: u64,
         tail: Tail,
         incarnation: Incarnation,
@@ -132,7 +135,7 @@ impl LogWriter {
         assert!(incarnation > tail.incarnation, "an incarnation is never used twice");
         LogWriter {
             identity,
-            checksum_start: identity.checksum_start(),
+            encryptor: Encryptor::new(identity, keyring),
             segment_bytes,
             current_bytes: tail.segment_bytes,
             incarnation,
@@ -298,9 +301,10 @@ impl LogWriter {
     fn append_record(&mut self, subject: Subject, payload: [&[u8]; 2]) -> Lsn {
         let [mut front, mut rest] = payload;
         let mut first = true;
+        let frame_bytes = HEADER_BYTES + self.encryptor.envelope_bytes();
         loop {
-            let needed = HEADER_BYTES + front.len() + rest.len();
-            let mut room = self.open_room(needed) - HEADER_BYTES;
+            let needed = frame_bytes + front.len() + rest.len();
+            let mut room = self.open_room(needed) - frame_bytes;
             // Others are never so long that they have to be cut.
             if subject.kind == RecordKind::Entry && is_taken(Point::LogFragments) {
                 room = room.min(1);
@@ -320,12 +324,13 @@ impl LogWriter {
                 shard: subject.shard,
                 participants: subject.participants,
                 decided: subject.decided,
+                is_encrypted: false,
                 payload_len: payload_len as u32,
                 previous_crc: self.previous_crc,
             };
             let batch = self.waiting.back_mut().expect("open_room made sure of one");
             let payload = [front_part, part];
-            self.previous_crc = header.write(payload, self.checksum_start, &mut batch.buffer);
+            self.previous_crc = self.encryptor.write(&header, payload, &mut batch.buffer);
             batch.last_lsn = self.appended;
             if subject.kind.has_index() {
                 uses::note(&mut batch.lasts, subject.shard, subject.index);
@@ -333,7 +338,7 @@ impl LogWriter {
             if first && subject.kind.is_entry() {
                 note_least(&mut batch.leasts, subject.shard, subject.index);
             }
-            self.waiting_bytes += HEADER_BYTES + payload_len;
+            self.waiting_bytes += frame_bytes + payload_len;
             (front, rest, first) = (front_left, left, false);
             if header.fragment.last {
                 return self.appended;

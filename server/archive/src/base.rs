@@ -179,7 +179,7 @@ impl Upload {
                     return Ok(false);
                 };
                 *least = index + 1;
-                let reader = CheckpointReader::open(file).map_err(damage)?;
+                let reader = CheckpointReader::open(file, &now.keyring).map_err(damage)?;
                 let summary = reader.summary();
                 Record { kind: Kind::Contents, shard, index, bytes: &summary.contents }.put(body);
                 self.images.push(Image {

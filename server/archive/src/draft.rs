@@ -52,7 +52,7 @@ impl Draft {
             body: Vec::new(),
             has_news: false,
             bases: Bases::default(),
-            tails: now.cores.iter().map(|_| Tail::default()).collect(),
+            tails: now.cores.iter().map(|view| Tail::new(view, &now.keyring)).collect(),
             entries: (0..now.shard_count).map(|_| Entries::default()).collect(),
             awaited: None,
         };

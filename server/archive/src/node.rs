@@ -2,6 +2,7 @@
 
 use replication::checkpoint::CheckpointSource;
 use replication::checkpoint::catalogue::parse_name;
+use replication::cipher::Keyring;
 use replication::ids::{Index, Lsn, ShardId};
 use replication::log::LogIdentity;
 
@@ -55,6 +56,8 @@ pub struct Situation {
     pub is_grouped: bool,
     /// By core, each taken after the end of the step before. Empty at a follower.
     pub cores: Vec<CoreView>,
+    /// Of the node's files.
+    pub keyring: Keyring,
     pub policy: Policy,
     pub unix_ms: i64,
     pub nonce: u64,

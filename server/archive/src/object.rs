@@ -8,10 +8,11 @@ use crate::Result;
 use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES};
 use crate::store::ObjectStore;
 
-const MAGIC: &[u8] = b"QUORARC1";
+pub const MAGIC: &[u8] = b"QUORARC1";
+pub const MAGIC_ENCRYPTED: &[u8] = b"QUORARCE";
 
 /// In every error for bytes that are no whole object.
-pub(crate) const DAMAGED: &str = "is damaged";
+pub const DAMAGED: &str = "is damaged";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -91,6 +92,9 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn begin<H: DeserializeOwned>(name: &'a str, bytes: &'a [u8]) -> Result<(H, Reader<'a>)> {
+        if bytes.starts_with(MAGIC_ENCRYPTED) {
+            return Err(format!("the object {name} is encrypted: give --encryption-key"));
+        }
         let rest = bytes
             .strip_prefix(MAGIC)
             .ok_or_else(|| format!("the object {name} {DAMAGED}, or of a newer format"))?;

@@ -1,6 +1,8 @@
 //! The records of a core's log, read from its oldest segment on while it is written.
 
+use replication::cipher::Keyring;
 use replication::ids::Lsn;
+use replication::log::envelope::Decryptor;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::record::{HEADER_BYTES, NoRecord, RecordHeader};
 
@@ -10,8 +12,8 @@ use crate::node::{CoreView, NodeFiles};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-#[derive(Default)]
 pub struct Tail {
+    decryptor: Decryptor,
     /// The last record, its checksum, and the segment and offset of its end.
     last: Option<(RecordHeader, u32)>,
     end: (u64, u64),
@@ -28,6 +30,18 @@ pub struct Found<'a> {
 }
 
 impl Tail {
+    pub fn new(view: &CoreView, keyring: &Keyring) -> Tail {
+        let (last, end, segments, window, window_start) = Default::default();
+        Tail {
+            decryptor: Decryptor::new(view.log, keyring),
+            last,
+            end,
+            segments,
+            window,
+            window_start,
+        }
+    }
+
     /// The log has grown since the last step.
     pub fn refresh(&mut self, files: &mut dyn NodeFiles, view: &CoreView) -> Result<()> {
         self.window.clear();
@@ -49,7 +63,7 @@ impl Tail {
         if self.lsn() >= view.appended {
             return Ok(None);
         }
-        let (segment, offset) = self.end;
+        let (before, (segment, offset)) = ((self.last, self.end), self.end);
         let mut found = self.take(files, view, self.end, false)?
             || self.take(files, view, (segment, offset.next_multiple_of(BLOCK)), false)?
             || self.take_later(files, view, false)?;
@@ -65,11 +79,15 @@ impl Tail {
         }
         let Some((header, _)) = self.last.filter(|_| found) else { return Ok(None) };
         let end = (self.end.1 - self.window_start.1) as usize;
-        Ok(Some(Found {
-            header,
-            payload: &self.window[end - header.payload_len as usize..end],
-            follows_hole,
-        }))
+        let stored = &self.window[end - header.payload_len as usize..end];
+        match self.decryptor.payload(&header, stored) {
+            Ok(payload) => Ok(Some(Found { header, payload, follows_hole })),
+            Err(error) => {
+                // The next step must not go on behind it.
+                (self.last, self.end) = before;
+                Err(format!("record {} of core {}: {error}", header.lsn.0, view.log.core))
+            }
+        }
     }
 
     fn take_later(

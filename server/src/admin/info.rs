@@ -95,7 +95,10 @@ pub(crate) fn info_text(
             "server" => info_server(context, store, replication),
             "clients" => info_clients(context, sum) + &pubsub.info_clients(),
             "memory" => Figures::of(sum, &context.config).info() + &sum.scripts.info_memory(),
-            "persistence" => info_persistence(context, store, sum),
+            "persistence" => {
+                info_persistence(context, store, sum)
+                    + &context.config.encryption.info(context.now.unix_ms)
+            }
             "stats" => {
                 info_stats(sum, &pubsub.directory)
                     + &pubsub.info_stats(sum.tracked)

@@ -19,6 +19,7 @@ pub mod command_command;
 pub mod config_command;
 pub mod debug;
 pub mod docs;
+pub mod encryption;
 pub mod failover;
 pub mod graph;
 pub mod hello;

@@ -139,7 +139,8 @@ impl Checkpoints {
         let number = self.begun * context.config.cores as u64 + u64::from(context.id);
         let stamp = self.incarnation.0 << 32 | number;
         let (at, now_ns) = ((term, index), context.now.mono_ns);
-        let round = Round::new(context.node, shard, at, stamp, group, &contents, now_ns);
+        let owner = (context.node, &context.config.encryption.keyring);
+        let round = Round::new(owner, shard, at, stamp, group, &contents, now_ns);
         self.round = Some(round);
         let logged_bytes = &mut self.logged_bytes[usize::from(shard)];
         self.logged_taken_bytes = std::mem::take(logged_bytes);

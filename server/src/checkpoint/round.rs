@@ -5,6 +5,7 @@ use engine::checkpoint::{Contents, Progress};
 use engine::keyspace::Shard;
 use engine::value::limits::EncodingLimits;
 use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, OfGroup};
+use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogIdentity;
 
@@ -26,7 +27,7 @@ pub struct Round {
 
 impl Round {
     pub fn new(
-        node: LogIdentity,
+        (node, keyring): (LogIdentity, &Keyring),
         shard: u16,
         (term, index): (Term, Index),
         stamp: u64,
@@ -43,7 +44,7 @@ impl Round {
             stamp,
         };
         Round {
-            writer: CheckpointWriter::new(identity, group.as_ref(), &contents.encode()),
+            writer: CheckpointWriter::new(identity, group.as_ref(), &contents.encode(), keyring),
             group,
             walked: false,
             allowance_bytes: 0,
@@ -162,7 +163,7 @@ mod tests {
 
     fn round(contents: &Contents, now_ns: u64) -> Round {
         let node = LogIdentity { cluster: 1, node: 1, core: 0 };
-        Round::new(node, 0, (Term(1), Index(1)), 1, None, contents, now_ns)
+        Round::new((node, &Keyring::default()), 0, (Term(1), Index(1)), 1, None, contents, now_ns)
     }
 
     /// A shard with 2 MB of keys, and its checkpoint begun.

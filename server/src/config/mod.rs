@@ -17,6 +17,7 @@ pub mod access;
 pub mod archive;
 pub mod cluster;
 pub mod discovery;
+pub mod encryption;
 pub mod fixed;
 pub mod flags;
 mod growth;
@@ -199,6 +200,7 @@ pub struct Config {
     pub script_stall_limit_ms: u64,
     pub serves_stale_data: bool,
     pub archive: archive::Archive,
+    pub encryption: encryption::Encryption,
     /// 40 digits that no two starts share.
     pub run_id: String,
     /// The address that this node takes while it is the only one of its cluster.
@@ -275,6 +277,7 @@ impl Default for Config {
             script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
             serves_stale_data: true,
             archive: archive::Archive::default(),
+            encryption: encryption::Encryption::default(),
             lone_address: None,
             run_id: "0".repeat(40),
             keys_loaded: 0,

@@ -222,7 +222,8 @@ impl Context {
 
     pub(crate) fn verify_checkpoint(&mut self, shard: ShardId, index: Index, is_received: bool) {
         let (cluster, directory) = (self.node.cluster, self.config.dir.clone());
-        let order = VerifyOrder { shard, index, is_received, cluster, directory };
+        let keyring = self.config.encryption.keyring.clone();
+        let order = VerifyOrder { shard, index, is_received, cluster, keyring, directory };
         let operation = StorageOperation::VerifyCheckpoint(Box::new(order));
         self.outputs.push(Output::Log(operation));
     }

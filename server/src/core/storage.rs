@@ -190,6 +190,7 @@ impl Core {
             LogDone::Archived(_)
             | LogDone::Rehearsed(_)
             | LogDone::Probed(_)
+            | LogDone::Keys { .. }
             | LogDone::Exchanged(_)
             | LogDone::GrowthPrepared(_) => {
                 unreachable!("it concerns no log")

@@ -10,6 +10,7 @@ use crate::admin::transaction::on_unwatch;
 use crate::limits::MESH_WAITING_MAX;
 use crate::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use crate::mesh::message::Message;
+use crate::mesh::question::{Answer, Asker};
 use crate::replica::members::hanging::awaits_disk;
 use crate::storage::orders::{LogDone, StorageOperation};
 
@@ -91,6 +92,9 @@ impl Machine for Core {
                 self.checkpoints.archiving.on_rehearsed(&self.context, result)
             }
             Input::Log(LogDone::Probed(probe)) => self.on_probe(*probe),
+            Input::Log(LogDone::Keys { asker: (core, ticket), result }) => {
+                self.tell_asker(Asker { core, ticket }, Answer::Members(result));
+            }
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
         }

@@ -21,6 +21,7 @@ use crate::admin::cluster::cluster_command;
 use crate::admin::command_command::command_command;
 use crate::admin::config_command::config_command;
 use crate::admin::debug::{apply_debug_setting, debug_command};
+use crate::admin::encryption::{answer_encryption, encryption_command};
 use crate::admin::failover::failover;
 use crate::admin::hello::hello;
 use crate::admin::info::{info, info_text};
@@ -116,6 +117,7 @@ impl Core {
             Command::Shutdown => shutdown(inquiries, connection, args),
             Command::Nodes => nodes_command(inquiries, connection, args),
             Command::Archive => archive_command(context, inquiries, connection, args),
+            Command::Encryption => encryption_command(context, inquiries, connection, args),
             Command::Failover => failover(context, replication, inquiries, connection, args),
             Command::Pubsub => pubsub.pubsub_command(connection, name, args),
         }
@@ -314,6 +316,7 @@ impl Core {
             Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
             Question::RunningFunction => self.scripts.long.running_function(context),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
+            Question::Encryption { rotates } => answer_encryption(context, *rotates, asker),
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),

@@ -69,6 +69,10 @@ pub enum Question {
     KillScripts,
     RunningFunction,
     Archive(ArchiveOrder),
+    /// ENCRYPTION ROTATE or REWRAP; the first core answers.
+    Encryption {
+        rotates: bool,
+    },
     /// What another core's clients listen to has changed.
     Subscriptions(Change),
     /// Which nodes have on stable storage what is released here now.

@@ -58,6 +58,7 @@ fn protections(running: &Running, config: &Config, users: &Users) -> Vec<String>
     let nodes = |at: &SocketAddr| listener(*at, "nodes", "with the cluster's token", "no TLS");
     lines.extend(running.peer_addresses().iter().map(nodes));
 
+    lines.push(format!("data at rest: {}", super::encryption::protection(config)));
     lines
 }
 

@@ -5,10 +5,12 @@
 //!   id. [`asking`]: whom they ask, and [`talks`]: with whoever connects.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores. `tls`: certificates, and the layer around each core. `banner`: the lines at the end.
+//! - `encryption`: core dumps, swap, and the rotation of keys.
 
 pub mod asking;
 mod banner;
 mod door;
+mod encryption;
 pub mod founding;
 pub mod joining;
 pub mod own_address;
@@ -28,9 +30,9 @@ use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
 use replication::ids::{Index, ShardId};
+use replication::log::Tail;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
-use replication::log::{LogIdentity, Tail};
 
 use crate::config::cluster::Cluster;
 use crate::config::{Config, Durability};
@@ -51,7 +53,7 @@ use crate::storage::newest::{Newest, next_incarnation};
 use crate::storage::recovery::{self, Recovered};
 use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
-use crate::storage::{checkpoint_files, origin};
+use crate::storage::{checkpoint_files, keys, origin};
 use banner::Banner;
 use reception::{Hearing, Reception};
 use tls::TlsStart;
@@ -60,6 +62,7 @@ use tls::TlsStart;
 pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
+    encryption::protect_memory(&config)?;
     check_sentinel_port(&config)?;
     let mut tls = TlsStart::load(&config)?;
     check_archive(&config)?;
@@ -81,6 +84,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         (lock, hearing) = (Some(opened.lock), Some(opened.hearing));
         opened.prepared
     };
+    encryption::begin_rotation(&config)?;
     config.warn_of_plain_links();
     warn_of_torn_ends(&prepared.recovered.tails);
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
@@ -340,6 +344,8 @@ impl Prepared {
             let (node, epoch, lost) = (identity.node, identity.epoch, &identity.lost);
             tracing::warn!(node, epoch, ?lost, "went on without a majority once: these are lost");
         }
+        identity.keyring = keys::open(&config.dir, &identity, &config.encryption)?;
+        config.encryption.keyring = identity.keyring.clone();
         space::fit_to_volume(config)?;
         // Nodes of a cluster order keys alike: a SCAN goes on where another one has come to lead.
         // A lone server may become one of them.
@@ -369,11 +375,7 @@ impl Prepared {
     ) -> Vec<CoreStart> {
         let noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
         let acquaintances = Arc::new(noted);
-        let log = self.identity.map(|identity| LogIdentity {
-            cluster: identity.cluster,
-            node: identity.node,
-            core: 0,
-        });
+        let log = self.identity.map(|identity| identity.log(0));
         let host = || -> Box<dyn Host> {
             let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(removed));
             Box::new(machine.with_tls(tls.acceptor.clone()))
@@ -443,7 +445,7 @@ fn make_first_segments(
         if tail.segment > 0 {
             continue;
         }
-        let log = LogIdentity { cluster: identity.cluster, node: identity.node, core: core as u16 };
+        let log = identity.log(core as u16);
         let header_bytes = create_first_segment(&config.dir, log, segment_bytes)?;
         (tail.segment, tail.newest) = (1, 1);
         tail.offset = header_bytes as u64;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use replication::fault::{Fault, is_planted};
 use replication::group::{GroupStart, Vote};
-use replication::ids::{Index, ShardId, Term};
+use replication::ids::{Incarnation, Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
 use replication::log::{LogIdentity, LogWriter, Tail};
 use replication::release::resolve::Ending;
@@ -52,12 +52,7 @@ pub fn deal_out(
             let log = log_identity.map(|node| {
                 let tail = tails.get(usize::from(id)).cloned().unwrap_or_default();
                 let identity = LogIdentity { core: id, ..node };
-                let mut log = LogWriter::new(identity, config.log_segment_bytes, tail, incarnation);
-                log.set_writes_in_flight_max(config.log_writes_in_flight);
-                log.set_payload_bytes_max(config.entry.bytes_max() + TRANSACTION_BYTES_MAX);
-                log.keep_votes_of(|shard| {
-                    home_of(usize::from(shard.0), shard_count, config.cores) == id
-                });
+                let mut log = open_log(config, identity, shard_count, tail, incarnation);
                 for shard in &owned {
                     // Its own log has it from now on, wherever it lay before.
                     if let Some(vote) = votes.get(&ShardId(shard.id())) {
@@ -99,6 +94,21 @@ pub fn deal_out(
             }
         })
         .collect()
+}
+
+fn open_log(
+    config: &Config,
+    identity: LogIdentity,
+    shard_count: usize,
+    tail: Tail,
+    incarnation: Incarnation,
+) -> LogWriter {
+    let (keyring, segment_bytes) = (&config.encryption.keyring, config.log_segment_bytes);
+    let mut log = LogWriter::new(identity, keyring, segment_bytes, tail, incarnation);
+    log.set_writes_in_flight_max(config.log_writes_in_flight);
+    log.set_payload_bytes_max(config.entry.bytes_max() + TRANSACTION_BYTES_MAX);
+    log.keep_votes_of(|shard| home_of(shard.0.into(), shard_count, config.cores) == identity.core);
+    log
 }
 
 fn set_vote(group: &mut GroupStart, vote: Option<&Vote>) {

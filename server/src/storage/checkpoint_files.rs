@@ -11,7 +11,6 @@ use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
 use replication::checkpoint::CheckpointSource;
 use replication::checkpoint::catalogue::parse_name;
-use replication::checkpoint::file::STAMP_AT;
 use replication::ids::ShardId;
 use replication::version::Versions;
 
@@ -24,6 +23,7 @@ use super::progress::Progress;
 use super::replay::Bases;
 use crate::limits::TRANSFER_PIECE_BYTES;
 use crate::runtime::disk::{FileReader, list_files};
+use crate::runtime::error::RuntimeError;
 use crate::runtime::jobs::spawn_scoped;
 
 /// Where checkpoints lie in a data directory.
@@ -56,6 +56,25 @@ impl CheckpointSource for File<'_> {
     fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
         self.progress.add(into.len() as u64);
         self.reader.read_at(offset, into).map_err(|error| error.to_string())
+    }
+}
+
+/// A file whose reading is not counted.
+pub struct FileSource(FileReader);
+
+impl FileSource {
+    pub fn open(path: &Path) -> Result<FileSource, RuntimeError> {
+        FileReader::open(path).map(FileSource)
+    }
+}
+
+impl CheckpointSource for FileSource {
+    fn size_bytes(&mut self) -> Result<u64, String> {
+        Ok(self.0.size_bytes())
+    }
+
+    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        self.0.read_at(offset, into).map_err(|error| error.to_string())
     }
 }
 
@@ -119,14 +138,8 @@ pub fn with_checkpoints<T>(
 
 /// A piece of a checkpoint's file. Blocks.
 pub fn read_piece(order: &PieceOrder) -> Result<Piece, StartError> {
-    let reader = FileReader::open(&order.directory.join(DIRECTORY).join(&order.name))?;
-    let size = reader.size_bytes();
-    let left = size.checked_sub(order.offset).ok_or("the file is shorter than it was")?;
-    let mut piece = vec![0; left.min(TRANSFER_PIECE_BYTES as u64) as usize];
-    reader.read_at(order.offset, &mut piece)?;
-    let mut stamp = [0; 8];
-    reader.read_at(STAMP_AT, &mut stamp)?;
-    Ok(Piece { size, stamp: u64::from_le_bytes(stamp), bytes: piece })
+    let file = FileSource::open(&order.directory.join(DIRECTORY).join(&order.name))?;
+    Ok(order.read(file, TRANSFER_PIECE_BYTES)?)
 }
 
 /// Reads all of a checkpoint. Blocks.

@@ -106,7 +106,8 @@ impl LoadPlan<'_> {
         name: &str,
     ) -> Result<CheckpointReader<D::Source>, FileError> {
         let read = |message| FileError::Read { offset: 0, message };
-        let reader = CheckpointReader::open(directory.open(name).map_err(read)?)?;
+        let reader =
+            CheckpointReader::open(directory.open(name).map_err(read)?, &self.identity.keyring)?;
         let found = &reader.summary().identity;
         // A replica may have been sent another node's.
         let node = if self.identity.is_grouped() { found.node } else { self.identity.node };

@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use replication::cipher::Keyring;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::{Key, Keys};
+use replication::log::LogIdentity;
 use replication::version::{NotApplied, Version, Versions};
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +63,8 @@ pub struct Identity {
     pub election_timeout_ms: u64,
     /// What tells it from copies of it, and from what it was before.
     pub origin: Origin,
+    /// The data keys, once they are unwrapped. They have a file of their own.
+    pub keyring: Keyring,
 }
 
 /// Its user expects what is there to be served.
@@ -207,6 +211,10 @@ impl Identity {
             }
             Err(error) => Err(format!("cannot read {shown}: {error}")),
         }
+    }
+
+    pub fn log(&self, core: u16) -> LogIdentity {
+        LogIdentity { cluster: self.cluster, node: self.node, core }
     }
 
     /// Whether a directory has an identity.
@@ -440,6 +448,7 @@ impl Identity {
             lost,
             election_timeout_ms,
             origin: origin.unwrap_or_default(),
+            keyring: Keyring::default(),
         })
     }
 

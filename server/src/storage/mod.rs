@@ -2,7 +2,7 @@
 //!
 //! A core knows only [`orders`], [`catalogue`] and [`identity`]'s plain data.
 //!
-//! - [`identity`], [`origin`], [`acquaintances`]: the owner of the directory.
+//! - [`identity`], [`origin`], [`acquaintances`]: the owner of the directory. [`keys`]: its keys.
 //! - [`recovery`]: all data, from [`checkpoints`] in [`checkpoint_files`] and from [`segments`]
 //!   that [`readers`], [`replay`] and [`appliers`] go through. [`newest`]: the files that must be
 //!   there.
@@ -18,6 +18,7 @@ pub mod checkpoint_files;
 pub mod checkpoints;
 pub mod error;
 pub mod identity;
+pub mod keys;
 pub mod new_directory;
 pub mod newest;
 pub mod orders;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use engine::checkpoint::Contents;
 use engine::checkpoint::output::Output;
 use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation};
+use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogIdentity;
 
@@ -16,6 +17,7 @@ use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::{Identity, new_directory, random};
 use super::segments::create_first_segment;
+use crate::config::encryption::Encryption;
 use crate::limits::SEGMENT_BYTES_LEAST;
 use crate::runtime::disk::DataLock;
 
@@ -37,6 +39,7 @@ pub fn parent_of(directory: &Path) -> Result<String, StartError> {
 pub struct NewDirectory {
     path: PathBuf,
     cluster: u128,
+    keyring: Keyring,
     _lock: DataLock,
 }
 
@@ -53,10 +56,10 @@ impl NewDirectory {
         }
     }
 
-    pub fn begin(path: &Path) -> Result<NewDirectory, StartError> {
+    pub fn begin(path: &Path, encryption: &Encryption) -> Result<NewDirectory, StartError> {
         NewDirectory::check(path)?;
-        let new =
-            NewDirectory { _lock: DataLock::acquire(path)?, path: path.into(), cluster: random()? };
+        let (_lock, keyring) = (DataLock::acquire(path)?, Keyring::default());
+        let mut new = NewDirectory { _lock, path: path.into(), cluster: random()?, keyring };
         NewDirectory::check(path)?;
         fs::create_dir_all(new.scratch())?;
         File::open(path)?.sync_all()?;
@@ -66,6 +69,7 @@ impl NewDirectory {
             }
             fs::create_dir(folder)?;
         }
+        new.keyring = super::keys::begin(path, encryption)?;
         Ok(new)
     }
 
@@ -87,7 +91,8 @@ impl NewDirectory {
             term,
             stamp: shard.0.into(),
         };
-        let mut writer = CheckpointWriter::new(identity, None, &Contents { keys }.encode());
+        let mut writer =
+            CheckpointWriter::new(identity, None, &Contents { keys }.encode(), &self.keyring);
         let mut file = None;
         for (_, mut blocks) in parts {
             blocks.seal();

@@ -11,7 +11,10 @@ use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
 use replication::checkpoint::catalogue::{check_identity, file_name, temporary_name};
+use replication::checkpoint::encrypted::PlainFile;
+use replication::checkpoint::file::STAMP_AT;
 use replication::checkpoint::{CheckpointReader, CheckpointSource, FileError, FileOperation};
+use replication::cipher::Keyring;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::{BlockBuffer, LogOperation};
@@ -19,6 +22,7 @@ use replication::version::Versions;
 
 use super::identity::Identity;
 use crate::config::archive::Archive;
+use crate::config::encryption::Encryption;
 use crate::machine::exchange::Exchange;
 use crate::machine::founding::{Preparation, Prepared};
 use crate::machine::io::OsError;
@@ -46,6 +50,7 @@ pub enum StorageOperation {
     /// Compare the archive with checkpoints that reach these indexes.
     Rehearse(Vec<u64>),
     PrepareGrowth(Box<Preparation>),
+    Keys(Box<KeysOrder>),
 }
 
 /// How a log operation ended.
@@ -90,6 +95,10 @@ pub enum LogDone {
     Archived(Box<ArchiveStep>),
     Rehearsed(Result<(), String>),
     GrowthPrepared(Box<Result<Prepared, String>>),
+    Keys {
+        asker: (u16, u64),
+        result: Result<(), String>,
+    },
     /// Names were looked up: where they lead, and those that have no address.
     LookedUp {
         found: Vec<SocketAddr>,
@@ -138,6 +147,21 @@ pub struct PieceOrder {
     pub offset: u64,
     pub name: String,
     pub directory: std::path::PathBuf,
+    pub keyring: Keyring,
+}
+
+impl PieceOrder {
+    /// Of the plain file, since the other node has other keys.
+    pub fn read(&self, file: impl CheckpointSource, bytes_max: usize) -> Result<Piece, FileError> {
+        let mut file = PlainFile::open(file, &self.keyring)?;
+        let (size, offset) = (file.size_bytes(), self.offset);
+        let shorter = FileError::Damaged { offset, what: "the file is shorter than it was" };
+        let left = size.checked_sub(offset).ok_or(shorter)?;
+        let (mut bytes, mut stamp) = (vec![0; left.min(bytes_max as u64) as usize], [0; 8]);
+        file.read(offset, &mut bytes)?;
+        file.read(STAMP_AT, &mut stamp)?;
+        Ok(Piece { size, stamp: u64::from_le_bytes(stamp), bytes })
+    }
 }
 
 /// What was read: a piece, and of which file. Two of one index are not the same.
@@ -156,6 +180,7 @@ pub struct VerifyOrder {
     /// It came from another node and has yet to get its name.
     pub(crate) is_received: bool,
     pub(crate) cluster: u128,
+    pub(crate) keyring: Keyring,
     /// The node's data directory.
     pub directory: PathBuf,
 }
@@ -170,7 +195,7 @@ impl VerifyOrder {
 
     /// Whether it is the one that it should be, and as it was written.
     pub fn verify(&self, file: impl CheckpointSource) -> Result<(), FileError> {
-        let mut reader = CheckpointReader::open(file)?;
+        let mut reader = CheckpointReader::open(file, &self.keyring)?;
         let found = &reader.summary().identity;
         check_identity(&file_name(self.shard, self.index), found, self.cluster, found.node)?;
         while reader.next_payload()?.is_some() {}
@@ -199,12 +224,24 @@ pub struct LookUpOrder {
     pub own: Vec<SocketAddr>,
 }
 
+/// ENCRYPTION ROTATE or REWRAP.
+#[derive(Debug)]
+pub struct KeysOrder {
+    pub rotates: bool,
+    pub directory: PathBuf,
+    pub encryption: Encryption,
+    pub archive: Archive,
+    /// The core and the ticket of the client's question.
+    pub asker: (u16, u64),
+}
+
 /// The archiver on its way to a step, and back.
 pub struct ArchiveStep {
     pub archiver: Archiver,
     /// Opened by the first step.
     pub store: Option<Arc<dyn ObjectStore>>,
     pub settings: Archive,
+    pub encryption: Encryption,
     pub directory: PathBuf,
     pub situation: Situation,
     pub result: archive::Result<(Need, bool)>,

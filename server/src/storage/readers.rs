@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use replication::ids::Incarnation;
 use replication::log::recovery::read_chain;
-use replication::log::{LogIdentity, SegmentSource, Tail, recover};
+use replication::log::{SegmentSource, Tail, recover};
 use replication::release::resolve::{Content, Placed};
 
 use super::error::StartError;
@@ -72,10 +72,8 @@ pub fn read_logs(
         let mut threads = Vec::new();
         for (core, (path, source)) in directories.iter().zip(sources).enumerate() {
             let (sender, receiver) = sync_channel(BATCHES_MAX);
-            let identity =
-                LogIdentity { cluster: identity.cluster, node: identity.node, core: core as u16 };
             let source = Counted { source, progress: &progress };
-            let read = move || read_log(path, source, identity, bases, how, sender);
+            let read = move || read_log(path, source, (identity, core as u16), bases, how, sender);
             threads.push(spawn_scoped(scope, read));
             logs.push(Log { receiver, batch: None });
         }
@@ -100,7 +98,7 @@ pub fn read_logs(
 fn read_log(
     directory: &Path,
     mut source: Counted<'_>,
-    identity: LogIdentity,
+    (identity, core): (&Identity, u16),
     bases: &Bases,
     how: Reading,
     sender: SyncSender<Batch>,
@@ -111,7 +109,7 @@ fn read_log(
         Reading::ToRecover => recover,
         Reading::WhileWritten => read_chain,
     };
-    let tail = read(&mut source, identity, &mut |entry| {
+    let tail = read(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
         let entered = !matches!(entry.content, Content::Members { .. });
         if entered && entry.index <= bases.index(entry.shard) {
             return Ok(());

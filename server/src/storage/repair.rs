@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 
 use replication::checkpoint::catalogue::file_name as file_name_of;
 use replication::ids::ShardId;
+use replication::log::Tail;
 use replication::log::limits::{BLOCK_BYTES, WRITE_BUFFER_BYTES};
 use replication::log::segment::{SegmentHeader, file_name};
-use replication::log::{LogIdentity, Tail};
 use replication::version::Versions;
 
 use super::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
@@ -27,6 +27,7 @@ use super::newest::Newest;
 use super::recovery::check_what_is_there;
 use super::replay::Bases;
 use super::segments::{core_directories, create_first_segment, lacks_logs};
+use crate::config::encryption::Encryption;
 use crate::limits::SEGMENT_BYTES_LEAST;
 use crate::runtime::disk::{DataLock, FileReader, SegmentFile, list_segments, remove_file};
 use crate::runtime::newest::NewestFiles;
@@ -72,9 +73,14 @@ impl From<StartError> for RepairError {
 }
 
 /// The server must be stopped: the directory is locked meanwhile.
-pub fn repair(directory: &Path, accepts_loss: bool) -> Result<Repaired, RepairError> {
+pub fn repair(
+    directory: &Path,
+    encryption: &Encryption,
+    accepts_loss: bool,
+) -> Result<Repaired, RepairError> {
     let lock = DataLock::acquire(directory).map_err(StartError::from)?;
-    let identity = Identity::load(directory).map_err(StartError::from)?;
+    let mut identity = Identity::load(directory).map_err(StartError::from)?;
+    identity.keyring = super::keys::unlock(directory, encryption).map_err(StartError::from)?;
     let cores = core_directories(directory)?;
     let short = find_short(&cores)?;
     let done = short.iter().try_for_each(|file| file.resize(file.whole_bytes));
@@ -143,8 +149,7 @@ impl Damaged<'_> {
             }
             if lacks_logs(directory, cores)? {
                 // A start wants one.
-                let log = LogIdentity { cluster: identity.cluster, node: identity.node, core: 0 };
-                create_first_segment(directory, log, SEGMENT_BYTES_LEAST)?;
+                create_first_segment(directory, identity.log(0), SEGMENT_BYTES_LEAST)?;
             }
             if !costs.is_empty() || !unneeded.is_empty() {
                 let forgotten = NewestFiles::forget(directory);

@@ -51,6 +51,9 @@ struct Options {
     /// Nodes of a cluster keep little for others, and make checkpoints often.
     #[arg(long)]
     forgetful: bool,
+    /// Files are encrypted; the seed decides if left out.
+    #[arg(long)]
+    encrypts: bool,
     #[arg(long, default_value_t = 6)]
     clients: usize,
     #[arg(long, default_value_t = 400)]
@@ -122,6 +125,7 @@ fn main() -> Result<ExitCode> {
                     caches: seed % 11 > 2,
                     rights: seed % 13 < 4,
                     archives: seed % 17 < 5,
+                    encrypts: options.encrypts || seed % 19 < 9,
                     tallies: Plan::tallies_of(seed),
                     ends: Plan::ends_of(seed),
                     proves: Plan::proves_of(seed),
@@ -152,6 +156,7 @@ fn main() -> Result<ExitCode> {
                     buggify,
                     caches: seed % 11 > 2,
                     streams,
+                    encrypts: options.encrypts || seed % 19 < 9,
                 }
             },
             sim::world::run,
@@ -206,10 +211,11 @@ where
         let seed = first.wrapping_add(seeds);
         let plan = plan_of(seed);
         let command = format!(
-            "--seed {seed} --clients {} --operations {} {}",
+            "--seed {seed} --clients {} --operations {} {}{}",
             options.clients,
             options.operations,
-            flags(&plan)
+            flags(&plan),
+            if options.encrypts { " --encrypts" } else { "" }
         );
         let report = move |violation: &str| {
             println!("{}", cluster_sim::history::last_lines());

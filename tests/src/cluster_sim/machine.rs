@@ -159,6 +159,9 @@ impl Machine {
         if plan.archives {
             config.archive = super::archives::settings(plan.seed);
         }
+        if plan.encrypts && !(plan.seed ^ number as u64).is_multiple_of(4) {
+            crate::sim::encryption::configure(&mut config, plan.seed ^ (number as u64) << 32);
+        }
         if plan.caches {
             crate::sim::cache::configure(&mut config, plan.seed);
         }

@@ -37,6 +37,8 @@ pub struct Plan {
     pub rights: bool,
     /// The nodes archive, and every cut is restored.
     pub archives: bool,
+    /// Three nodes in four encrypt their files, each with keys of its own.
+    pub encrypts: bool,
     /// Clients count in the newer types, unless older programs take part.
     pub tallies: bool,
     /// Clients say now and then that they ask no more, and wait for their answers.

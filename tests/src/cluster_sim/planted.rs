@@ -92,6 +92,7 @@ pub fn plan(seed: u64) -> Plan {
         caches: false,
         rights: false,
         archives: false,
+        encrypts: false,
         tallies: false,
         ends: false,
         transactions_percent: 0,

@@ -20,7 +20,7 @@ fn full_plan(seed: u64) -> Plan {
     let (ending_keys, tells) = (Plan::ending_keys_of(seed), Plan::tells_of(seed));
     let ends = Plan::ends_of(seed);
     let plan = Plan { kinds, waits, ending_keys, tells, transactions_percent, ends, ..plan(seed) };
-    let tallies = Plan::tallies_of(seed);
+    let (tallies, plan) = (Plan::tallies_of(seed), Plan { encrypts: seed % 2 == 1, ..plan });
     let (proves, named) = (Plan::proves_of(seed), Plan::named_of(seed));
     Plan { election_timeout_ms, retimed, buggify, upgrades, proves, named, tallies, ..plan }
 }

@@ -9,6 +9,7 @@
 pub mod acl;
 pub mod aof;
 pub mod archive;
+pub mod encryption;
 pub mod rdb;
 pub mod recovery;
 pub mod resp;
@@ -32,6 +33,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "acl", case: acl::case },
     Fuzzer { name: "aof", case: aof::case },
     Fuzzer { name: "archive", case: archive::case },
+    Fuzzer { name: "encryption", case: encryption::case },
     Fuzzer { name: "resp", case: resp::case },
     Fuzzer { name: "recovery", case: recovery::case },
     Fuzzer { name: "script", case: script::source_case },

@@ -16,3 +16,13 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     }
     Ok(())
 }
+
+/// The files below a folder that have this text.
+pub fn holders_of(folder: &Path, text: &str) -> Result<Vec<std::path::PathBuf>> {
+    let found =
+        std::process::Command::new("grep").args(["-rlaF", "--", text]).arg(folder).output()?;
+    if !matches!(found.status.code(), Some(0 | 1)) {
+        return Err(std::io::Error::other(String::from_utf8_lossy(&found.stderr)));
+    }
+    Ok(String::from_utf8_lossy(&found.stdout).lines().map(Into::into).collect())
+}

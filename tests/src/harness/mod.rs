@@ -4,7 +4,7 @@
 //! - [`cluster`]: several of them; [`network`]: each in a network of its own, cut and slowed down.
 //! - [`ports`]: those that servers are told. [`volume`]: file systems to be filled up.
 //! - [`cases`]: what many tests do with them. [`archive`]: directories of earlier programs.
-//! - [`certificates`]: a CA for tests of TLS.
+//! - [`certificates`]: a CA for tests of TLS. [`site`]: a folder for directories and archives.
 
 pub mod archive;
 pub mod cases;
@@ -16,6 +16,7 @@ pub mod metrics;
 pub mod network;
 pub mod ports;
 pub mod server;
+pub mod site;
 pub mod volume;
 
 pub use client::{Client, Value};

@@ -93,6 +93,8 @@ pub enum UnderWay {
 #[derive(Default)]
 pub struct Disk {
     pub available: Available,
+    /// Under which its logs were encrypted.
+    pub labels: std::collections::HashSet<replication::cipher::Label>,
     /// By core.
     logs: Vec<Segments>,
     under_way: BTreeMap<(u16, u64), UnderWay>,
@@ -219,6 +221,7 @@ impl Disk {
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => UnderWay::Archive(step),
             StorageOperation::Rehearse(_) => unreachable!("no workload rehearses"),
+            StorageOperation::Keys(_) => unreachable!("keys rotate without a command"),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),
             StorageOperation::PrepareGrowth(order) => UnderWay::PrepareGrowth(order),
         };

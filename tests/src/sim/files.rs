@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use engine::rng::Rng;
-use replication::checkpoint::file::{PAGE_BYTES, STAMP_AT};
+use replication::checkpoint::file::PAGE_BYTES;
 use replication::checkpoint::{CheckpointSource, FileOperation};
 use server::storage::checkpoints::CheckpointDirectory;
-use server::storage::orders::Piece;
+use server::storage::orders::{Piece, PieceOrder};
 
 /// Bytes of a piece: some blocks, so that even small files go in several.
 pub const PIECE_BYTES: usize = 8192;
@@ -132,13 +132,9 @@ impl Files {
     }
 
     /// Some bytes of a checkpoint's file.
-    pub fn piece(&self, name: &str, offset: u64) -> Result<Piece, String> {
-        let bytes = &self.there.get(name).ok_or("no such file")?.bytes;
-        let rest = bytes.get(offset as usize..).ok_or("past the end")?;
-        let stamp = bytes.get(STAMP_AT as usize..).and_then(|rest| rest.first_chunk());
-        let stamp = u64::from_le_bytes(*stamp.ok_or("past the end")?);
-        let piece = rest[..rest.len().min(PIECE_BYTES)].to_vec();
-        Ok(Piece { size: bytes.len() as u64, stamp, bytes: piece })
+    pub fn piece(&self, order: &PieceOrder) -> Result<Piece, String> {
+        let bytes = &self.there.get(&order.name).ok_or("no such file")?.bytes;
+        order.read(Reading(bytes), PIECE_BYTES).map_err(|error| error.to_string())
     }
 
     /// The bytes of a file that is there.
@@ -157,7 +153,7 @@ impl Files {
 }
 
 /// A file as it is read.
-pub struct Reading(Vec<u8>);
+pub struct Reading<B = Vec<u8>>(pub B);
 
 impl CheckpointDirectory for Files {
     type Source = Reading;
@@ -167,14 +163,14 @@ impl CheckpointDirectory for Files {
     }
 }
 
-impl CheckpointSource for Reading {
+impl<B: AsRef<[u8]>> CheckpointSource for Reading<B> {
     fn size_bytes(&mut self) -> Result<u64, String> {
-        Ok(self.0.len() as u64)
+        Ok(self.0.as_ref().len() as u64)
     }
 
     fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
         let start = offset as usize;
-        let bytes = self.0.get(start..start + into.len()).ok_or("past the end")?;
+        let bytes = self.0.as_ref().get(start..start + into.len()).ok_or("past the end")?;
         into.copy_from_slice(bytes);
         Ok(())
     }

@@ -18,6 +18,7 @@ pub mod cache;
 pub mod checker;
 pub mod client;
 pub mod disk;
+pub mod encryption;
 pub mod files;
 pub mod hosts;
 pub mod node;

@@ -38,6 +38,7 @@ use server::storage::recovery::{Recovered, check_released};
 use server::storage::replay::{Bases, EntryStream, apply_in_order, place};
 
 use super::disk::{Available, Disk, LogSource, Reach, UnderWay};
+use super::encryption::Keys;
 use super::hosts::Hosts;
 
 pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 };
@@ -176,6 +177,7 @@ pub struct NoStart {
 
 pub struct Node {
     seats: Vec<Seat>,
+    keys: Option<Keys>,
     pub disk: Disk,
     /// Messages that each core is told to wait for each other because its ring is full.
     pub mesh_waiting: u32,
@@ -227,9 +229,9 @@ impl Node {
         has_peers: bool,
     ) -> Result<Node, Box<NoStart>> {
         match Node::recover(config, &mut disk, rng, world) {
-            Ok(seats) => {
+            Ok((seats, keys)) => {
                 let (mesh_waiting, wall_ahead_ms, hosts) = (0, 0, Hosts::default());
-                Ok(Node { seats, disk, mesh_waiting, wall_ahead_ms, hosts, has_peers })
+                Ok(Node { seats, keys, disk, mesh_waiting, wall_ahead_ms, hosts, has_peers })
             }
             Err(message) => Err(Box::new(NoStart { disk, message })),
         }
@@ -240,19 +242,22 @@ impl Node {
         disk: &mut Disk,
         rng: &mut Rng,
         (clock, known): (TurnClock, Known),
-    ) -> Result<Vec<Seat>, String> {
+    ) -> Result<(Vec<Seat>, Option<Keys>), String> {
         let hasher = Hasher64::new(std::array::from_fn(|_| rng.next_u64()));
         let recovered = recover_disk(config, disk, hasher)?;
-        let identity = log_identity(&identity_of(config), 0);
+        let (identity, seed, mut config) =
+            (identity_of(config).log(0), rng.next_u64(), config.clone());
+        let keys = Keys::begin(&config, identity, seed);
+        keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
         let host = || -> Box<dyn Host> {
             let (clock, known) = (clock.clone(), known.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
             Box::new(Still { clock, known, available, reach })
         };
-        let starts = deal_out(config, recovered, Some(identity), rng.next_u64(), host);
+        let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let seat =
             |core| Seat { core, mesh: VecDeque::new(), waiting: VecDeque::new(), stopped: false };
-        Ok(starts.into_iter().map(|start| seat(Core::new(start))).collect())
+        Ok((starts.into_iter().map(|start| seat(Core::new(start))).collect(), keys))
     }
 
     /// A core's logic, to look at.
@@ -344,7 +349,12 @@ impl Node {
                 self.seats[usize::from(to)].mesh.push_back((core, message));
                 Some(Effect::Mesh(to))
             }
-            Output::Log(operation) => Some(Effect::Disk(self.disk.start(core, operation))),
+            Output::Log(operation) => {
+                self.keys
+                    .iter_mut()
+                    .for_each(|it| it.watch(core, &operation, &mut self.disk.labels));
+                Some(Effect::Disk(self.disk.start(core, operation)))
+            }
             // Its clients are never silent for so long.
             Output::Keepalive { .. } => None,
             // Nobody connects to a node before it has welcomed them.
@@ -360,13 +370,15 @@ impl Node {
 
 /// Whose disk a node of this configuration has.
 pub fn identity_of(config: &Config) -> Identity {
-    let shards = config.shards.unwrap_or(config.cores);
+    let (shards, keyring) =
+        (config.shards.unwrap_or(config.cores), config.encryption.keyring.clone());
     match &config.cluster {
         None => {
             let LogIdentity { cluster, node, .. } = IDENTITY;
-            Identity { cluster, node, shards, ..Identity::default() }
+            Identity { cluster, node, shards, keyring, ..Identity::default() }
         }
         Some(Cluster { id, node, nodes, founders, founded, epoch, lost, grown, .. }) => Identity {
+            keyring,
             grown: *grown,
             cluster: *id,
             node: node.0,
@@ -381,10 +393,6 @@ pub fn identity_of(config: &Config) -> Identity {
     }
 }
 
-fn log_identity(identity: &Identity, core: u16) -> LogIdentity {
-    LogIdentity { cluster: identity.cluster, node: identity.node, core }
-}
-
 /// What a start finds on the disk, which is cleaned up by it as the server's directory is.
 pub fn recover_disk(
     config: &Config,
@@ -395,7 +403,7 @@ pub fn recover_disk(
     let (shards, files, bases) = load_checkpoints(config, &identity, disk, hasher)?;
     let (mut logs, mut tails) = (Vec::new(), Vec::<Tail>::new());
     for core in 0..disk.log_count() {
-        let (entries, tail) = read_log(disk, log_identity(&identity, core), false)?;
+        let (entries, tail) = read_log(disk, &identity, core, false)?;
         for number in &tail.leftovers {
             disk.log(core).remove(number);
         }
@@ -415,14 +423,20 @@ pub fn recover_disk(
 }
 
 /// `live`: it is being written.
-fn read_log(disk: &mut Disk, identity: LogIdentity, live: bool) -> Result<(Entries, Tail), String> {
+fn read_log(
+    disk: &mut Disk,
+    identity: &Identity,
+    core: u16,
+    live: bool,
+) -> Result<(Entries, Tail), String> {
     let mut entries = Vec::new();
     let read = if live { read_chain } else { recover };
-    let tail = read(&mut LogSource(disk.log(identity.core)), identity, &mut |entry| {
-        entries.push(place(entry, <[u8]>::to_vec));
-        Ok(())
-    });
-    let tail = tail.map_err(|error| format!("log of core {}: {error}", identity.core))?;
+    let tail =
+        read(&mut LogSource(disk.log(core)), identity.log(core), &identity.keyring, &mut |entry| {
+            entries.push(place(entry, <[u8]>::to_vec));
+            Ok(())
+        });
+    let tail = tail.map_err(|error| format!("log of core {core}: {error}"))?;
     Ok((Entries(entries.into_iter().peekable()), tail))
 }
 
@@ -455,7 +469,7 @@ fn rebuild(disk: &mut Disk, order: &RebuildOrder) -> Result<Rebuilt, String> {
     let loaded = load_checkpoint(order, &disk.files, &names).map_err(|error| error.to_string())?;
     let mut logs = Vec::new();
     for core in 0..disk.log_count() {
-        logs.push(read_log(disk, log_identity(&order.identity, core), true)?.0);
+        logs.push(read_log(disk, &order.identity, core, true)?.0);
     }
     let rebuilt = apply_logs(order, loaded, &mut logs).map_err(|error| error.to_string())?;
     Ok(rebuilt.0)
@@ -485,7 +499,7 @@ fn log_done(
         UnderWay::Checkpoint(_) => LogDone::Checkpoint { result },
         UnderWay::ReadPiece(order) => {
             let piece = result.map_err(|error| format!("{error:?}"));
-            let piece = piece.and_then(|()| disk.files.piece(&order.name, order.offset));
+            let piece = piece.and_then(|()| disk.files.piece(&order));
             LogDone::Piece { order, piece }
         }
         UnderWay::Verify(order) => {

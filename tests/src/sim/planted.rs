@@ -36,6 +36,7 @@ planted! {
     drops_at_end DropsAtEnd 5
     segments_unmissed SegmentsUnmissed 1
     last_id_unresolved LastIdUnresolved 0
+    salts_repeated SaltsRepeated 1
     script_half_seen ScriptHalfSeen 1
     script_half_logged ScriptHalfLogged 17
     script_waits_holding ScriptWaitsHolding 209
@@ -54,5 +55,6 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let caches = Fault::OF_CACHES.contains(&fault);
     // Only a short slice makes a long job.
     let buggify = fault == Fault::ScriptWaitsHolding;
-    try_plan(fault, seed, Plan { buggify, caches, streams, ..plan_to_find(seed) }, run)
+    let encrypts = fault == Fault::SaltsRepeated;
+    try_plan(fault, seed, Plan { buggify, caches, streams, encrypts, ..plan_to_find(seed) }, run)
 }

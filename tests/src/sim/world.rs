@@ -36,6 +36,7 @@ pub struct Plan {
     pub streams: bool,
     /// Further clients cache values and subscribe to notifications.
     pub caches: bool,
+    pub encrypts: bool,
 }
 
 /// Virtual time without an answer after which the node counts as stuck.
@@ -161,6 +162,9 @@ impl World {
         }
         if plan.caches {
             super::cache::configure(&mut config, plan.seed);
+        }
+        if plan.encrypts {
+            super::encryption::configure(&mut config, plan.seed);
         }
         let trouble = Trouble::random(&mut rng);
         let node = Node::start(&config, Disk::default(), &mut rng).map_err(|no| no.message)?;

@@ -4,6 +4,7 @@
 mod catchup;
 mod copies;
 mod discovery;
+mod encryption;
 mod exports;
 mod failover;
 mod growth;

@@ -10,6 +10,7 @@ mod conformance;
 mod crash;
 mod crowds;
 mod descriptors;
+mod encryption;
 mod faults;
 mod functions;
 mod limits;

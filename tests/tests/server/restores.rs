@@ -1,9 +1,6 @@
 //! The archive of a lone server in a directory, and `quoring-ctl restore`.
 
-use std::ffi::OsStr;
-
-use tempfile::TempDir;
-use tests::harness::server::ctl;
+use tests::harness::site::Site;
 use tests::harness::{Client, Server, Value};
 
 const FILL: &[&str] = &[
@@ -17,44 +14,17 @@ const FILL: &[&str] = &[
     "FUNCTION LOAD #!lua\tname=a\nredis.register_function('seven',function()return(7)end)",
 ];
 
-/// A folder whose names stand as `@name` in flags.
-struct Site(TempDir);
-
-impl Site {
-    fn filled() -> (Site, Server, Client) {
-        let site = Site(tempfile::tempdir().unwrap());
-        let server = site.start("data", "--archive @archive");
-        let mut client = server.client().unwrap();
-        client.await_reply("INFO archive", "archive_status:ok").unwrap();
-        for command in FILL {
-            client.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
-            assert!(!matches!(client.read().unwrap(), Value::Error(_)), "{command}");
-        }
-        site.run(&server, "archive mark @archive full", true);
-        (site, server, client)
+fn filled() -> (Site, Server, Client) {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--archive @archive").unwrap();
+    let mut client = server.client().unwrap();
+    client.await_reply("INFO archive", "archive_status:ok").unwrap();
+    for command in FILL {
+        client.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
+        assert!(!matches!(client.read().unwrap(), Value::Error(_)), "{command}");
     }
-
-    fn expand(&self, flags: &str) -> String {
-        flags.replace('@', &format!("{}/", self.0.path().display()))
-    }
-
-    fn start(&self, name: &str, flags: &str) -> Server {
-        let usual = "--cores 2 --enable-debug-command yes --archive-every 200ms";
-        let flags = self.expand(&format!("{usual} {flags}"));
-        Server::start(&self.0.path().join(name), &flags.split_whitespace().collect::<Vec<_>>())
-            .unwrap()
-    }
-
-    fn ctl(&self, words: &str, succeeds: bool) -> String {
-        let (is_done, said) =
-            ctl(&self.expand(words).split(' ').map(OsStr::new).collect::<Vec<_>>()).unwrap();
-        assert_eq!(is_done, succeeds, "{words}: {said}");
-        said
-    }
-
-    fn run(&self, server: &Server, words: &str, succeeds: bool) -> String {
-        self.ctl(&format!("{words} --at {}", server.address()), succeeds)
-    }
+    site.run(&server, "archive mark @archive full", true);
+    (site, server, client)
 }
 
 fn ask(server: &Server, command: &str) -> String {
@@ -63,7 +33,7 @@ fn ask(server: &Server, command: &str) -> String {
 
 #[test]
 fn every_way_back_gives_the_same_data() {
-    let (site, server, mut client) = Site::filled();
+    let (site, server, mut client) = filled();
     let digest = ask(&server, "DEBUG DIGEST");
     site.run(&server, "export @all.rdb --format redis-8.8", true);
     client.run("FLUSHALL").unwrap();
@@ -71,11 +41,11 @@ fn every_way_back_gives_the_same_data() {
     site.ctl("restore @archive --to-mark full --dir @more --shards 5", true);
     site.ctl("import @all.rdb --dir @imported --shards 3", true);
     for name in ["same", "more", "imported"] {
-        assert_eq!(ask(&site.start(name, ""), "DEBUG DIGEST"), digest, "{name}");
-        assert_eq!(ask(&site.start(name, ""), "FCALL seven 0"), "7");
+        assert_eq!(ask(&site.start(name, "").unwrap(), "DEBUG DIGEST"), digest, "{name}");
+        assert_eq!(ask(&site.start(name, "").unwrap(), "FCALL seven 0"), "7");
         site.ctl(&format!("restore @archive --latest --dir @{name}"), false);
     }
-    assert_eq!(ask(&site.start("more", ""), "AUTH reader secret"), "OK");
+    assert_eq!(ask(&site.start("more", "").unwrap(), "AUTH reader secret"), "OK");
     site.run(&server, "restore @archive --to-mark full --all", true);
     assert_eq!(ask(&server, "DEBUG DIGEST"), digest);
     client.run("MSET k 8 x 9").unwrap();
@@ -86,14 +56,14 @@ fn every_way_back_gives_the_same_data() {
 
 #[test]
 fn expiry_times_are_shifted_or_dropped() {
-    let (site, server, _) = Site::filled();
+    let (site, server, _) = filled();
     let times = |server: &Server| {
         ["PEXPIRETIME brief", "HPEXPIRETIME hash FIELDS 1 f"]
             .map(|command| ask(server, command).trim_matches(['[', ']']).parse::<i64>().unwrap())
     };
     let [shifted, dropped] = ["shift", "drop"].map(|ttl| {
         site.ctl(&format!("restore @archive --latest --ttl {ttl} --dir @{ttl}"), true);
-        times(&site.start(ttl, ""))
+        times(&site.start(ttl, "").unwrap())
     });
     let [key, field] = times(&server);
     assert!(shifted[0] > key && shifted[0] - key == shifted[1] - field);
@@ -102,15 +72,15 @@ fn expiry_times_are_shifted_or_dropped() {
 
 #[test]
 fn kill_and_outage_leave_no_gap_and_damage_is_found() {
-    let (site, server, mut client) = Site::filled();
-    let [archive, away] = ["archive", "away"].map(|name| site.0.path().join(name));
+    let (site, server, mut client) = filled();
+    let [archive, away] = ["archive", "away"].map(|name| site.path(name));
     std::fs::rename(&archive, &away).unwrap();
     client.run("MSET k 3 x 4").unwrap();
     client.await_reply("INFO archive", "archive_status:failing").unwrap();
     site.run(&server, "status", false);
     server.kill().unwrap();
     std::fs::rename(&away, &archive).unwrap();
-    let server = site.start("data", "--archive @archive");
+    let server = site.start("data", "--archive @archive").unwrap();
     site.run(&server, "archive rehearse", true);
     assert!(!site.ctl("archive verify @archive", true).contains("gap"));
 
@@ -123,37 +93,41 @@ fn kill_and_outage_leave_no_gap_and_damage_is_found() {
         assert!(site.run(&server, words, false).contains("damaged at offset"));
     }
     site.ctl("archive verify @archive", false);
-    assert!(Server::refuses(&site.0.path().join("new"), &[]).unwrap().contains("interrupted"));
+    assert!(Server::refuses(&site.path("new"), &[]).unwrap().contains("interrupted"));
     ask(&server, "ARCHIVE BASE");
     server.client().unwrap().await_reply("INFO archive", "archive_bases:2").unwrap();
     site.ctl("restore @archive --latest --dir @new", true);
-    assert_eq!(ask(&site.start("new", ""), "GET x"), "4");
+    assert_eq!(ask(&site.start("new", "").unwrap(), "GET x"), "4");
 }
 
 #[test]
 fn other_data_and_an_older_copy_are_refused() {
-    let (site, server, _) = Site::filled();
+    let (site, server, _) = filled();
     server.stop().unwrap();
     let copied = std::process::Command::new("cp")
         .args(["-a", "data", "copy"])
-        .current_dir(site.0.path())
+        .current_dir(site.path(""))
         .status();
     assert!(copied.unwrap().success());
-    site.run(&site.start("data", "--archive @archive"), "archive mark @archive later", true);
+    site.run(
+        &site.start("data", "--archive @archive").unwrap(),
+        "archive mark @archive later",
+        true,
+    );
     // The copy comes to higher indexes than the archive has.
-    let copy = site.start("copy", "");
+    let copy = site.start("copy", "").unwrap();
     (0..50).for_each(|_| drop(ask(&copy, "MSET k 5 x 6")));
     copy.stop().unwrap();
     for (name, error) in [("other", "other data"), ("copy", "this server lacks")] {
-        let server = site.start(name, "--archive @archive");
+        let server = site.start(name, "--archive @archive").unwrap();
         server.client().unwrap().await_reply("INFO archive", error).unwrap();
     }
 }
 
 #[test]
 fn expiry_spares_the_window_and_a_running_restore() {
-    let (site, server, mut client) = Site::filled();
-    let hold = site.0.path().join(format!("archive/holds/{}-0-0", i64::MAX));
+    let (site, server, mut client) = filled();
+    let hold = site.path(&format!("archive/holds/{}-0-0", i64::MAX));
     std::fs::create_dir_all(hold.parent().unwrap())
         .and_then(|()| std::fs::write(&hold, ""))
         .unwrap();
@@ -163,7 +137,7 @@ fn expiry_spares_the_window_and_a_running_restore() {
     }
     site.ctl("archive expire @archive --window 100ms", false);
     assert!(site.ctl("archive expire @archive --window 100ms --force", true).contains("stay"));
-    let bases = || std::fs::read_dir(site.0.path().join("archive/base")).unwrap().count();
+    let bases = || std::fs::read_dir(site.path("archive/base")).unwrap().count();
     assert_eq!(bases(), 3);
     std::fs::remove_file(hold).unwrap();
     site.ctl("archive expire @archive", true);
@@ -175,7 +149,7 @@ fn expiry_spares_the_window_and_a_running_restore() {
 
 #[test]
 fn an_archive_that_comes_back_keeps_its_past() {
-    let (site, server, mut client) = Site::filled();
+    let (site, server, mut client) = filled();
     let rename = |from, to| std::fs::rename(site.expand(from), site.expand(to)).unwrap();
     // As a volume that goes, leaves an empty mount point, and is mounted again.
     rename("@archive", "@volume");

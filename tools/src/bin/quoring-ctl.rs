@@ -9,8 +9,10 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 use server::config::archive::parse_duration;
 use tools::ctl::archive::location::Location;
+use tools::ctl::encryption::KeyFlags;
 use tools::ctl::{
-    archive, export, grow, import, log, migrate, nodes, rescue, restore, status, tls, token, verify,
+    archive, encryption, export, grow, import, log, migrate, nodes, rescue, restore, status, tls,
+    token, verify,
 };
 
 #[global_allocator]
@@ -34,6 +36,8 @@ enum Action {
         /// Show keys and values whole
         #[arg(long)]
         full: bool,
+        #[command(flatten)]
+        key: KeyFlags,
     },
     /// Load RDB files or an AOF into a running server, or an RDB file into a new directory
     Import {
@@ -66,6 +70,9 @@ enum Action {
     /// Look after an archive
     #[command(subcommand)]
     Archive(ArchiveAction),
+    /// Change the keys of a running node's encryption at rest
+    #[command(subcommand)]
+    Encryption(EncryptionAction),
     /// Say how a running server is
     Status {
         #[command(flatten)]
@@ -151,6 +158,8 @@ enum Action {
         directory: PathBuf,
         #[arg(long)]
         yes_i_accept_losing_acknowledged_writes: bool,
+        #[command(flatten)]
+        key: KeyFlags,
     },
     /// Make a login that may do everything during a node's next start
     Rescue {
@@ -161,7 +170,17 @@ enum Action {
     Verify {
         /// The server's --dir
         directory: PathBuf,
+        #[command(flatten)]
+        key: KeyFlags,
     },
+}
+
+#[derive(Subcommand)]
+enum EncryptionAction {
+    /// Make a new data key for what the node writes from now on
+    Rotate(At),
+    /// Wrap the data keys of the node and its archive by the present --encryption-key
+    Rewrap(At),
 }
 
 #[derive(Subcommand)]
@@ -178,7 +197,7 @@ enum ArchiveAction {
         location: Location,
         name: String,
         #[command(flatten)]
-        at: At,
+        at: Box<At>,
     },
     /// Have a node restore the archive and compare it with its own data
     Rehearse(At),
@@ -272,8 +291,14 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
     match action {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
         Action::Archive(action) => action.run(out),
-        Action::Log { paths, full } => {
-            log::print(&paths, if full { usize::MAX } else { SHOWN_BYTES_MAX }, out)
+        Action::Encryption(EncryptionAction::Rotate(at)) => {
+            encryption::order(&at.server()?, "ROTATE", out)
+        }
+        Action::Encryption(EncryptionAction::Rewrap(at)) => {
+            encryption::order(&at.server()?, "REWRAP", out)
+        }
+        Action::Log { paths, full, key } => {
+            log::print(&paths, &key, if full { usize::MAX } else { SHOWN_BYTES_MAX }, out)
         }
         Action::Status { at, host, port } => at.server().and_then(|mut server| {
             server.host = host.unwrap_or(server.host);
@@ -310,11 +335,11 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Token { directory, file, yes_all_nodes_run_this_program } => {
             token::replace(&directory, file.as_deref(), yes_all_nodes_run_this_program, out)
         }
-        Action::Repair { directory, yes_i_accept_losing_acknowledged_writes } => {
-            verify::repair(&directory, yes_i_accept_losing_acknowledged_writes, out)
+        Action::Repair { directory, yes_i_accept_losing_acknowledged_writes, key } => {
+            verify::repair(&directory, &key, yes_i_accept_losing_acknowledged_writes, out)
         }
         Action::Rescue { directory } => rescue::rescue(&directory, out),
-        Action::Verify { directory } => verify::verify(&directory, out),
+        Action::Verify { directory, key } => verify::verify(&directory, &key, out),
     }
 }
 

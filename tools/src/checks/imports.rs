@@ -44,7 +44,7 @@ const ARROWS: &[(&str, &str)] = &[
     (
         "admin",
         "checkpoint clients config connection context crossing mesh metrics process pubsub \
-         replica script store",
+         replica script storage::orders store",
     ),
     (
         "core",

@@ -8,6 +8,7 @@ use engine::checkpoint::packer::Packer;
 use server::limits::SHARDS_MAX;
 use server::storage::new_directory::NewDirectory;
 
+use super::encryption::KeyFlags;
 use super::{owner, parallel};
 
 #[derive(clap::Args, Default)]
@@ -20,9 +21,9 @@ pub struct Destination {
     pub shards: Option<u16>,
 }
 
-pub fn begin(path: &Path) -> Result<NewDirectory> {
+pub fn begin(path: &Path, key: &KeyFlags) -> Result<NewDirectory> {
     owner::write_as_owner_of(path)?;
-    NewDirectory::begin(path).map_err(|error| anyhow!("{error}"))
+    NewDirectory::begin(path, &key.settings()?).map_err(|error| anyhow!("{error}"))
 }
 
 /// All packers have the same number of shards.

@@ -72,6 +72,8 @@ pub struct Options {
     progress_file: Option<PathBuf>,
     #[command(flatten)]
     stores: stores::Stores,
+    #[command(flatten)]
+    key: super::encryption::KeyFlags,
 }
 
 /// The findings of the first pass.

@@ -4,11 +4,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use replication::cipher::{CipherError, Keyring};
 use replication::ids::{Incarnation, Lsn};
 use replication::log::SegmentSource;
 use replication::log::assembler::Assembler;
+use replication::log::envelope::Decryptor;
 use replication::log::limits::BLOCK_BYTES;
-use replication::log::record::{HEADER_BYTES, RecordKind};
+use replication::log::record::{HEADER_BYTES, RecordHeader, RecordKind};
 use replication::log::recovery::{Beyond, Verdict, decide};
 use replication::log::segment::{HeaderError, SegmentHeader, number_of};
 use replication::log::walk::{Stored, walk_segment};
@@ -16,21 +18,37 @@ use server::runtime::disk::{SegmentFile, list_segments};
 use server::storage::segments::SegmentFiles;
 
 use super::effects::describe_content;
+use super::encryption::KeyFlags;
 
 /// Where the first record of a segment stands.
 const FIRST_OFFSET: u64 = BLOCK_BYTES as u64;
 
 /// Prints these segments, and those of directories among the paths. Returns whether the records
 /// form a chain as far as they go.
-pub fn print(paths: &[PathBuf], shown_bytes_max: usize, out: &mut dyn Write) -> Result<bool> {
+pub fn print(
+    paths: &[PathBuf],
+    key: &KeyFlags,
+    shown_bytes_max: usize,
+    out: &mut dyn Write,
+) -> Result<bool> {
     let mut printer = Printer { out, shown_bytes_max, chain: None, sound: true };
     for path in paths {
+        let keyring = keys_of(path, key)?;
         for file in segments_at(path)? {
-            printer.segment(file)?;
+            printer.segment(file, &keyring)?;
         }
     }
     printer.finish_chain()?;
     Ok(printer.sound)
+}
+
+/// Those of the directory above. Without a key, encrypted records show their headers alone.
+fn keys_of(path: &Path, key: &KeyFlags) -> Result<Keyring> {
+    let whole = path.canonicalize().unwrap_or_default();
+    match whole.ancestors().nth(if path.is_dir() { 1 } else { 2 }) {
+        Some(directory) if key.settings()?.key.is_some() => key.unlock(directory),
+        _ => Ok(Keyring::default()),
+    }
 }
 
 fn segments_at(path: &Path) -> Result<Vec<SegmentFile>> {
@@ -143,7 +161,7 @@ struct Printer<'o> {
 }
 
 impl Printer<'_> {
-    fn segment(&mut self, file: SegmentFile) -> Result<()> {
+    fn segment(&mut self, file: SegmentFile, keyring: &Keyring) -> Result<()> {
         let shown = file.path.display().to_string();
         let (number, size) = (file.number, file.size_bytes);
         let mut source = SegmentFiles::of(vec![file]);
@@ -181,11 +199,12 @@ impl Printer<'_> {
         let chain = self.chain.take();
         let mut chain = chain.unwrap_or_else(|| Chain::new(core, header.number, &shown));
         chain.segment = header.number;
-        let mut written = Ok(());
+        let (mut written, mut decryptor) = (Ok(()), Decryptor::new(identity, keyring));
         let walked =
             walk_segment(&mut source, &identity, (number, size), FIRST_OFFSET, &mut |stored| {
                 if written.is_ok() {
-                    written = self.record(&mut chain, &stored, &shown);
+                    let payload = decryptor.payload(&stored.header, stored.payload);
+                    written = self.record(&mut chain, &stored, payload, &shown);
                 }
             });
         self.chain = Some(chain);
@@ -193,7 +212,13 @@ impl Printer<'_> {
         walked.with_context(|| shown)
     }
 
-    fn record(&mut self, chain: &mut Chain, stored: &Stored<'_>, file: &str) -> Result<()> {
+    fn record(
+        &mut self,
+        chain: &mut Chain,
+        stored: &Stored<'_>,
+        payload: Result<&[u8], CipherError>,
+        file: &str,
+    ) -> Result<()> {
         let header = &stored.header;
         let part = match (header.fragment.first, header.fragment.last) {
             (true, true) => "",
@@ -239,8 +264,27 @@ impl Printer<'_> {
             return Ok(());
         }
         chain.file = file.to_owned();
+        self.content(chain, header, payload)
+    }
+
+    fn content(
+        &mut self,
+        chain: &mut Chain,
+        header: &RecordHeader,
+        payload: Result<&[u8], CipherError>,
+    ) -> Result<()> {
+        let payload = match payload {
+            Ok(payload) => payload,
+            Err(CipherError::NoKeys(_)) => {
+                return Ok(writeln!(self.out, "{:14}(encrypted: give --encryption-key)", "")?);
+            }
+            Err(error) => {
+                self.sound = false;
+                return Ok(writeln!(self.out, "{:14}CORRUPT: {error}", "")?);
+            }
+        };
         let mut lines = Vec::new();
-        let assembled = chain.assembler.take(header, stored.payload, &mut |entry| {
+        let assembled = chain.assembler.take(header, payload, &mut |entry| {
             lines = describe_content(&entry.content, self.shown_bytes_max);
             Ok(())
         });

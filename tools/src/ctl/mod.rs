@@ -15,6 +15,7 @@ pub mod archive;
 pub mod cluster;
 pub mod destination;
 pub mod effects;
+pub mod encryption;
 pub mod export;
 pub mod grow;
 pub mod import;

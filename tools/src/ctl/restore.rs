@@ -2,10 +2,12 @@
 
 use std::io::{BufWriter, Write};
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use anyhow::{Error, Result, anyhow};
 use archive::catalogue::Catalogue;
 use archive::plan::{Plan, Target};
+use archive::store::ObjectStore;
 use engine::checkpoint::Contents;
 use engine::checkpoint::packer::Packer;
 use engine::checkpoint::record::Head;
@@ -73,7 +75,7 @@ enum Ttl {
 
 /// Returns false if the moment is not restorable.
 pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let (store, catalogue) = options.location.open()?;
+    let (store, catalogue, keys) = options.location.open_with_keys()?;
     let mut fetcher = Fetcher { store, cache: None, megabytes_per_second: options.rate };
     let Some(plan) = announce(options, &fetcher, &catalogue, out)? else { return Ok(false) };
     let path = options.destination.dir.as_deref();
@@ -85,16 +87,17 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         anyhow::bail!("the server has keys. --keys '*' restores over them, without libraries");
     }
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
-    let directory = path.map(destination::begin).transpose()?;
+    let directory = path.map(|path| destination::begin(path, &options.location.key)).transpose()?;
     let is_slow = options.location.archive.contains("://") || options.rate.is_some();
     if let Some(directory) = directory.as_ref().filter(|_| is_slow) {
         let own = plan.base.name.replace(|sign: char| !sign.is_ascii_alphanumeric(), "-");
         let cache = Directory::open(&directory.scratch().join(own), true).map_err(Error::msg)?;
-        fetcher.cache = Some(std::sync::Arc::new(cache));
+        let cache: Arc<dyn ObjectStore> = Arc::new(cache);
+        fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
     let shards = retime(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
     let Some((directory, path)) = directory.zip(path) else {
-        return send(options, &shards, server, out);
+        return send(options, &shards, keys.is_some(), server, out);
     };
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let packers = parallel::map(shards.into_iter(), parallel::processors(), |mut shard| {
@@ -178,10 +181,11 @@ fn retime(
     Ok(shards.into_iter().map(|shard| shard.retime(count, cut_ms, shift_ms)).collect())
 }
 
-/// The keys go by way of an RDB file in the folder for temporary files.
+/// The keys go by way of a temporary RDB file. That of an encrypted archive stays in memory.
 fn send(
     options: &Options,
     shards: &[Box<Shard>],
+    is_secret: bool,
     server: &Server,
     out: &mut impl Write,
 ) -> Result<bool> {
@@ -202,7 +206,8 @@ fn send(
         })?;
         return Ok(true);
     }
-    let mut file = BufWriter::new(tempfile::NamedTempFile::new()?);
+    let folder = if is_secret { "/dev/shm".into() } else { std::env::temp_dir() };
+    let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(folder)?);
     let mut writer = FileWriter::new(Format::Redis88, time::now_ms(), Contents::default());
     if options.all {
         writer.add_libraries(shards[0].system.records());

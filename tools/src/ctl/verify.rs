@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow};
 use engine::effect::decode::Decoder;
 use replication::ids::ShardId;
 use replication::log::segment::file_name;
-use replication::log::{LogIdentity, Tail, recover};
+use replication::log::{Tail, recover};
 use replication::release::resolve::Content;
 use replication::version::Versions;
 use server::runtime::disk::is_copied;
@@ -22,17 +22,19 @@ use server::storage::repair::Repaired;
 use server::storage::replay::Bases;
 use server::storage::segments::{SegmentFiles, core_directories};
 
+use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;
 
 /// Checks the log of every core and that no entry of a shard is missing among them. Returns
 /// whether all is well; an error only where the directory is none of a server.
-pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<bool> {
+pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<bool> {
     anyhow::ensure!(
         !directory.is_file(),
         "{0} is no data directory; for an RDB file: quoring-ctl import --check {0}",
         directory.display()
     );
-    let identity = Identity::load(directory).map_err(|message| anyhow!(message))?;
+    let mut identity = Identity::load(directory).map_err(|message| anyhow!(message))?;
+    identity.keyring = key.unlock(directory)?;
     writeln!(
         out,
         "{}: node {} of cluster {:032x}, {} shards",
@@ -81,10 +83,15 @@ pub fn verify(directory: &Path, out: &mut dyn Write) -> Result<bool> {
 }
 
 /// Makes a directory start again whose logs lack their ends, and says what was done.
-pub fn repair(directory: &Path, accepts_loss: bool, out: &mut dyn Write) -> Result<bool> {
+pub fn repair(
+    directory: &Path,
+    key: &KeyFlags,
+    accepts_loss: bool,
+    out: &mut dyn Write,
+) -> Result<bool> {
     let shown = directory.display();
     write_as_owner_of(directory)?;
-    let repaired = server::storage::repair::repair(directory, accepts_loss)
+    let repaired = server::storage::repair::repair(directory, &key.settings()?, accepts_loss)
         .map_err(|error| anyhow!("{shown}: {error}"))?;
     for file in &repaired.lengthened {
         writeln!(out, "{} has its full length again", file.display())?;
@@ -150,9 +157,8 @@ fn verify_core(
 ) -> Result<Option<Tail>> {
     let mut source = SegmentFiles::list(path)?;
     let segments = source.files().len();
-    let log = LogIdentity { cluster: identity.cluster, node: identity.node, core };
     let (mut entries, mut payload_bytes) = (0u64, 0u64);
-    let found = recover(&mut source, log, &mut |entry| {
+    let found = recover(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
         entries += 1;
         if !matches!(entry.content, Content::Members { .. }) {
             shards.add(entry.shard.0, entry.index.0);

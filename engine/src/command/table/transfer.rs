@@ -2,7 +2,7 @@
 
 use super::row::commands;
 use crate::command::call::ServerCommand::Migrate;
-use crate::command::call::ServerCommand::{Archive, Help};
+use crate::command::call::ServerCommand::{Archive, Encryption, Help};
 use crate::command::export;
 
 commands! {
@@ -38,6 +38,34 @@ commands! {
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
                 run: Server(Archive), place: Node,
                 help: ["REHEARSE", "    Compares a restore with this node. INFO has the result."],
+            }
+        },
+    }
+    "encryption" "" {
+        summary: "Changes the keys of encryption at rest.",
+        group: "server", since: "7.2.4", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "help" "" {
+                summary: "Shows the forms of ENCRYPTION.",
+                group: "server", since: "7.2.4", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "rewrap" "" {
+                summary: "Wraps the data keys by the present key-encrypting key.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of data keys",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
+                run: Server(Encryption), place: Node,
+                help: ["REWRAP", "    Wraps the data keys of this node and its archive anew."],
+            }
+            "rotate" "" {
+                summary: "Makes a new data key.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of data keys",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
+                run: Server(Encryption), place: Node,
+                help: ["ROTATE", "    Makes a new data key for what this node writes from now on."],
             }
         },
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::cipher::Keyring;
 use crate::fault::plant;
 use crate::group::payload::{encode_entry, to_record};
 use crate::group::{EntryKind, Vote};
@@ -25,7 +26,13 @@ struct Written {
 
 impl Written {
     fn new() -> Written {
-        let log = LogWriter::new(IDENTITY, SEGMENT_BYTES_MIN, Tail::default(), Incarnation(1));
+        let log = LogWriter::new(
+            IDENTITY,
+            &Keyring::default(),
+            SEGMENT_BYTES_MIN,
+            Tail::default(),
+            Incarnation(1),
+        );
         Written { log, segments: BTreeMap::new(), live: Vec::new() }
     }
 
@@ -66,14 +73,22 @@ impl Written {
     }
 
     fn restart(&mut self, incarnation: u64) {
-        let tail = recover(&mut Source(&self.segments), IDENTITY, &mut |_| Ok(())).unwrap();
-        self.log = LogWriter::new(IDENTITY, SEGMENT_BYTES_MIN, tail, Incarnation(incarnation));
+        let tail =
+            recover(&mut Source(&self.segments), IDENTITY, &Keyring::default(), &mut |_| Ok(()))
+                .unwrap();
+        self.log = LogWriter::new(
+            IDENTITY,
+            &Keyring::default(),
+            SEGMENT_BYTES_MIN,
+            tail,
+            Incarnation(incarnation),
+        );
     }
 
     /// All entries from one on, read in pieces of so many bytes.
     fn read(&self, from: u64, piece_bytes: u64) -> Result<Vec<Entry>, Unreadable> {
         let place = self.log.place_of(SHARD, Index(from)).expect("the log has it");
-        let mut reader = LogReader::new(IDENTITY, SHARD, Index(from), place);
+        let mut reader = LogReader::new(IDENTITY, &Keyring::default(), SHARD, Index(from), place);
         let mut entries = Vec::new();
         loop {
             let (segment, offset) = reader.wants();
@@ -171,7 +186,9 @@ fn read_from_any_on() -> Wrong {
 
 fn terms_at_start() -> Wrong {
     let written = written();
-    let tail = recover(&mut Source(&written.segments), IDENTITY, &mut |_| Ok(())).unwrap();
+    let tail =
+        recover(&mut Source(&written.segments), IDENTITY, &Keyring::default(), &mut |_| Ok(()))
+            .unwrap();
     let last = written.live.last().unwrap();
     let terms = tail.kept.terms_until(SHARD, (last.index, last.term), Incarnation(3));
     let wrong = |entry: &&Entry| terms.get(entry.index) != Some(entry.term);

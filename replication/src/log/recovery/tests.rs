@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use super::super::limits::{BLOCK_BYTES, SEGMENT_BYTES_MIN};
 use super::super::{BlockBuffer, EntryRef, KeptFor, Lack, LogOperation, LogWriter};
 use super::*;
+use crate::cipher::Keyring;
 use crate::ids::{CoreId, TransactionId};
 use crate::release::{Participant, Transaction};
 
@@ -50,7 +51,7 @@ type Appended = Vec<(Lsn, OneEntry)>;
 
 fn read_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
     let mut entries = Vec::new();
-    let tail = recover(disk, IDENTITY, &mut |entry| {
+    let tail = recover(disk, IDENTITY, &Keyring::default(), &mut |entry| {
         let Content::Entry { payload, .. } = entry.content else { return Err("a void".into()) };
         entries.push((entry.shard.0, entry.index.0, payload.to_vec()));
         Ok(())
@@ -80,7 +81,8 @@ impl Run {
             assert_eq!(*index, indexes[usize::from(*shard)] + 1, "no entry is missing or doubled");
             indexes[usize::from(*shard)] = *index;
         }
-        let mut writer = LogWriter::new(IDENTITY, segment_bytes, tail, incarnation);
+        let mut writer =
+            LogWriter::new(IDENTITY, &Keyring::default(), segment_bytes, tail, incarnation);
         writer.set_writes_in_flight_max(2);
         (Run { disk, writer, in_flight: Vec::new(), appended: Vec::new(), indexes }, entries)
     }
@@ -286,7 +288,7 @@ fn files_of_others_newer_and_missing_ones_are_refused() {
     assert!(disk.segments.len() >= 3);
     assert!(matches!(read_all(&mut gap), Err(RecoveryError::Missing { .. })));
     let stranger = LogIdentity { cluster: 1, ..IDENTITY };
-    let foreign = recover(&mut disk.clone(), stranger, &mut |_| Ok(()));
+    let foreign = recover(&mut disk.clone(), stranger, &Keyring::default(), &mut |_| Ok(()));
     assert!(matches!(foreign, Err(RecoveryError::Foreign { .. })));
     let mut blank = disk.clone();
     blank.segments.insert(disk.segments.len() as u64 + 1, vec![0; 100]);
@@ -455,7 +457,7 @@ fn transactions_and_voids_are_read_back() {
         run.writer.append_void(ShardId(2), Term(1), Index(9), Index(4));
         run.settle();
         let mut found = Vec::new();
-        let tail = recover(&mut run.disk, IDENTITY, &mut |entry| {
+        let tail = recover(&mut run.disk, IDENTITY, &Keyring::default(), &mut |entry| {
             let Entry { shard, index, decided, content, .. } = entry;
             found.push((
                 shard.0,
@@ -491,7 +493,7 @@ fn what_a_checkpoint_has_may_go_and_nothing_else() {
         if lacks_first {
             disk.segments.insert(1, first_segment.clone());
         }
-        let tail = recover(&mut disk, IDENTITY, &mut |entry| {
+        let tail = recover(&mut disk, IDENTITY, &Keyring::default(), &mut |entry| {
             found.push((usize::from(entry.shard.0), entry.index.0));
             Ok(())
         });
@@ -505,7 +507,8 @@ fn what_a_checkpoint_has_may_go_and_nothing_else() {
             assert_eq!(needed, expected, "shard {shard} after start {start}");
         }
         let incarnation = Incarnation(tail.incarnation.0 + 1);
-        let writer = LogWriter::new(IDENTITY, SEGMENT_BYTES_MIN, tail, incarnation);
+        let writer =
+            LogWriter::new(IDENTITY, &Keyring::default(), SEGMENT_BYTES_MIN, tail, incarnation);
         let (in_flight, appended) = (Vec::new(), Vec::new());
         let mut run = Run { disk, writer, in_flight, appended, indexes };
         for _ in 0..60 {

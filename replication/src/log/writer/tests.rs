@@ -2,10 +2,12 @@
 
 use super::super::limits::TRANSACTION_BYTES_MAX;
 use super::*;
+use crate::cipher::Keyring;
 
 fn writer() -> LogWriter {
     let identity = LogIdentity { cluster: 1, node: 1, core: 0 };
-    let mut writer = LogWriter::new(identity, 64 << 20, Tail::default(), Incarnation(1));
+    let mut writer =
+        LogWriter::new(identity, &Keyring::default(), 64 << 20, Tail::default(), Incarnation(1));
     let Some(LogOperation::PrepareSegment { number, .. }) = writer.poll_operation() else {
         panic!("the first segment is asked for")
     };

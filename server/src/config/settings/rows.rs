@@ -24,6 +24,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("TLS", TLS),
     ("Users", ACCESS),
     ("Durability and disk", DISK),
+    ("Encryption at rest", super::encryption_rows::ENCRYPTION),
     ("Memory", MEMORY),
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),

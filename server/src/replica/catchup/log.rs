@@ -47,7 +47,8 @@ impl Replication {
                 continue;
             };
             let identity = LogIdentity { core: context.id, ..context.node };
-            let reader = LogReader::new(identity, shard, next, place);
+            let reader =
+                LogReader::new(identity, &context.config.encryption.keyring, shard, next, place);
             self.catch_up.readings.insert(target, Reading { reader, wanted: true });
             tracing::info!(
                 core = context.id,

@@ -11,6 +11,7 @@ pub mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use replication::checkpoint::encrypted::FileEncryptor;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::LogReader;
@@ -114,6 +115,8 @@ pub struct Receiving {
     stamp: u64,
     offset: u64,
     piece: Vec<u8>,
+    /// Size and offset above are those of the plain file.
+    encryptor: FileEncryptor,
     step: Step,
     heard_ns: u64,
 }

@@ -5,10 +5,10 @@
 use replication::buggify::{Point, is_taken};
 use replication::checkpoint::FileOperation;
 use replication::checkpoint::catalogue::{file_name, temporary_name};
+use replication::checkpoint::encrypted::FileEncryptor;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
-use replication::log::BlockBuffer;
 
 use super::{Receiving, Step};
 use crate::checkpoint::Checkpoints;
@@ -129,6 +129,7 @@ impl Replication {
             stamp,
             offset: 0,
             piece,
+            encryptor: FileEncryptor::new(&context.config.encryption.keyring),
             step: Step::Create,
             heard_ns: context.now.mono_ns,
         });
@@ -150,8 +151,8 @@ impl Replication {
             Step::Between => return,
             Step::Create => FileOperation::Create { name: temporary_name(shard, index) },
             Step::Write => {
-                let mut buffer = BlockBuffer::with_capacity(receiving.piece.len());
-                buffer.extend(&receiving.piece);
+                let ends = offset + receiving.piece.len() as u64 == receiving.size;
+                let (offset, buffer) = receiving.encryptor.write(&receiving.piece, ends);
                 FileOperation::Write { offset, buffer }
             }
             Step::Sync => FileOperation::Sync,
@@ -257,9 +258,9 @@ impl Replication {
             Step::Rename => Step::SyncDirectory,
             Step::Between => Step::Between,
             Step::SyncDirectory => {
+                checkpoints.add_received(shard.0, index, receiving.encryptor.written_bytes());
                 self.replicas.receiving = None;
                 self.replicas.patience.on_received();
-                checkpoints.add_received(shard.0, index, size);
                 return self.say_progress(from, shard, index, NAMED);
             }
             Step::Remove => {

@@ -127,7 +127,8 @@ impl Replication {
     fn read_piece(&mut self, context: &Context, shard: ShardId, sending: &Sending) {
         let Sending { to, index, offset, .. } = *sending;
         let (name, directory) = (file_name(shard, index), context.config.dir.clone());
-        let order = Box::new(PieceOrder { shard, index, to, offset, name, directory });
+        let keyring = context.config.encryption.keyring.clone();
+        let order = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
         self.catch_up.add_piece(order);
     }
 

@@ -283,6 +283,7 @@ pub(crate) fn rebuild_order(
         node: context.node.node,
         shards: store.shards.count(),
         voters: vec![context.node.node],
+        keyring: context.config.encryption.keyring.clone(),
         ..Identity::default()
     };
     let (settings, hasher) = (context.settings.clone(), store.shards.hasher());

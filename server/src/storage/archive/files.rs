@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 
 use archive::Result;
 use archive::node::{NodeFiles, OpenCheckpoint, newest_checkpoint};
-use replication::checkpoint::CheckpointSource;
 use replication::ids::{Index, ShardId};
 use replication::log::limits::BLOCK_BYTES;
 
-use crate::runtime::disk::{FileReader, list_files, list_segments, segment_path};
-use crate::storage::checkpoint_files::DIRECTORY;
+use crate::runtime::disk::{list_files, list_segments, segment_path};
+use crate::storage::checkpoint_files::{DIRECTORY, FileSource};
 
 pub struct Files {
     directory: PathBuf,
@@ -60,19 +59,7 @@ impl NodeFiles for Files {
         let folder = self.directory.join(DIRECTORY);
         let files = list_files(&folder).map_err(|error| error.to_string())?;
         let Some((index, name)) = newest_checkpoint(files, shard, least) else { return Ok(None) };
-        let reader = FileReader::open(&folder.join(name)).map_err(|error| error.to_string())?;
-        Ok(Some((index, Box::new(Checkpoint(reader)))))
-    }
-}
-
-struct Checkpoint(FileReader);
-
-impl CheckpointSource for Checkpoint {
-    fn size_bytes(&mut self) -> Result<u64> {
-        Ok(self.0.size_bytes())
-    }
-
-    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<()> {
-        self.0.read_at(offset, into).map_err(|error| error.to_string())
+        let file = FileSource::open(&folder.join(name)).map_err(|error| error.to_string())?;
+        Ok(Some((index, Box::new(file))))
     }
 }

@@ -1,24 +1,30 @@
 //! The archiver's steps on real files and stores. They block, beside the cores.
 //!
 //! - `files`: the node's logs and checkpoints. `directory`, `s3`: the stores.
+//! - [`encrypted`]: the layer around the store of an encrypted archive.
 //! - `hold`: a restore keeps its base. [`rehearsal`]: a restore that is compared.
 
 mod directory;
+pub mod encrypted;
 mod files;
 mod hold;
 pub mod rehearsal;
-mod s3;
+pub(crate) mod s3;
 
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 use std::sync::Arc;
 
 use archive::Result;
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 
+use super::keys::wrapper::Wrapper;
 use super::orders::ArchiveStep;
 use crate::config::archive::Archive;
+use crate::config::encryption::Encryption;
 pub use directory::Directory;
+use encrypted::ArchiveKeys;
 pub use files::Files;
 pub use hold::Hold;
 use s3::S3;
@@ -29,6 +35,26 @@ pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>
         Some(store) => Arc::new(store),
         None => Arc::new(Directory::open(settings.location.as_ref(), may_create)?),
     })
+}
+
+/// The archive of the node with this directory, encrypted if the node is.
+fn open_own(
+    settings: &Archive,
+    encryption: &Encryption,
+    directory: &Path,
+    may_create: bool,
+) -> Result<Arc<dyn ObjectStore>> {
+    let store = open(settings, may_create)?;
+    let Some(wrapper) = Wrapper::of(encryption) else { return Ok(store) };
+    let own = (encryption.keyring.clone(), directory.into());
+    Ok(ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?.around(store))
+}
+
+/// Wraps the data keys of a node's archive by its key-encrypting key as it is now.
+pub(super) fn rewrap(settings: &Archive, encryption: &Encryption, directory: &Path) -> Result<()> {
+    let Some(wrapper) = Wrapper::of(encryption) else { return Ok(()) };
+    let own = (encryption.keyring.clone(), directory.into());
+    ArchiveKeys::new(open(settings, false)?, wrapper, Some(own))?.rewrap()
 }
 
 /// Refuses settings that can never work. The store itself may be away.
@@ -53,7 +79,8 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
 pub fn run(step: &mut ArchiveStep) {
     // Where that fails, it shares the first core's processor.
     let _ = crate::runtime::processors::unpin_thread();
-    match step.store.take().map_or_else(|| open(&step.settings, true), Ok) {
+    let open = || open_own(&step.settings, &step.encryption, &step.directory, true);
+    match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {
             step.run(&*store, &mut Files::new(step.directory.clone()));
             step.store = Some(store);

@@ -20,11 +20,14 @@ use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
 use engine::system::Records;
 use replication::checkpoint::CheckpointReader;
+use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId};
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
 
-use super::{Files, Hold, open, random_hasher};
+use super::{Files, Hold, open_own, random_hasher};
 use crate::config::Config;
+use crate::runtime::secrets::forbid_core_dumps;
+use crate::storage::keys::unlock;
 
 /// Set for the scratch process: the index that each shard's checkpoint must reach.
 pub const VARIABLE: &str = "QUORING_REHEARSAL";
@@ -52,7 +55,12 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
     // The server comes first, as far as the system lets that be said.
     let _ = (setpriority_process(None, 19), std::fs::write("/proc/self/oom_score_adj", "1000"));
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
-    let (store, mut files) = (open(&config.archive, false)?, Files::new(config.dir.clone()));
+    if config.encryption.key.is_some() {
+        forbid_core_dumps().map_err(|error| format!("cannot forbid core dumps: {error}"))?;
+    }
+    // Without the node's data keys: the archive must have all that a restore needs.
+    let store = open_own(&config.archive, &config.encryption, &config.dir, false)?;
+    let mut files = Files::new(config.dir.clone());
     let catalogue = Catalogue::fetch(&*store)?.filter(Catalogue::is_whole).unwrap_or_default();
     let mut plan =
         Plan::find(&*store, &catalogue, &Target::Latest)?.ok_or("the archive awaits a base")?;
@@ -78,8 +86,13 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
         let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
         replay.through = index;
         let restored = summary(&*replay.run(&*store)?);
-        let own = load(file, plan.images.len(), random_hasher())
-            .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
+        let own = load(
+            file,
+            &unlock(&config.dir, &config.encryption)?,
+            plan.images.len(),
+            random_hasher(),
+        )
+        .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
         if restored != summary(&own) {
             return Err(format!("shard {shard} is restored with other data than this node has"));
         }
@@ -99,10 +112,11 @@ fn wait<T>(seconds: u32, mut look: impl FnMut() -> Result<Option<T>>) -> Result<
 
 fn load(
     file: OpenCheckpoint,
+    keyring: &Keyring,
     shard_count: usize,
     hasher: Hasher64,
 ) -> std::result::Result<Box<Shard>, Box<dyn std::error::Error>> {
-    let mut reader = CheckpointReader::open(file)?;
+    let mut reader = CheckpointReader::open(file, keyring)?;
     let (found, limits) = (reader.summary(), Settings::default().encoding);
     let (shard, contents) = (found.identity.shard.0, Contents::decode(&found.contents)?);
     let mut loader = Loader::new(shard, shard_count, hasher, limits, contents, found.payload_bytes);

@@ -36,6 +36,7 @@ impl CheckpointSource for File {
 
 const IDENTITY: Identity = Identity {
     grown: false,
+    keyring: replication::cipher::Keyring::NONE,
     election_timeout_ms: 0,
     cluster: 7,
     keys: None,

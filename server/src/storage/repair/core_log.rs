@@ -5,7 +5,9 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
+use replication::log::envelope::Encryptor;
 use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
 use replication::log::record::{Fragment, RecordHeader, RecordKind};
 use replication::log::recovery::{Entry, read_chain};
@@ -29,6 +31,7 @@ pub struct End {
 pub struct CoreLog {
     pub directory: PathBuf,
     identity: LogIdentity,
+    keyring: Keyring,
     /// Those that are read.
     files: Vec<SegmentFile>,
     pub tail: Tail,
@@ -49,16 +52,18 @@ impl CoreLog {
     pub fn read(
         directory: &Path,
         identity: LogIdentity,
+        keyring: &Keyring,
         bases: &[Index],
     ) -> Result<(CoreLog, Steps), StartError> {
-        let directory = directory.to_owned();
+        let (directory, keyring) = (directory.to_owned(), keyring.clone());
         let files = list_segments(&directory)?;
         let mut steps = Vec::new();
         let mut source = SegmentFiles::of(files.clone());
-        let read = recover(&mut source, identity, &mut |entry| note(&entry, bases, &mut steps));
+        let read =
+            recover(&mut source, identity, &keyring, &mut |entry| note(&entry, bases, &mut steps));
         let broken = match read {
             Ok(tail) => {
-                let log = CoreLog { directory, identity, files, tail, damage: Vec::new() };
+                let log = CoreLog { directory, identity, keyring, files, tail, damage: Vec::new() };
                 return Ok((log, Steps::new(steps)));
             }
             Err(error) => Broken::of(error).map_err(|e| format!("{}/{e}", directory.display()))?,
@@ -68,7 +73,7 @@ impl CoreLog {
             steps.clear();
             let mut source = SegmentFiles::of(files.clone());
             let read = &mut |entry: Entry<'_>| note(&entry, bases, &mut steps);
-            let tail = read_chain(&mut source, identity, read);
+            let tail = read_chain(&mut source, identity, &keyring, read);
             let tail = tail.map_err(|error| format!("{}/{error}", directory.display()))?;
             if !rows.is_empty() && !goes_on(&steps, bases) {
                 continue;
@@ -79,15 +84,18 @@ impl CoreLog {
                 let Broken { file, is_missing, .. } = broken;
                 damage = vec![Damage::Before { file, is_missing }];
                 if let Err(error @ RecoveryError::Corrupt { .. }) =
-                    recover(&mut source, identity, &mut |_| Ok(()))
+                    recover(&mut source, identity, &keyring, &mut |_| Ok(()))
                 {
                     damage.push(Damage::End(Broken::of(error)?.why()));
                 }
             }
-            return Ok((CoreLog { directory, identity, files, tail, damage }, Steps::new(steps)));
+            return Ok((
+                CoreLog { directory, identity, keyring, files, tail, damage },
+                Steps::new(steps),
+            ));
         }
         let (files, tail, damage) = (Vec::new(), Tail::default(), vec![Damage::End(broken.why())]);
-        Ok((CoreLog { directory, identity, files, tail, damage }, Steps::new(Vec::new())))
+        Ok((CoreLog { directory, identity, keyring, files, tail, damage }, Steps::new(Vec::new())))
     }
 
     /// Where the log ends if no more of it stays than this.
@@ -97,7 +105,7 @@ impl CoreLog {
         }
         let mut left = steps.kept;
         let mut source = SegmentFiles::of(self.files.clone());
-        let read = read_chain(&mut source, self.identity, &mut |entry| {
+        let read = read_chain(&mut source, self.identity, &self.keyring, &mut |entry| {
             let counts = Step::of(&entry).is_some();
             if counts && left == 0 {
                 return Err(String::new());
@@ -138,12 +146,12 @@ impl CoreLog {
     /// `released`: up to where each shard needs no log.
     pub fn renew_release(&self, released: &[(ShardId, Index)]) -> Result<(), StartError> {
         let mut source = SegmentFiles::list(&self.directory)?;
-        match recover(&mut source, self.identity, &mut |_| Ok(())) {
+        match recover(&mut source, self.identity, &self.keyring, &mut |_| Ok(())) {
             Ok(_) => return Ok(()),
             Err(RecoveryError::Missing { .. }) => {}
             Err(error) => return Err(format!("{}/{error}", self.directory.display()).into()),
         }
-        let tail = read_chain(&mut source, self.identity, &mut |_| Ok(()))?;
+        let tail = read_chain(&mut source, self.identity, &self.keyring, &mut |_| Ok(()))?;
         let first = tail.uses.first().ok_or("a log without a segment")?.number;
         let (number, size_bytes) = (tail.newest + 1, tail.segment_bytes);
         let payload = encode_release(first, released);
@@ -158,13 +166,14 @@ impl CoreLog {
             shard: ShardId(0),
             participants: 0,
             decided: Index(0),
+            is_encrypted: false,
             payload_len: payload.len() as u32,
             previous_crc: tail.last_crc,
         };
         let header = SegmentHeader { identity: self.identity, number, size_bytes }.encode();
         let mut blocks = BlockBuffer::with_capacity(BLOCK_BYTES + RECORD_BYTES_MAX);
         blocks.extend(header.bytes());
-        record.write([&[], &payload], self.identity.checksum_start(), &mut blocks);
+        Encryptor::new(self.identity, &self.keyring).write(&record, [&[], &payload], &mut blocks);
         Ok(create_segment(&self.directory, number, blocks.bytes(), size_bytes)?)
     }
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use replication::checkpoint::catalogue::{file_name as file_name_of, parse_name};
 use replication::ids::{Index, ShardId};
+use replication::log::Tail;
 use replication::log::segment::file_name;
-use replication::log::{LogIdentity, Tail};
 use replication::version::Versions;
 
 use super::StartError;
@@ -45,8 +45,8 @@ impl Salvage {
             let bases = Bases::new(identity, Versions::OWN, bases);
             let (mut logs, mut steps) = (Vec::new(), Vec::new());
             for (core, path) in (0..).zip(cores) {
-                let log = LogIdentity { cluster: identity.cluster, node: identity.node, core };
-                let (log, found) = CoreLog::read(path, log, &covered)?;
+                let (log, found) =
+                    CoreLog::read(path, identity.log(core), &identity.keyring, &covered)?;
                 logs.push(log);
                 steps.push(found);
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use replication::cipher::Keyring;
 use replication::log::limits::{BLOCK_BYTES, READ_BYTES, RECORD_BYTES_MAX};
 use replication::log::{LogIdentity, RecoveryError, SegmentSource, Tail, recover};
 use replication::release::resolve::Content;
@@ -56,7 +57,7 @@ pub fn recover_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
     let mut entries = Entries::new();
     let mut payload_bytes = 0;
     let there = disk.bytes();
-    let tail = recover(disk, IDENTITY, &mut |entry| {
+    let tail = recover(disk, IDENTITY, &Keyring::default(), &mut |entry| {
         let Content::Entry { payload, .. } = entry.content else { return Err("a void".into()) };
         payload_bytes += payload.len() as u64;
         assert!(payload_bytes <= there, "more payload than the files hold");

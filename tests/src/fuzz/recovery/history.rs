@@ -1,6 +1,7 @@
 //! A log in use through several starts, each ended by a crash or in good order.
 
 use engine::rng::Rng;
+use replication::cipher::Keyring;
 use replication::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use replication::log::limits::{BLOCK_BYTES, SEGMENT_BYTES_MIN};
 use replication::log::record::{Fragment, HEADER_BYTES, RecordHeader, RecordKind};
@@ -210,7 +211,8 @@ impl Running {
             indexes[usize::from(entry.shard)] = entry.index;
         }
         let incarnation = Incarnation(tail.incarnation.0 + 1);
-        let writer = LogWriter::new(IDENTITY, segment_bytes, tail, incarnation);
+        let writer =
+            LogWriter::new(IDENTITY, &Keyring::default(), segment_bytes, tail, incarnation);
         Running { writer, appended: Vec::new(), in_flight: Vec::new(), preparing: None, indexes }
     }
 
@@ -304,6 +306,7 @@ fn payload(rng: &mut Rng, disk: &Disk, appended: Lsn) -> Vec<u8> {
 /// knows the format, but not the cluster id.
 fn forged(rng: &mut Rng, len: usize, appended: Lsn) -> Vec<u8> {
     let header = RecordHeader {
+        is_encrypted: false,
         kind: if rng.below(4) == 0 { RecordKind::Seal } else { RecordKind::Entry },
         fragment: Fragment::WHOLE,
         lsn: Lsn(appended.0 + rng.below(40)),

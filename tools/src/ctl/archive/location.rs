@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Error, Result};
+use anyhow::{Context, Error, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
 use server::config::archive::{Archive, Checksum, PathStyle, S3Settings, parse_instance_metadata};
+use server::storage::archive::encrypted::ArchiveKeys;
+use server::storage::keys::wrapper::Wrapper;
+
+use crate::ctl::encryption::KeyFlags;
 
 #[derive(clap::Args)]
 pub struct Location {
@@ -13,6 +17,8 @@ pub struct Location {
     pub archive: String,
     #[command(flatten)]
     store: StoreFlags,
+    #[command(flatten)]
+    pub key: KeyFlags,
 }
 
 #[derive(clap::Args, Clone, Default)]
@@ -38,12 +44,34 @@ pub struct StoreFlags {
     archive_instance_metadata: Option<String>,
 }
 
+type Opened = (Arc<dyn ObjectStore>, Catalogue, Option<Arc<ArchiveKeys>>);
+
 impl Location {
     /// The store, and its newest catalogue.
     pub fn open(&self) -> Result<(Arc<dyn ObjectStore>, Catalogue)> {
-        let store = self.store.open(&self.archive)?;
+        self.open_with_keys().map(|(store, catalogue, _)| (store, catalogue))
+    }
+
+    /// The same, with the keys of an encrypted archive.
+    pub fn open_with_keys(&self) -> Result<Opened> {
+        let (store, archive) = (self.store.open(&self.archive)?, &self.archive);
+        let needed = ArchiveKeys::needed_by(&*store).map_err(Error::msg)?;
+        let keys = match (needed, Wrapper::of(&self.key.settings()?)) {
+            (Some(key), None) => {
+                bail!("{archive} is encrypted. It needs the key {key}: give --encryption-key")
+            }
+            (Some(_), Some(wrapper)) => {
+                Some(ArchiveKeys::new(Arc::clone(&store), wrapper, None).map_err(Error::msg)?)
+            }
+            (None, Some(_)) => {
+                eprintln!("warning: {archive} has no keys, and is read as a plain archive");
+                None
+            }
+            (None, None) => None,
+        };
+        let store = keys.as_ref().map_or(Arc::clone(&store), |keys| keys.around(store));
         let newest = Catalogue::fetch(&*store).map_err(Error::msg)?;
-        Ok((store, newest.with_context(|| format!("there is no archive at {}", self.archive))?))
+        Ok((store, newest.with_context(|| format!("there is no archive at {archive}"))?, keys))
     }
 }
 

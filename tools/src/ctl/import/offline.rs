@@ -34,7 +34,8 @@ pub fn import(
         return Ok(false);
     }
     let parent = options.file.display().to_string();
-    destination::finish(destination::begin(path)?, path, vec![packer], &parent, out).map(|()| true)
+    destination::finish(destination::begin(path, &options.key)?, path, vec![packer], &parent, out)
+        .map(|()| true)
 }
 
 fn pack(source: &mut Source, packer: &mut Packer) -> Result<Contents> {

@@ -30,7 +30,7 @@ fn a_segment_cut_short_or_without_its_header_is_refused() {
     });
     assert!(text.contains("its header is damaged"), "{text}");
     let other = LogIdentity { core: 1, ..IDENTITY };
-    let foreign = recover(&mut sealed_log().0, other, &mut |_| Ok(()));
+    let foreign = recover(&mut sealed_log().0, other, &Keyring::default(), &mut |_| Ok(()));
     assert!(matches!(foreign, Err(RecoveryError::Foreign { .. })));
 }
 
@@ -70,6 +70,7 @@ fn records_that_a_client_wrote_are_none() {
     run.submit();
     run.complete(0);
     let header = RecordHeader {
+        is_encrypted: false,
         kind: RecordKind::Entry,
         fragment: crate::log::record::Fragment::WHOLE,
         lsn: Lsn(2),

@@ -27,7 +27,7 @@ fn records_of_groups_are_read_back() {
     }
     run.settle();
     let mut found = Vec::new();
-    let tail = recover(&mut run.disk, IDENTITY, &mut |entry| {
+    let tail = recover(&mut run.disk, IDENTITY, &Keyring::default(), &mut |entry| {
         let at = (entry.shard, entry.term, entry.index, entry.decided.0);
         found.push((at, entry.content.map(<[u8]>::to_vec)));
         Ok(())
@@ -55,6 +55,6 @@ fn votes_outlive_their_segments() {
     }
     assert!(!run.disk.segments.contains_key(&1), "its segment is gone");
     let (mut disk, ..) = run.crash([Damage::Lost; 2]);
-    let tail = recover(&mut disk, IDENTITY, &mut |_| Ok(())).unwrap();
+    let tail = recover(&mut disk, IDENTITY, &Keyring::default(), &mut |_| Ok(())).unwrap();
     assert_eq!(tail.votes, [(ShardId(2), vote)].into());
 }

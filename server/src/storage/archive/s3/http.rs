@@ -210,6 +210,21 @@ impl Client {
         })
     }
 
+    /// The reply of a key service, also where it refuses. Each try makes its request anew.
+    pub fn ask_service<'a>(&self, make: impl Fn() -> Result<Request<'a>>) -> Result<Reply> {
+        retry(|| {
+            let request = make().map_err(Failure::Lasting)?;
+            match self.exchange(&request, QUESTION_MAX, DOCUMENT_BYTES_MAX) {
+                Ok(reply) if matches!(reply.status, 429 | 500 | 502..=504) => {
+                    let (host, status) = (&request.url.host, reply.status);
+                    Err(Failure::Transient(format!("{host} is sealed or busy (HTTP {status})")))
+                }
+                Ok(reply) => Ok(reply),
+                Err(error) => Err(explain(error, &request.url)),
+            }
+        })
+    }
+
     fn exchange(
         &self,
         request: &Request<'_>,

@@ -5,11 +5,11 @@
 //!
 //! Invariant: an error has no secret, and nothing that differs from one try to the next.
 
-mod bucket;
-mod credentials;
-mod environment;
-mod http;
-mod signature;
+pub(crate) mod bucket;
+pub(crate) mod credentials;
+pub(crate) mod environment;
+pub(crate) mod http;
+pub(crate) mod signature;
 
 use std::collections::BTreeSet;
 

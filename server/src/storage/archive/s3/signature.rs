@@ -17,11 +17,22 @@ pub struct Keys {
     pub expires: Option<Timestamp>,
 }
 
-/// Path and query must be in their canonical form. A body within TLS is not hashed.
+/// For S3, where a body within TLS is not hashed.
 pub fn sign<'a>(request: &Request<'a>, keys: &Keys, region: &str, now: Timestamp) -> Request<'a> {
+    sign_for("s3", request, keys, region, now)
+}
+
+/// Path and query must be in their canonical form.
+pub fn sign_for<'a>(
+    service: &str,
+    request: &Request<'a>,
+    keys: &Keys,
+    region: &str,
+    now: Timestamp,
+) -> Request<'a> {
     let Request { method, url, body, .. } = request;
     let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
-    let payload = match url.is_secure && !body.is_empty() {
+    let payload = match service == "s3" && url.is_secure && !body.is_empty() {
         true => "UNSIGNED-PAYLOAD".into(),
         false => hex(&Sha256::digest(body)),
     };
@@ -33,7 +44,7 @@ pub fn sign<'a>(request: &Request<'a>, keys: &Keys, region: &str, now: Timestamp
     let lines: String =
         signed.headers.iter().flat_map(|(name, value)| [*name, ":", value, "\n"]).collect();
     let canonical = [*method, &url.path, &url.query, &lines, &names, &payload].join("\n");
-    let scope = format!("{}/{region}/s3/aws4_request", &time[..8]);
+    let scope = format!("{}/{region}/{service}/aws4_request", &time[..8]);
     let text = [ALGORITHM, &time, &scope, &hex(&Sha256::digest(canonical))].join("\n");
     let key = scope.split('/').fold(format!("AWS4{}", keys.secret).into_bytes(), hmac);
     let (id, signature) = (&keys.id, hex(&hmac(key, &text)));

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 
+use replication::cipher::Keyring;
 use replication::ids::Incarnation;
 use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::log::{EntryRef, KeptFor, LogOperation, LogWriter};
@@ -54,7 +55,7 @@ fn append(log: &mut LogWriter, directory: &Path, indexes: std::ops::RangeInclusi
 /// Where the log goes on, and its entries.
 fn read_back(directory: &Path) -> (Tail, Vec<u64>) {
     let (mut source, mut found) = (SegmentFiles::list(directory).unwrap(), Vec::new());
-    let tail = recover(&mut source, IDENTITY, &mut |entry| {
+    let tail = recover(&mut source, IDENTITY, &Keyring::default(), &mut |entry| {
         found.push(entry.index.0);
         Ok(())
     });
@@ -73,7 +74,8 @@ fn a_log_that_lost_any_segment_goes_on() {
     const BASE: Index = Index(110);
     let written = tempfile::tempdir().unwrap();
     let tail = Tail::default();
-    let mut log = LogWriter::new(IDENTITY, SEGMENT_BYTES_MIN, tail, Incarnation(1));
+    let mut log =
+        LogWriter::new(IDENTITY, &Keyring::default(), SEGMENT_BYTES_MIN, tail, Incarnation(1));
     for round in 0..LAST / 10 {
         append(&mut log, written.path(), round * 10 + 1..=round * 10 + 10);
         let covered = Index((round * 10).min(BASE.0 - 40));
@@ -104,7 +106,8 @@ fn a_log_that_lost_any_segment_goes_on() {
                 fs::copy(&file.path, segment_path(copy.path(), file.number)).unwrap();
             }
             harm(&segment_path(copy.path(), harmed.number));
-            let (log, steps) = CoreLog::read(copy.path(), IDENTITY, &[BASE]).unwrap();
+            let (log, steps) =
+                CoreLog::read(copy.path(), IDENTITY, &Keyring::default(), &[BASE]).unwrap();
             let mut steps = [steps];
             fit(&mut steps, &[BASE], true).unwrap();
             if !log.damage.is_empty() || steps[0].kept < steps[0].all.len() {
@@ -117,7 +120,13 @@ fn a_log_that_lost_any_segment_goes_on() {
             let covered = lasts.get(&harmed.number).is_none_or(|last| *last <= BASE.0);
             assert!(reached >= if covered { LAST } else { before }, "{reached}: {shown}");
 
-            let mut log = LogWriter::new(IDENTITY, SEGMENT_BYTES_MIN, tail, Incarnation(2));
+            let mut log = LogWriter::new(
+                IDENTITY,
+                &Keyring::default(),
+                SEGMENT_BYTES_MIN,
+                tail,
+                Incarnation(2),
+            );
             append(&mut log, copy.path(), reached + 1..=reached + 40);
             let (_, found) = read_back(copy.path());
             let behind: Vec<_> = found.into_iter().filter(|index| *index > BASE.0).collect();

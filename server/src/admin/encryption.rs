@@ -1,0 +1,39 @@
+//! ENCRYPTION and its subcommands. They name no key: a client must not choose one.
+
+use engine::args::Args;
+
+use crate::connection::Connection;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::machine::io::Output;
+use crate::mesh::question::{Answer, Asker, Question};
+use crate::storage::orders::{KeysOrder, StorageOperation};
+
+pub(crate) fn encryption_command(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    if !context.config.encryption.keyring.is_on() {
+        return connection
+            .reply(|reply| reply.error("ERR This node runs without --encryption-key"));
+    }
+    inquiries.ask(Question::Encryption { rotates: args.is(1, "rotate") }, Purpose::Members);
+}
+
+/// The first core has the keys changed beside it.
+pub(crate) fn answer_encryption(context: &mut Context, rotates: bool, asker: Asker) -> Answer {
+    if !context.is_coordinator() {
+        return Answer::Done;
+    }
+    let order = KeysOrder {
+        rotates,
+        directory: context.config.dir.clone(),
+        encryption: context.config.encryption.clone(),
+        archive: context.config.archive.clone(),
+        asker: (asker.core, asker.ticket),
+    };
+    context.outputs.push(Output::Log(StorageOperation::Keys(Box::new(order))));
+    Answer::Later
+}

@@ -1,0 +1,98 @@
+//! The settings of encryption at rest.
+
+use std::fmt;
+
+use replication::cipher::Keyring;
+
+const FORMS: &str = "argument must be file:PATH, command:COMMAND, vault:MOUNT/KEY or aws-kms:KEY";
+
+#[derive(Clone, Debug)]
+pub struct Encryption {
+    /// The key-encrypting key. `None`: nothing is encrypted.
+    pub key: Option<KeySource>,
+    /// It only unwraps.
+    pub previous_key: Option<KeySource>,
+    pub rotate_every_ms: Option<u64>,
+    /// `no`, `yes` or a URL.
+    pub instance_metadata: String,
+    /// The data keys, once the directory is open.
+    pub keyring: Keyring,
+}
+
+impl Default for Encryption {
+    fn default() -> Encryption {
+        Encryption {
+            key: None,
+            previous_key: None,
+            rotate_every_ms: Some(30 * 86_400_000),
+            instance_metadata: "no".into(),
+            keyring: Keyring::default(),
+        }
+    }
+}
+
+impl Encryption {
+    /// The lines of INFO.
+    pub fn info(&self, unix_ms: i64) -> String {
+        match self.keyring.newest() {
+            None => "encryption_at_rest:0\r\n".into(),
+            Some(key) => format!(
+                "encryption_at_rest:1\r\nencryption_data_key:{}\r\n\
+                 encryption_data_key_age_seconds:{}\r\n",
+                key.id,
+                (unix_ms / 1000).saturating_sub(key.made_s).max(0)
+            ),
+        }
+    }
+}
+
+/// The place of a key-encrypting key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeySource {
+    File(String),
+    /// It prints what a file would hold.
+    Command(String),
+    /// `MOUNT/KEY` of the transit engine of Vault or OpenBao, perhaps behind the server's URL.
+    Vault(String),
+    /// An id, an alias or an ARN.
+    AwsKms(String),
+}
+
+impl KeySource {
+    /// The error never repeats the text, which may be a key itself.
+    pub fn parse(text: &str) -> Result<KeySource, String> {
+        let (kind, rest) = text.trim().split_once(':').ok_or(FORMS)?;
+        let rest = rest.trim().to_owned();
+        match kind.to_ascii_lowercase().as_str() {
+            _ if rest.is_empty() || rest.contains(char::is_control) => Err(FORMS.into()),
+            "file" => Ok(KeySource::File(rest)),
+            "command" => Ok(KeySource::Command(rest)),
+            "vault" | "openbao" if rest.contains('/') && !rest.contains('@') => {
+                Ok(KeySource::Vault(rest))
+            }
+            "aws-kms" => Ok(KeySource::AwsKms(rest)),
+            "arn" => Ok(KeySource::AwsKms(format!("arn:{rest}"))),
+            _ => Err(FORMS.into()),
+        }
+    }
+
+    /// An empty text is none.
+    pub fn parse_setting(text: &str) -> Result<Option<KeySource>, String> {
+        (!text.trim().is_empty()).then(|| KeySource::parse(text)).transpose()
+    }
+}
+
+/// Without the arguments of a command, which may hold a secret.
+impl fmt::Display for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KeySource::File(path) => write!(f, "file:{path}"),
+            KeySource::Command(line) => {
+                let program = line.split_whitespace().find(|word| !word.contains('='));
+                write!(f, "command:{}", program.unwrap_or_default())
+            }
+            KeySource::Vault(place) => write!(f, "vault:{place}"),
+            KeySource::AwsKms(key) => write!(f, "aws-kms:{key}"),
+        }
+    }
+}

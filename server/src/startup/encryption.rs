@@ -1,0 +1,43 @@
+//! A start's part in encryption at rest: its settings, the memory of the process, the rotation.
+
+use crate::config::{Config, Durability};
+use crate::runtime::secrets::{forbid_core_dumps, plain_swap_areas};
+use crate::storage::error::StartError;
+use crate::storage::keys::rotate_on_schedule;
+
+/// Before any key or value is in memory.
+pub fn protect_memory(config: &Config) -> Result<(), StartError> {
+    if config.encryption.key.is_none() {
+        return match config.encryption.previous_key {
+            Some(_) => Err("--encryption-previous-key needs --encryption-key".into()),
+            None => Ok(()),
+        };
+    }
+    forbid_core_dumps().map_err(|error| format!("cannot forbid core dumps: {error}"))?;
+    for area in plain_swap_areas() {
+        tracing::warn!(
+            "the swap area {area} may get keys and values in the clear. Encrypt it, turn it off \
+             (swapoff {area}), or give this service MemorySwapMax=0"
+        );
+    }
+    Ok(())
+}
+
+/// The thread ends with the process.
+pub fn begin_rotation(config: &Config) -> Result<(), StartError> {
+    if config.encryption.keyring.is_on() {
+        let (directory, settings) = (config.dir.clone(), config.encryption.clone());
+        let thread = std::thread::Builder::new().name("key-rotation".into());
+        thread.spawn(move || rotate_on_schedule(&directory, &settings))?;
+    }
+    Ok(())
+}
+
+/// For the start banner.
+pub fn protection(config: &Config) -> String {
+    match &config.encryption.key {
+        _ if config.durability == Durability::None => "nothing is stored".into(),
+        Some(key) => format!("encrypted, with the key {key}"),
+        None => "not encrypted".into(),
+    }
+}

@@ -1,0 +1,204 @@
+//! An encrypted archive is a layer around its store. The archive holds its own data keys, wrapped,
+//! so a restore needs the key-encrypting key and nothing of any node.
+//!
+//! Invariant: a key is in the store before an object that needs it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use archive::Result;
+use archive::store::ObjectStore;
+use replication::cipher::chunks::{self, PLAIN_BYTES, STORED_BYTES};
+use replication::cipher::{Cipher, CipherError, DataKey, KeyId, Keyring, LABEL_BYTES, Label};
+
+use crate::runtime::secrets::random_bytes;
+use crate::storage::keys::file::KeysFile;
+use crate::storage::keys::wrapper::{Wrapped, Wrapper};
+
+const HEAD_BYTES: usize = archive::object::MAGIC_ENCRYPTED.len() + LABEL_BYTES;
+const KEYS: &str = "keys/";
+
+/// Nine nodes with a key a day for thirty years.
+const KEY_OBJECTS_MAX: usize = 100_000;
+
+/// AWS KMS gives at most 6 KiB.
+const KEY_OBJECT_BYTES_MAX: u64 = 16 << 10;
+
+/// The data keys of one archive.
+pub struct ArchiveKeys {
+    store: Arc<dyn ObjectStore>,
+    wrapper: Wrapper,
+    /// Those that were unwrapped. Without a node, the last of them encrypts.
+    fetched: Keyring,
+    /// A node's keys, and its directory, where the newest is wrapped already.
+    own: Option<(Keyring, PathBuf)>,
+    /// The own key that is known to be in the store.
+    stored: Mutex<Option<KeyId>>,
+}
+
+impl ArchiveKeys {
+    pub fn new(
+        store: Arc<dyn ObjectStore>,
+        wrapper: Wrapper,
+        own: Option<(Keyring, PathBuf)>,
+    ) -> Result<Arc<ArchiveKeys>> {
+        let fetched = Keyring::new(random_bytes()?, []);
+        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored: Mutex::default() }))
+    }
+
+    /// The key-encrypting key that an archive needs. `None` if it is not encrypted.
+    pub fn needed_by(store: &dyn ObjectStore) -> Result<Option<String>> {
+        let Some(name) = store.list(KEYS, "", 1)?.pop() else { return Ok(None) };
+        Ok(Some(fetch_wrapped(store, &name).map_or(name, |it| it.by).escape_debug().to_string()))
+    }
+
+    /// The objects of `store` under these keys: the archive itself, or a cache of it.
+    pub fn around(self: &Arc<Self>, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        Arc::new(Encrypted { store, keys: Arc::clone(self) })
+    }
+
+    /// Wraps every key by the key-encrypting key as it is now. The new object comes before the old
+    /// ones go, so several nodes may do this at once.
+    pub fn rewrap(&self) -> Result<()> {
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        for name in self.store.list(KEYS, "", KEY_OBJECTS_MAX)? {
+            let id = name.get(KEYS.len()..KEYS.len() + 16).map(|id| u64::from_str_radix(id, 16));
+            if let Some(Ok(id)) = id {
+                by_key.entry(KeyId(id)).or_default().push(name);
+            }
+        }
+        let own = self.own.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
+        for (id, names) in by_key {
+            let key = own.iter().find(|key| key.id == id).cloned();
+            self.put(&self.wrapper.wrap(&key.map_or_else(|| self.fetch(id), Ok)?)?)?;
+            names.iter().try_for_each(|name| self.store.delete(name))?;
+        }
+        Ok(())
+    }
+
+    fn begin(&self, name: &str) -> Result<Cipher> {
+        let keyring = self.own.as_ref().map_or(&self.fetched, |(keyring, _)| keyring);
+        let cipher = keyring.begin(&purpose(name)).ok_or("the archive has no data key")?;
+        let (id, mut stored) = (cipher.label().key, self.stored());
+        if let Some((_, directory)) = self.own.as_ref().filter(|_| *stored != Some(id)) {
+            if self.names_of(id)?.is_empty() {
+                let wrapped = KeysFile::load(directory).ok().flatten().map(|file| file.newest);
+                let key = keyring.keys().into_iter().find(|key| key.id == id);
+                let wrap = || self.wrapper.wrap(&key.expect("a keyring never loses its keys"));
+                self.put(&wrapped.filter(|it| it.id == id.to_string()).map_or_else(wrap, Ok)?)?;
+            }
+            *stored = Some(id);
+        }
+        Ok(cipher)
+    }
+
+    fn cipher(&self, label: Label, name: &str) -> Result<Cipher> {
+        let of = |keyring: &Keyring| keyring.cipher(label, &purpose(name));
+        if let Some(Ok(cipher)) = self.own.as_ref().map(|(keyring, _)| of(keyring)) {
+            return Ok(cipher);
+        }
+        // Of readers side by side, one asks the key service.
+        let _alone = self.stored();
+        if of(&self.fetched).is_err() {
+            self.fetched.add(self.fetch(label.key)?);
+        }
+        of(&self.fetched).map_err(|error| error.to_string())
+    }
+
+    /// A rewrap may remove an object between the listing and the read, so it lists twice.
+    fn fetch(&self, id: KeyId) -> Result<DataKey> {
+        let mut error = format!("its data key is missing: there is no object below {KEYS}{id}/");
+        for _ in 0..2 {
+            for name in self.names_of(id)? {
+                match fetch_wrapped(&*self.store, &name).and_then(|it| self.wrapper.unwrap(&it)) {
+                    Ok((key, _)) if key.id == id => return Ok(key),
+                    Ok(_) => error = format!("{name} holds another data key"),
+                    Err(cause) => error = cause,
+                }
+            }
+        }
+        Err(error)
+    }
+
+    fn names_of(&self, id: KeyId) -> Result<Vec<String>> {
+        self.store.list(&format!("{KEYS}{id}/"), "", 16)
+    }
+
+    fn put(&self, wrapped: &Wrapped) -> Result<()> {
+        let name = format!("{KEYS}{}/{:016x}", wrapped.id, u64::from_le_bytes(random_bytes()?));
+        let bytes = serde_json::to_vec(wrapped).expect("it is plain data");
+        self.store.create(&name, &bytes).map(drop)
+    }
+
+    fn stored(&self) -> std::sync::MutexGuard<'_, Option<KeyId>> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Encrypted {
+    store: Arc<dyn ObjectStore>,
+    keys: Arc<ArchiveKeys>,
+}
+
+impl ObjectStore for Encrypted {
+    /// Empty objects stay empty: they say all by their names.
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let mut stored = Vec::new();
+        if !bytes.is_empty() {
+            let cipher = self.keys.begin(name)?;
+            stored.extend(archive::object::MAGIC_ENCRYPTED.iter().chain(&cipher.label().encode()));
+            chunks::encrypt(&cipher, 0, bytes, true, &mut stored);
+        }
+        self.store.create(name, &stored)
+    }
+
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        let chunk_count = first_bytes.map(|bytes| bytes.div_ceil(PLAIN_BYTES as u64));
+        let part_bytes = chunk_count.map(|count| count.saturating_mul(STORED_BYTES as u64));
+        // One byte more tells whether the last of these chunks is the object's last.
+        let wanted = part_bytes.map(|bytes| bytes.saturating_add(HEAD_BYTES as u64 + 1));
+        let stored = match self.store.get(name, wanted)? {
+            Some(stored) if !stored.is_empty() => stored,
+            other => return Ok(other),
+        };
+        if stored.starts_with(archive::object::MAGIC) {
+            return Err(format!(
+                "the object {name} is not encrypted. With --encryption-key, --archive needs a \
+                 prefix without plain objects"
+            ));
+        }
+        let damage = |offset: u64, error: CipherError| {
+            format!("the object {name} {} at offset {offset}: {error}", archive::object::DAMAGED)
+        };
+        let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
+        let (label, rest) = head.ok_or_else(|| damage(0, CipherError::Changed))?;
+        let cipher = self.keys.cipher(label, name);
+        let cipher = cipher.map_err(|error| format!("the object {name} is encrypted. {error}"))?;
+        let part = part_bytes.and_then(|bytes| rest.get(..usize::try_from(bytes).ok()?));
+        let (part, mut plain) = (part.unwrap_or(rest), Vec::new());
+        chunks::decrypt(&cipher, 0, part, part.len() == rest.len(), &mut plain).map_err(
+            |(chunk, error)| damage(HEAD_BYTES as u64 + chunk * STORED_BYTES as u64, error),
+        )?;
+        Ok(Some(plain))
+    }
+
+    /// A writer lists when it begins anew, perhaps in a store that was emptied or swapped.
+    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+        *self.keys.stored() = None;
+        self.store.list(prefix, after, most)
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.store.delete(name)
+    }
+}
+
+fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
+    let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
+    serde_json::from_slice(&bytes).map_err(|_| format!("its data key {name} is damaged"))
+}
+
+fn purpose(name: &str) -> [&[u8]; 2] {
+    [b"archive", name.as_bytes()]
+}

@@ -1,0 +1,54 @@
+//! A folder for a test's directories, archives and keys. Its names stand as `@name` in flags.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use tempfile::TempDir;
+
+use super::server::{Server, ctl};
+
+const USUAL: &str = "--cores 2 --enable-debug-command yes --archive-every 200ms";
+
+pub struct Site(TempDir);
+
+impl Site {
+    pub fn new() -> Result<Site> {
+        Ok(Site(tempfile::tempdir()?))
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub fn expand(&self, flags: &str) -> String {
+        flags.replace('@', &format!("{}/", self.0.path().display()))
+    }
+
+    pub fn start(&self, name: &str, flags: &str) -> Result<Server> {
+        let flags = self.expand(&format!("{USUAL} {flags}"));
+        Server::start(&self.path(name), &flags.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// What a start says that must fail.
+    pub fn refuses(&self, name: &str, flags: &str) -> Result<String> {
+        let flags = self.expand(&format!("{USUAL} {flags}"));
+        Server::refuses(&self.path(name), &flags.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// What `quoring-ctl` says. Panics if its exit code is not as expected.
+    #[track_caller]
+    pub fn ctl(&self, words: &str, succeeds: bool) -> String {
+        let expanded = self.expand(words);
+        let arguments: Vec<_> = expanded.split(' ').map(OsStr::new).collect();
+        let (is_done, said) = ctl(&arguments).expect("quoring-ctl runs");
+        assert_eq!(is_done, succeeds, "{words}: {said}");
+        said
+    }
+
+    /// The same at a server.
+    #[track_caller]
+    pub fn run(&self, server: &Server, words: &str, succeeds: bool) -> String {
+        self.ctl(&format!("{words} --at {}", server.address()), succeeds)
+    }
+}

@@ -1,0 +1,57 @@
+//! The flags that name a key-encrypting key, and `quoring-ctl encryption`.
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Context, Error, Result};
+use replication::cipher::Keyring;
+use server::config::archive::parse_instance_metadata;
+use server::config::encryption::{Encryption, KeySource};
+use server::runtime::secrets::forbid_core_dumps;
+
+use super::status::{Server, command};
+
+#[derive(clap::Args, Clone, Default)]
+pub struct KeyFlags {
+    /// The key of an encrypted directory or archive, as in the server's --encryption-key
+    #[arg(long, value_name = "SOURCE", env = "QUORING_ENCRYPTION_KEY", hide_env_values = true)]
+    encryption_key: Option<String>,
+    /// The key that --encryption-key has replaced
+    #[arg(long, value_name = "SOURCE", requires = "encryption_key")]
+    encryption_previous_key: Option<String>,
+    /// Without other credentials for AWS KMS, ask EC2's instance metadata
+    #[arg(long, value_name = "no|yes|URL", value_parser = parse_instance_metadata)]
+    encryption_instance_metadata: Option<String>,
+}
+
+impl KeyFlags {
+    /// With a key, this process leaves no core dump from here on.
+    pub fn settings(&self) -> Result<Encryption> {
+        let parse = |text: &Option<String>, flag: &'static str| {
+            let source = KeySource::parse_setting(text.as_deref().unwrap_or_default());
+            source.map_err(Error::msg).context(flag)
+        };
+        let key = parse(&self.encryption_key, "--encryption-key")?;
+        if key.is_some() {
+            forbid_core_dumps().context("cannot forbid core dumps")?;
+        }
+        Ok(Encryption {
+            key,
+            previous_key: parse(&self.encryption_previous_key, "--encryption-previous-key")?,
+            instance_metadata: self.encryption_instance_metadata.clone().unwrap_or("no".into()),
+            ..Encryption::default()
+        })
+    }
+
+    /// The data keys of a directory; none for a plain one.
+    pub fn unlock(&self, directory: &Path) -> Result<Keyring> {
+        server::storage::keys::unlock(directory, &self.settings()?).map_err(Error::msg)
+    }
+}
+
+/// `order` is ROTATE or REWRAP.
+pub fn order(server: &Server, order: &str, out: &mut impl Write) -> Result<bool> {
+    command(server, &["ENCRYPTION", order])?;
+    writeln!(out, "OK. Each node has keys of its own: in a cluster, repeat this at every node.")?;
+    Ok(true)
+}
