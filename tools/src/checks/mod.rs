@@ -32,6 +32,8 @@ const UNSAFE_FILES: &[&str] = &[
     "server/src/glue.rs",
     "server/src/process.rs",
     "tests/src/harness/server.rs",
+    "tools/bench/src/net/process.rs",
+    "tools/bench/src/net/uring.rs",
 ];
 const UNSAFE_FOLDERS: &[&str] = &["server/src/runtime/", "benches/"];
 

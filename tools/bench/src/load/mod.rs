@@ -1,0 +1,110 @@
+//! The threads that send requests and time them. They share nothing on the path of a request,
+//! except the counters of inserts.
+//!
+//! - [`worker`]: one thread. [`links`]: its connections. `schedule`: the times of an open loop.
+//! - [`template`]: the bytes of commands. [`verify`]: `--verify`.
+//! - [`tally`], [`histogram`]: counts and latencies.
+
+pub mod histogram;
+pub mod links;
+mod schedule;
+pub mod tally;
+pub mod template;
+pub mod verify;
+pub mod worker;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::net::tls::Connector;
+use crate::options::Io;
+use crate::routes::Routes;
+use crate::workload::Workload;
+use tally::Timeline;
+
+/// The way into any node.
+pub struct Access {
+    pub tls: Option<Connector>,
+    /// The first commands of a connection; at least one.
+    pub greeting: Vec<Vec<u8>>,
+}
+
+pub struct Shared {
+    pub workload: Workload,
+    pub access: Access,
+    /// Values are cut from it.
+    pub pool: Vec<u8>,
+    pub io: Io,
+    pub threads: usize,
+    pub clients: usize,
+    pub pipeline: usize,
+    pub timeout_ns: u64,
+    pub seed: u64,
+    /// With `--verify`: what tells this run's values from those of others.
+    pub stamp: Option<u64>,
+    pub routes: Mutex<Routes>,
+    /// Rises with each change of `routes`.
+    pub routes_version: AtomicU64,
+    /// The counts of keys, with the inserts that have begun, and with those that have ended.
+    pub keys_begun: AtomicU64,
+    pub keys_ended: AtomicU64,
+    /// Keys that the present sweep has done.
+    pub swept: AtomicU64,
+    pub timeline: Mutex<Timeline>,
+}
+
+impl Shared {
+    pub fn publish(&self, routes: &Routes) {
+        let mut published = lock(&self.routes);
+        if *published != *routes {
+            published.clone_from(routes);
+            self.routes_version.fetch_add(1, Ordering::Release);
+        }
+    }
+}
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What all threads do next.
+#[derive(Clone, Copy)]
+pub enum Task {
+    Connect,
+    /// This operation once for each key.
+    Sweep(usize),
+    Measure(Window),
+}
+
+/// The times of a stage.
+#[derive(Clone, Copy, Default)]
+pub struct Window {
+    pub begin_ns: u64,
+    /// The end of the warm-up.
+    pub from_ns: u64,
+    pub until_ns: u64,
+    /// Operations a second of all threads; `None` for a closed loop.
+    pub rate: Option<f64>,
+}
+
+/// An operation under way.
+#[derive(Clone, Copy, Default)]
+pub struct Request {
+    /// Its latency counts from here.
+    intended_ns: u64,
+    /// Its timeout counts from here.
+    begun_ns: u64,
+    key: u64,
+    seed: u64,
+    client: u32,
+    operation: u32,
+    /// Commands of it that have been answered.
+    step: u32,
+    /// Keys of its scan.
+    length: u32,
+    /// Of `verify`: the version that it writes, or 0; the oldest that may be current at its begin.
+    version: u32,
+    floor: u32,
+    redirects: u8,
+    has_missed: bool,
+}

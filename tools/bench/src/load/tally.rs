@@ -1,0 +1,137 @@
+//! The counts and latencies of one task, and of the whole run over time. Times are nanoseconds.
+
+use std::collections::BTreeMap;
+
+use super::histogram::Histogram;
+use super::verify::Findings;
+use super::{Request, Shared, Window, lock};
+
+/// Texts of errors that are told apart; some contain a key.
+const ERROR_TEXTS_MAX: usize = 20;
+
+#[derive(Clone)]
+pub struct Counts {
+    /// Of operations that were due in the measured time, whatever became of them.
+    pub latency: Histogram,
+    /// Operations that ended well in the measured time.
+    pub done: u64,
+    pub errors: u64,
+    pub misses: u64,
+}
+
+impl Counts {
+    pub fn new(digits: u32) -> Counts {
+        Counts { latency: Histogram::new(digits), done: 0, errors: 0, misses: 0 }
+    }
+
+    pub fn add(&mut self, other: &Counts) {
+        self.latency.add(&other.latency);
+        self.done += other.done;
+        self.errors += other.errors;
+        self.misses += other.misses;
+    }
+}
+
+/// Operations by the time of their end, those of warm-ups too.
+pub struct Timeline {
+    /// 0 until the first stage begins.
+    pub origin_ns: u64,
+    pub interval_ns: u64,
+    pub intervals: BTreeMap<u64, Counts>,
+}
+
+pub struct Tally {
+    pub window: Window,
+    /// By the place in the workload.
+    pub operations: Vec<Counts>,
+    /// Operations of an open loop that were due, and found no client free until the end.
+    pub unsent: u64,
+    pub redirects: u64,
+    pub retries: u64,
+    pub disconnects: u64,
+    pub errors: BTreeMap<String, u64>,
+    pub findings: Findings,
+    /// The present interval of the timeline: its counts, its number and its end.
+    interval: Counts,
+    interval_number: u64,
+    interval_end_ns: u64,
+}
+
+impl Tally {
+    pub fn new(shared: &Shared, window: Window) -> Tally {
+        Tally {
+            window,
+            operations: vec![Counts::new(3); shared.workload.operations.len()],
+            unsent: 0,
+            redirects: 0,
+            retries: 0,
+            disconnects: 0,
+            errors: BTreeMap::new(),
+            findings: Findings::default(),
+            interval: Counts::new(2),
+            interval_number: 0,
+            // A task without a window is on no timeline.
+            interval_end_ns: if window.until_ns == 0 { u64::MAX } else { 0 },
+        }
+    }
+
+    pub fn count(&mut self, request: &Request, error: Option<&str>, now_ns: u64) {
+        let latency_ns = now_ns.saturating_sub(request.intended_ns);
+        let counts = &mut self.operations[request.operation as usize];
+        self.interval.latency.record(latency_ns, 1);
+        if request.intended_ns >= self.window.from_ns {
+            counts.latency.record(latency_ns, 1);
+        }
+        let is_measured = now_ns >= self.window.from_ns;
+        let Some(error) = error else {
+            self.interval.done += 1;
+            if is_measured && now_ns < self.window.until_ns {
+                counts.done += 1;
+                counts.misses += u64::from(request.has_missed);
+            }
+            return;
+        };
+        self.interval.errors += 1;
+        if is_measured {
+            counts.errors += 1;
+            self.count_error(error, 1);
+        }
+    }
+
+    /// Passes an interval that is over to the timeline.
+    #[inline]
+    pub fn roll(&mut self, shared: &Shared, now_ns: u64) {
+        if now_ns >= self.interval_end_ns {
+            self.publish(shared, now_ns);
+        }
+    }
+
+    #[cold]
+    pub fn publish(&mut self, shared: &Shared, now_ns: u64) {
+        let mut timeline = lock(&shared.timeline);
+        if self.interval.latency.count() > 0 {
+            let counts = timeline.intervals.entry(self.interval_number);
+            counts.or_insert_with(|| Counts::new(2)).add(&self.interval);
+            self.interval = Counts::new(2);
+        }
+        self.interval_number = now_ns.saturating_sub(timeline.origin_ns) / timeline.interval_ns;
+        self.interval_end_ns =
+            timeline.origin_ns + (self.interval_number + 1) * timeline.interval_ns;
+    }
+
+    pub fn add(&mut self, other: Tally) {
+        self.window.until_ns = self.window.until_ns.max(other.window.until_ns);
+        self.operations.iter_mut().zip(&other.operations).for_each(|(sum, more)| sum.add(more));
+        self.unsent += other.unsent;
+        self.redirects += other.redirects;
+        self.retries += other.retries;
+        self.disconnects += other.disconnects;
+        other.errors.iter().for_each(|(text, count)| self.count_error(text, *count));
+        self.findings.add(other.findings);
+    }
+
+    fn count_error(&mut self, text: &str, count: u64) {
+        let has_room = self.errors.len() < ERROR_TEXTS_MAX || self.errors.contains_key(text);
+        *self.errors.entry(if has_room { text } else { "others" }.into()).or_default() += count;
+    }
+}

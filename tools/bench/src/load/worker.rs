@@ -1,0 +1,404 @@
+//! One thread of load: it begins operations, follows redirects, and ends each exactly once.
+//!
+//! A command that the server has refused for now is sent again. One whose connection has ended is
+//! an error, since it may have been carried out.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+
+use anyhow::{Result, bail};
+
+use super::links::{Links, Outcome};
+use super::schedule::Schedule;
+use super::tally::Tally;
+use super::template::Filling;
+use super::verify::Ledger;
+use super::{Request, Shared, Task, Window, lock};
+use crate::keys::Random;
+use crate::net::Net;
+use crate::net::process::{is_interrupted, now_ns};
+use crate::resp::command;
+use crate::routes::{Routes, slot_of};
+
+/// Timeouts, routes and signals are looked at so often.
+const TICK_NS: u64 = 50_000_000;
+
+/// Requests that wait for a connection or a leader are tried so often.
+const RETRY_NS: u64 = 5_000_000;
+
+/// The timeout at a node that has lost its slots.
+const DEPOSED_NS: u64 = 1_000_000_000;
+
+/// Redirects that are followed at once; nodes may disagree for a while.
+const REDIRECTS_MAX: u8 = 3;
+
+/// A sweep has so many operations under way for each client, of about so many bytes.
+const SWEEP_DEPTH: u64 = 32;
+const SWEEP_BYTES: u64 = 64 << 10;
+
+/// Errors of commands that were not carried out, and may be soon.
+const PASSING: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
+
+pub struct Worker<'a> {
+    shared: &'a Shared,
+    place: usize,
+    links: Links<'a>,
+    routes: Routes,
+    routes_version: u64,
+    in_use: Vec<bool>,
+    random: Random,
+    ledger: Option<Ledger<'a>>,
+    tally: Tally,
+    source: Source,
+    /// Operations under way: of each client, and of all.
+    busy: Vec<u32>,
+    under_way: usize,
+    /// Clients with room: once for each operation in an open loop, else once for a whole pipeline.
+    free: VecDeque<u32>,
+    parked: Vec<Request>,
+    retry_ns: u64,
+    tick_ns: u64,
+    word: Vec<u8>,
+}
+
+/// Where operations come from.
+enum Source {
+    Nothing,
+    Sweep { operation: usize, next: u64, depth: u64 },
+    Closed,
+    Open(Schedule),
+}
+
+impl<'a> Worker<'a> {
+    pub fn new(shared: &'a Shared, place: usize) -> Worker<'a> {
+        let clients = (shared.clients + shared.threads - 1 - place) / shared.threads;
+        let routes = lock(&shared.routes).clone();
+        Worker {
+            shared,
+            place,
+            links: Links::new(shared, clients),
+            in_use: routes.in_use(),
+            routes,
+            routes_version: 0,
+            random: Random(Random(shared.seed ^ ((place as u64) << 48)).next()),
+            ledger: Ledger::new(shared, place),
+            tally: Tally::new(shared, Window::default()),
+            source: Source::Nothing,
+            busy: vec![0; clients],
+            under_way: 0,
+            free: VecDeque::new(),
+            parked: Vec::new(),
+            retry_ns: 0,
+            tick_ns: 0,
+            word: Vec::new(),
+        }
+    }
+
+    pub fn carry_out(&mut self, net: &mut dyn Net, task: Task) -> Result<Tally> {
+        let shared = self.shared;
+        let window = if let Task::Measure(window) = task { window } else { Window::default() };
+        self.tally = Tally::new(shared, window);
+        self.source = match task {
+            Task::Connect => self.connect(net).map(|()| Source::Nothing)?,
+            Task::Sweep(operation) => {
+                let (_, bytes) = shared.workload.operations[operation].value_size.0;
+                let depth = (SWEEP_BYTES / bytes.max(1)).clamp(1, SWEEP_DEPTH);
+                Source::Sweep { operation, next: self.place as u64, depth }
+            }
+            Task::Measure(Window { rate: None, .. }) => Source::Closed,
+            Task::Measure(Window { rate: Some(rate), .. }) => {
+                Source::Open(Schedule::new(&window, rate, self.place, shared.threads))
+            }
+        };
+        let turns = if window.rate.is_some() { shared.pipeline } else { 1 };
+        self.free = (0..turns).flat_map(|_| 0..self.busy.len() as u32).collect();
+        loop {
+            let now_ns = now_ns();
+            self.tally.roll(shared, now_ns);
+            self.keep_house(now_ns);
+            self.begin_due(now_ns);
+            if self.under_way == 0 && matches!(self.source, Source::Nothing) {
+                break;
+            }
+            self.exchange(net, now_ns, self.next_wake_ns())?;
+        }
+        if let Task::Measure(_) = task {
+            self.tally.publish(shared, now_ns());
+        }
+        self.tally.disconnects = std::mem::take(&mut self.links.disconnects);
+        if let Some(ledger) = &mut self.ledger {
+            self.tally.findings = std::mem::take(&mut ledger.findings);
+        }
+        Ok(std::mem::replace(&mut self.tally, Tally::new(shared, Window::default())))
+    }
+
+    /// Connects each client to each node that has slots.
+    fn connect(&mut self, net: &mut dyn Net) -> Result<()> {
+        let until_ns = now_ns() + self.shared.timeout_ns;
+        while !is_interrupted() {
+            let (now_ns, mut missing) = (now_ns(), None);
+            self.keep_house(now_ns);
+            for node in (0..self.in_use.len()).filter(|node| self.in_use[*node]) {
+                for client in 0..self.busy.len() {
+                    if self.links.take(client, node, now_ns).is_none() {
+                        missing = Some(self.routes.nodes[node].address);
+                    }
+                }
+            }
+            match missing {
+                None => break,
+                Some(address) if now_ns > until_ns => {
+                    let why = self.links.failure.as_deref().unwrap_or("no answer in time");
+                    bail!("cannot connect all clients to {address}: {why}");
+                }
+                Some(_) => self.exchange(net, now_ns, now_ns + RETRY_NS)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends, waits, and takes what has come.
+    fn exchange(&mut self, net: &mut dyn Net, began_ns: u64, until_ns: u64) -> Result<()> {
+        self.links.flush(net, &self.routes.nodes, began_ns)?;
+        Ok(net.wait(until_ns, &mut |id, event| {
+            self.links.on_event(id, event);
+            self.take_outcomes(now_ns());
+        })?)
+    }
+
+    fn next_wake_ns(&self) -> u64 {
+        let end_ns = self.tally.window.until_ns;
+        let source_ns = match &self.source {
+            Source::Open(schedule) if !self.free.is_empty() => schedule.next_ns().unwrap_or(end_ns),
+            Source::Open(_) | Source::Closed => end_ns,
+            Source::Nothing | Source::Sweep { .. } => u64::MAX,
+        };
+        let retry_ns = if self.parked.is_empty() { u64::MAX } else { self.retry_ns };
+        source_ns.min(retry_ns).min(self.tick_ns)
+    }
+
+    fn keep_house(&mut self, now_ns: u64) {
+        let version = self.shared.routes_version.load(Acquire);
+        if std::mem::replace(&mut self.routes_version, version) != version {
+            let told = lock(&self.shared.routes).clone();
+            let places: Vec<usize> = told.nodes.iter().map(|it| self.routes.place_of(it)).collect();
+            self.routes.owners = told.owners.iter().map(|owner| places[*owner]).collect();
+            self.in_use = self.routes.in_use();
+        }
+        if now_ns >= self.tick_ns {
+            self.tick_ns = now_ns + TICK_NS;
+            let (timeout_ns, in_use) = (self.shared.timeout_ns, &self.in_use);
+            self.links.expire(now_ns, |node| match in_use.get(node) {
+                Some(false) => timeout_ns.min(DEPOSED_NS),
+                _ => timeout_ns,
+            });
+            self.take_outcomes(now_ns);
+            if is_interrupted() {
+                self.tally.window.until_ns = self.tally.window.until_ns.min(now_ns);
+                self.end_source(now_ns);
+            }
+        }
+        let has_news = std::mem::take(&mut self.links.has_news);
+        if !self.parked.is_empty() && (has_news || now_ns >= self.retry_ns) {
+            self.retry_ns = now_ns + RETRY_NS;
+            for request in std::mem::take(&mut self.parked) {
+                self.send(request, None, now_ns);
+            }
+        }
+    }
+
+    fn begin_due(&mut self, now_ns: u64) {
+        let (shared, is_over) = (self.shared, now_ns >= self.tally.window.until_ns);
+        while let Some(&client) = self.free.front() {
+            match &mut self.source {
+                Source::Open(schedule) => {
+                    let Some(intended_ns) = schedule.take_due(now_ns) else { break };
+                    self.begin_drawn(client, intended_ns, now_ns);
+                }
+                Source::Closed if !is_over => {
+                    (0..shared.pipeline).for_each(|_| self.begin_drawn(client, now_ns, now_ns));
+                }
+                Source::Sweep { operation, next, depth } => {
+                    let (operation, first) = (*operation, *next);
+                    *next += *depth * shared.threads as u64;
+                    let end = shared.workload.key_count.min(*next);
+                    if end == shared.workload.key_count || !self.tally.errors.is_empty() {
+                        self.source = Source::Nothing;
+                    }
+                    for key in (first..end).step_by(shared.threads) {
+                        self.begin(client, operation, key, (now_ns, now_ns));
+                    }
+                }
+                Source::Closed | Source::Nothing => break,
+            }
+            self.free.pop_front();
+        }
+        if is_over && !matches!(self.source, Source::Sweep { .. }) {
+            self.end_source(now_ns);
+        }
+    }
+
+    /// What an open loop has not sent counts with the time that it has waited so far.
+    fn end_source(&mut self, now_ns: u64) {
+        let Source::Open(mut schedule) = std::mem::replace(&mut self.source, Source::Nothing)
+        else {
+            return;
+        };
+        schedule.end_at(self.tally.window.until_ns);
+        for (intended_ns, count) in schedule.take_rest(self.tally.window.from_ns) {
+            let operation = self.draw_operation();
+            let latency = &mut self.tally.operations[operation].latency;
+            latency.record(now_ns.saturating_sub(intended_ns), count);
+            self.tally.unsent += count;
+        }
+    }
+
+    fn draw_operation(&mut self) -> usize {
+        let (bounds, share) = (&self.shared.workload.bounds, self.random.share());
+        bounds.partition_point(|bound| *bound <= share).min(bounds.len() - 1)
+    }
+
+    fn begin_drawn(&mut self, client: u32, intended_ns: u64, now_ns: u64) {
+        let (shared, operation) = (self.shared, self.draw_operation());
+        let key = match shared.workload.operations[operation].inserts {
+            true => shared.keys_begun.fetch_add(1, Relaxed),
+            false => shared.workload.keys.draw(&mut self.random, shared.keys_ended.load(Relaxed)),
+        };
+        self.begin(client, operation, key, (intended_ns, now_ns));
+    }
+
+    fn begin(&mut self, client: u32, operation: usize, key: u64, times_ns: (u64, u64)) {
+        let (intended_ns, begun_ns) = times_ns;
+        let seed = self.random.next();
+        let length =
+            1 + (seed >> 32) as u32 % self.shared.workload.operations[operation].scan.max(1);
+        let operation = operation as u32;
+        let mut request = Request {
+            intended_ns,
+            begun_ns,
+            key,
+            seed,
+            client,
+            operation,
+            length,
+            ..Request::default()
+        };
+        if let Some(ledger) = &mut self.ledger {
+            ledger.begin(&mut request);
+        }
+        self.busy[client as usize] += 1;
+        self.under_way += 1;
+        self.send(request, None, begun_ns);
+    }
+
+    /// Sends the present command of a request: to its slot's node, or to the one that ASK named.
+    fn send(&mut self, request: Request, asked: Option<usize>, now_ns: u64) {
+        let Shared { workload, pool, .. } = self.shared;
+        let operation = &workload.operations[request.operation as usize];
+        let place = (request.step as usize).min(operation.commands.len() - 1);
+        let key = match u64::from(request.step) - place as u64 {
+            0 => request.key,
+            further => (request.key + further) % self.shared.keys_ended.load(Relaxed),
+        };
+        let (seed, size) = (request.seed.wrapping_add(request.step.into()), operation.value_size);
+        let filling = Filling { workload, pool, key, length: request.length, seed, size };
+        let template = &operation.commands[place];
+        let node = asked.unwrap_or_else(|| match &self.routes.owners[..] {
+            [only] => *only,
+            owners => {
+                template.write_routing(&filling, &mut self.word);
+                owners[slot_of(&self.word)]
+            }
+        });
+        let Some(link) = self.links.take(request.client as usize, node, now_ns) else {
+            if now_ns < request.begun_ns + self.shared.timeout_ns {
+                return self.parked.push(request);
+            }
+            let why = self.links.failure.as_deref().unwrap_or("no answer in time");
+            let error = format!("no connection to {}: {why}", self.routes.nodes[node].address);
+            return self.end(&request, Err(&error), now_ns);
+        };
+        if asked.is_some() {
+            link.out.extend(command(&["ASKING"]));
+            link.awaited.push_back(None);
+        }
+        let ledger = self.ledger.as_mut().filter(|_| request.version > 0);
+        let value = ledger.map(|ledger| ledger.value_of(&request));
+        template.write(&filling, value, &mut self.word, &mut link.out);
+        link.awaited.push_back(Some(request));
+    }
+
+    fn take_outcomes(&mut self, now_ns: u64) {
+        self.tally.roll(self.shared, now_ns);
+        let mut outcomes = std::mem::take(&mut self.links.outcomes);
+        for (request, outcome) in outcomes.drain(..) {
+            match outcome {
+                Outcome::Found(value) => self.on_answer(request, Some(&value), now_ns),
+                Outcome::Missed => {
+                    self.on_answer(Request { has_missed: true, ..request }, None, now_ns);
+                }
+                Outcome::Refused(error, node) => self.on_refusal(request, &error, node, now_ns),
+                Outcome::Lost(why) => self.end(&request, Err(&why), now_ns),
+            }
+        }
+        self.links.outcomes = outcomes;
+    }
+
+    fn on_answer(&mut self, mut request: Request, value: Option<&[u8]>, now_ns: u64) {
+        let operation = &self.shared.workload.operations[request.operation as usize];
+        request.step += 1;
+        match request.step < operation.commands.len() as u32 - 1 + request.length {
+            true => self.send(Request { begun_ns: now_ns, redirects: 0, ..request }, None, now_ns),
+            false => self.end(&request, Ok(value), now_ns),
+        }
+    }
+
+    #[cold]
+    fn on_refusal(&mut self, mut request: Request, error: &str, node: usize, now_ns: u64) {
+        let words: Vec<&str> = error.splitn(3, ' ').collect();
+        if now_ns >= request.begun_ns + self.shared.timeout_ns {
+            return self.end(&request, Err(error), now_ns);
+        }
+        if PASSING.contains(&words[0]) {
+            self.tally.retries += 1;
+            self.ledger.iter_mut().for_each(|ledger| ledger.doubt(&request));
+            return self.parked.push(request);
+        }
+        let ["MOVED" | "ASK", slot, address] = words[..] else {
+            return self.end(&request, Err(error), now_ns);
+        };
+        let named = address.rsplit_once(':').map(|it| self.routes.learn(node, it.0, it.1));
+        let (Ok(slot), Some(Ok(named))) = (slot.parse(), named) else {
+            return self.end(&request, Err(error), now_ns);
+        };
+        if words[0] == "MOVED" {
+            self.routes.assign(slot, named);
+        }
+        self.in_use.get_mut(named).into_iter().for_each(|is_used| *is_used = true);
+        self.tally.redirects += 1;
+        request.redirects = request.redirects.saturating_add(1);
+        match request.redirects % REDIRECTS_MAX {
+            0 => self.parked.push(Request { redirects: 0, ..request }),
+            _ => self.send(request, (words[0] == "ASK").then_some(named), now_ns),
+        }
+    }
+
+    fn end(&mut self, request: &Request, result: Result<Option<&[u8]>, &str>, now_ns: u64) {
+        self.tally.count(request, result.err(), now_ns);
+        if let Some(ledger) = &mut self.ledger {
+            ledger.end(request, result.map_err(drop));
+        }
+        let shared = self.shared;
+        if shared.workload.operations[request.operation as usize].inserts {
+            shared.keys_ended.fetch_add(1, Relaxed);
+        } else if request.operation as usize >= shared.workload.loader() && result.is_ok() {
+            shared.swept.fetch_add(1, Relaxed);
+        }
+        let busy = &mut self.busy[request.client as usize];
+        *busy -= 1;
+        self.under_way -= 1;
+        if *busy == 0 || self.tally.window.rate.is_some() {
+            self.free.push_back(request.client);
+        }
+    }
+}

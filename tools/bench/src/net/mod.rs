@@ -1,0 +1,76 @@
+//! The sockets of one thread, by `uring` or by `epoll`. They know bytes, and no protocol.
+//!
+//! [`tls`] lies between them and the protocol. [`process`]: clocks, limits and signals.
+
+mod epoll;
+pub mod process;
+pub mod tls;
+mod uring;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+use anyhow::{Context, Result};
+use rustix::io::Errno;
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
+
+use crate::options::Io;
+
+/// What has come for the socket of an owner. After an error its owner closes it.
+pub type OnEvent<'a> = dyn FnMut(usize, Result<&[u8], &str>) + 'a;
+
+const CLOSED: &str = "the server has closed the connection";
+
+pub trait Net {
+    /// Takes a socket that may still be connecting. Returns its number here.
+    fn open(&mut self, socket: OwnedFd, owner: usize) -> io::Result<usize>;
+
+    /// Takes the bytes, and leaves the vector empty.
+    fn send(&mut self, socket: usize, bytes: &mut Vec<u8>) -> io::Result<()>;
+
+    /// Nothing more is reported for it.
+    fn close(&mut self, socket: usize);
+
+    /// Waits for events until this time of [`process::now_ns`] at most.
+    fn wait(&mut self, until_ns: u64, on_event: &mut OnEvent<'_>) -> io::Result<()>;
+}
+
+/// What was asked for, or the best that there is.
+pub fn choose(asked: Option<Io>) -> Io {
+    asked.unwrap_or_else(|| if uring::Uring::new().is_ok() { Io::Uring } else { Io::Epoll })
+}
+
+pub fn start(io: Io) -> Result<Box<dyn Net>> {
+    Ok(match io {
+        Io::Uring => Box::new(uring::Uring::new().context("no io_uring; --io epoll does without")?),
+        Io::Epoll => Box::new(epoll::Epoll::new().context("epoll")?),
+    })
+}
+
+/// Begins to connect.
+pub fn dial(address: SocketAddr) -> io::Result<OwnedFd> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = net::socket_with(family, SocketType::STREAM, flags, None)?;
+    sockopt::set_tcp_nodelay(&socket, true)?;
+    match net::connect(&socket, &address) {
+        Ok(()) | Err(Errno::INPROGRESS) => Ok(socket),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Moves `bytes` behind those of `queue`, without a copy if there are none.
+fn append(queue: &mut Vec<u8>, bytes: &mut Vec<u8>) {
+    if queue.is_empty() { std::mem::swap(queue, bytes) } else { queue.append(bytes) }
+}
+
+/// Puts a socket into the first free place.
+fn insert<T>(sockets: &mut Vec<Option<T>>, free: &mut Vec<usize>, socket: T) -> usize {
+    let place = free.pop().unwrap_or_else(|| {
+        sockets.push(None);
+        sockets.len() - 1
+    });
+    sockets[place] = Some(socket);
+    place
+}

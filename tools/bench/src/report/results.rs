@@ -1,0 +1,222 @@
+//! The results of a run, as its JSON file has them. Latencies are microseconds.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use crate::load::histogram::Histogram;
+use crate::load::tally::{Counts, Tally, Timeline};
+use crate::load::verify::Findings;
+use crate::workload::Workload;
+
+/// The version of the file.
+pub const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+pub struct Run {
+    pub format: u32,
+    pub name: String,
+    pub server: String,
+    pub addresses: Vec<String>,
+    pub started_unix_s: u64,
+    pub workload: String,
+    pub clients: usize,
+    pub pipeline: usize,
+    pub threads: usize,
+    pub io: String,
+    pub tls: bool,
+    pub interrupted: bool,
+    pub stages: Vec<Stage>,
+    pub timeline: Vec<Point>,
+    pub events: Vec<Event>,
+    pub verification: Option<Findings>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Stage {
+    /// `None` for a closed loop.
+    pub offered_per_second: Option<f64>,
+    /// The measured time, on the timeline.
+    pub from_s: f64,
+    pub seconds: f64,
+    pub all: Figures,
+    pub operations: Vec<Figures>,
+    pub unsent: u64,
+    pub redirects: u64,
+    pub retries: u64,
+    pub disconnects: u64,
+    pub errors: BTreeMap<String, u64>,
+    /// Processors in use, of this program and of all nodes.
+    pub client_processors: f64,
+    pub server_processors: Option<f64>,
+    /// Percentiles, and their latencies.
+    pub curve: Vec<(f64, f64)>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Figures {
+    pub name: String,
+    pub done: u64,
+    pub per_second: f64,
+    pub errors: u64,
+    pub misses: u64,
+    pub mean_us: f64,
+    pub p50_us: f64,
+    pub p90_us: f64,
+    pub p99_us: f64,
+    pub p99_9_us: f64,
+    pub p99_99_us: f64,
+    pub max_us: f64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Point {
+    /// The middle of its interval, from the begin of the first stage.
+    pub at_s: f64,
+    pub per_second: f64,
+    pub errors: u64,
+    /// `None` where no operation has ended.
+    pub p99_us: Option<f64>,
+    pub max_us: Option<f64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Event {
+    pub at_s: f64,
+    pub kind: EventKind,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EventKind {
+    Checkpoint,
+    Failover,
+}
+
+impl EventKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            EventKind::Checkpoint => "checkpoint",
+            EventKind::Failover => "failover",
+        }
+    }
+}
+
+impl Run {
+    pub fn read(path: &Path) -> Result<Run> {
+        let name = path.display();
+        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
+        let failure = || format!("{name} is not the --json file of one run");
+        let value: serde_json::Value =
+            serde_json::from_str(text.trim_start_matches('\u{feff}')).with_context(failure)?;
+        let format = value["format"].as_u64().with_context(failure)?;
+        ensure!(format <= FORMAT.into(), "{name} is of a newer quoring-bench");
+        serde_json::from_value(value).with_context(failure)
+    }
+
+    /// Whether the server has done something in each stage, and nothing wrong was found.
+    pub fn is_sound(&self) -> bool {
+        self.stages.iter().all(|stage| stage.all.done > 0)
+            && self.verification.as_ref().is_none_or(|it| it.violations + it.keys_unread == 0)
+    }
+}
+
+impl Stage {
+    /// `None` if it has ended in its warm-up.
+    pub fn of(
+        tally: &Tally,
+        workload: &Workload,
+        origin_ns: u64,
+        processors: f64,
+    ) -> Option<Stage> {
+        let window = &tally.window;
+        let seconds = window.until_ns.checked_sub(window.from_ns + 1)? as f64 / 1e9 + 1e-9;
+        let mut all = Counts::new(3);
+        tally.operations.iter().for_each(|counts| all.add(counts));
+        let each = workload.operations.iter().zip(&tally.operations).take(workload.loader());
+        // Ten points for each nine, as far as there are samples.
+        let nines = (all.latency.count() as f64).log10().clamp(1.0, 6.0);
+        let shares = (0..=(nines * 10.0) as u32).map(|it| 1.0 - 0.1_f64.powf(f64::from(it) / 10.0));
+        Some(Stage {
+            offered_per_second: window.rate,
+            from_s: (window.from_ns - origin_ns) as f64 / 1e9,
+            seconds,
+            curve: shares.map(|it| (it * 100.0, quantile_us(&all.latency, it))).collect(),
+            all: Figures::of("all", &all, seconds),
+            operations: each.map(|(it, counts)| Figures::of(&it.name, counts, seconds)).collect(),
+            unsent: tally.unsent,
+            redirects: tally.redirects,
+            retries: tally.retries,
+            disconnects: tally.disconnects,
+            errors: tally.errors.clone(),
+            client_processors: processors,
+            server_processors: None,
+        })
+    }
+
+    /// Takes times, and the processor seconds used until each.
+    pub fn note_server_cpu(&mut self, samples: &[(u64, f64)], origin_ns: u64) {
+        let seconds = |ns: u64| (ns as f64 - origin_ns as f64) / 1e9;
+        let measured = self.from_s..self.from_s + self.seconds;
+        let mut within = samples.iter().filter(|it| measured.contains(&seconds(it.0)));
+        let ends = within.next().zip(within.next_back());
+        let share = ends.map(|(a, b)| (b.1 - a.1) / (seconds(b.0) - seconds(a.0)));
+        self.server_processors = share.filter(|share| *share > 0.0);
+    }
+
+    /// The processor time of an operation, given the processors in use.
+    pub fn cpu_us(&self, processors: Option<f64>) -> Option<f64> {
+        processors.filter(|_| self.all.done > 0).map(|it| it * 1e6 / self.all.per_second)
+    }
+}
+
+impl Figures {
+    pub const LATENCIES: [&str; 7] = ["mean", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
+
+    fn of(name: &str, counts: &Counts, seconds: f64) -> Figures {
+        let Counts { latency, done, errors, misses } = counts;
+        Figures {
+            name: name.into(),
+            done: *done,
+            per_second: *done as f64 / seconds,
+            errors: *errors,
+            misses: *misses,
+            mean_us: latency.mean() as f64 / 1e3,
+            p50_us: quantile_us(latency, 0.5),
+            p90_us: quantile_us(latency, 0.9),
+            p99_us: quantile_us(latency, 0.99),
+            p99_9_us: quantile_us(latency, 0.999),
+            p99_99_us: quantile_us(latency, 0.9999),
+            max_us: quantile_us(latency, 1.0),
+        }
+    }
+
+    /// In the order of [`Figures::LATENCIES`].
+    pub fn latencies_us(&self) -> [f64; 7] {
+        let Figures { mean_us, p50_us, p90_us, p99_us, p99_9_us, p99_99_us, max_us, .. } = *self;
+        [mean_us, p50_us, p90_us, p99_us, p99_9_us, p99_99_us, max_us]
+    }
+}
+
+/// The whole intervals until this time.
+pub fn points_of(timeline: &Timeline, end_s: f64) -> Vec<Point> {
+    let interval_s = timeline.interval_ns as f64 / 1e9;
+    let point = |number: u64| {
+        let counts = timeline.intervals.get(&number);
+        Point {
+            at_s: ((number * 2 + 1) * timeline.interval_ns) as f64 / 2e9,
+            per_second: counts.map_or(0.0, |it| (it.done as f64 / interval_s).round()),
+            errors: counts.map_or(0, |it| it.errors),
+            p99_us: counts.map(|it| quantile_us(&it.latency, 0.99)),
+            max_us: counts.map(|it| quantile_us(&it.latency, 1.0)),
+        }
+    };
+    (0..(end_s / interval_s) as u64).map(point).collect()
+}
+
+fn quantile_us(histogram: &Histogram, share: f64) -> f64 {
+    histogram.quantile(share) as f64 / 1e3
+}

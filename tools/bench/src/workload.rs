@@ -1,0 +1,215 @@
+//! A workload: operations with their weights, keys and values. It comes from TOML and from flags.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use serde::{Deserialize, Deserializer};
+
+use crate::keys::{Distribution, Keys, Zipf};
+use crate::load::template::Template;
+use crate::options::{Options, quantity};
+
+pub const PRESETS: &str = include_str!("presets.toml");
+
+/// A key's number has twelve digits, and inserts need room.
+const KEYS_MAX: u64 = 100_000_000_000;
+
+/// The longest string of Redis.
+const VALUE_BYTES_MAX: f64 = (512 << 20) as f64;
+
+/// What both the file and the flags can say. A flag counts before the file.
+#[derive(Clone, Default, clap::Args, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Settings {
+    /// Number of keys; 100000 unless the workload says otherwise
+    #[arg(long, value_name = "COUNT")]
+    keys: Option<u64>,
+    /// Beginning of each key; bench: unless the workload says otherwise
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Choice of keys; uniform unless the workload says otherwise
+    #[arg(long)]
+    distribution: Option<Distribution>,
+    /// Skew of zipfian and latest, between 0 and 1; 0.99 if left out
+    #[arg(long, value_name = "NUMBER")]
+    zipf_exponent: Option<f64>,
+    /// Share of the keys that are hot; 0.2 if left out
+    #[arg(long, value_name = "SHARE")]
+    hot_keys: Option<f64>,
+    /// Share of the operations that go to them; 0.8 if left out
+    #[arg(long, value_name = "SHARE")]
+    hot_operations: Option<f64>,
+    /// Bytes of a value, as 100, 4kb or the range 16-1kb; 32 unless the workload says otherwise
+    #[arg(long, value_name = "SIZE", value_parser = Size::parse)]
+    value_size: Option<Size>,
+    #[arg(skip)]
+    #[serde(default)]
+    load: Vec<String>,
+    #[arg(skip)]
+    #[serde(default)]
+    operation: Vec<Described>,
+}
+
+/// An operation as the file has it.
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+struct Described {
+    name: Option<String>,
+    weight: Option<f64>,
+    command: Option<String>,
+    commands: Vec<String>,
+    value_size: Option<Size>,
+    inserts: bool,
+    scan: u32,
+}
+
+/// The least and the most bytes.
+#[derive(Clone, Copy)]
+pub struct Size(pub (u64, u64));
+
+pub struct Operation {
+    pub name: String,
+    /// Each is sent once the one before it is answered.
+    pub commands: Vec<Template>,
+    pub value_size: Size,
+    /// Its key is a new one.
+    pub inserts: bool,
+    /// Above 0: the last command runs for 1 to so many keys in a row.
+    pub scan: u32,
+}
+
+pub struct Workload {
+    pub name: String,
+    pub key_count: u64,
+    pub keys: Keys,
+    pub prefix: String,
+    /// Those of the mix; then the one that loads a key, and the one that reads it back.
+    pub operations: Vec<Operation>,
+    /// For each of the mix: its share and those of all before it.
+    pub bounds: Vec<f64>,
+    pub description: String,
+}
+
+impl Workload {
+    pub fn new(options: &Options) -> Result<Workload> {
+        let (name, mut file) = describe(options)?;
+        if options.verify {
+            file.load = vec!["SET <key> <value>".into()];
+        }
+        Workload::of(&name, file, &options.settings).with_context(|| format!("workload {name}"))
+    }
+
+    fn of(name: &str, file: Settings, flags: &Settings) -> Result<Workload> {
+        let key_count = flags.keys.or(file.keys).unwrap_or(100_000);
+        ensure!((1..=KEYS_MAX).contains(&key_count), "keys must be from 1 to {KEYS_MAX}");
+        let size = flags.value_size.or(file.value_size).unwrap_or(Size((32, 32)));
+        let distribution = flags.distribution.or(file.distribution);
+        let distribution = distribution.unwrap_or(Distribution::Uniform);
+        let share = |name: &str, value: Option<f64>, usual: f64| match value.unwrap_or(usual) {
+            share if share > 0.0 && share < 1.0 => Ok(share),
+            _ => Err(anyhow!("{name} must lie between 0 and 1")),
+        };
+        let exponent = share("zipf-exponent", flags.zipf_exponent.or(file.zipf_exponent), 0.99)?;
+        let hot = share("hot-keys", flags.hot_keys.or(file.hot_keys), 0.2)?;
+        let busy = share("hot-operations", flags.hot_operations.or(file.hot_operations), 0.8)?;
+        let keys = match distribution {
+            Distribution::Uniform => Keys::Uniform,
+            Distribution::Zipfian => Keys::Zipfian(Zipf::new(key_count, exponent)),
+            Distribution::Latest => Keys::Latest(Zipf::new(key_count, exponent)),
+            Distribution::Hot => {
+                Keys::Hot { count: ((key_count as f64 * hot) as u64).max(1), share: busy }
+            }
+        };
+        let weights: Vec<f64> = file.operation.iter().map(|it| it.weight.unwrap_or(1.0)).collect();
+        let total: f64 = weights.iter().sum();
+        ensure!(!weights.is_empty(), "it has no [[operation]]");
+        let is_fit = weights.iter().all(|it| *it >= 0.0) && total > 0.0 && total.is_finite();
+        ensure!(is_fit, "weights must not be negative, and one must be above 0");
+        let bounds = (1..=weights.len()).map(|end| weights[..end].iter().sum::<f64>() / total);
+        let is_empty = |it: &Described| it.command.is_some() != it.commands.is_empty();
+        ensure!(!file.operation.iter().any(is_empty), "an operation has `command` or `commands`");
+        let own = [file.load, vec!["GET <key>".into()]];
+        let own = own.map(|commands| Described { commands, ..Described::default() });
+        let operations = file.operation.into_iter().chain(own).map(|it| Operation::of(it, size));
+        let bytes = match size.0 {
+            (least, most) if least == most => least.to_string(),
+            (least, most) => format!("{least} to {most}"),
+        };
+        Ok(Workload {
+            name: name.into(),
+            key_count,
+            keys,
+            prefix: flags.prefix.clone().or(file.prefix).unwrap_or("bench:".into()),
+            operations: operations.collect::<Result<_>>()?,
+            bounds: bounds.collect(),
+            description: format!("{key_count} keys, {distribution:?}, values of {bytes} bytes")
+                .to_lowercase(),
+        })
+    }
+
+    /// The place of the operation that loads a key. It may have no command.
+    pub fn loader(&self) -> usize {
+        self.bounds.len()
+    }
+
+    /// The place of the operation that reads a key back.
+    pub fn checker(&self) -> usize {
+        self.bounds.len() + 1
+    }
+}
+
+/// The name of the workload, and what its file says.
+fn describe(options: &Options) -> Result<(String, Settings)> {
+    if !options.commands.is_empty() {
+        let one = |text: &String| Described { command: Some(text.clone()), ..Described::default() };
+        let operation = options.commands.iter().map(one).collect();
+        return Ok((options.commands.join("; "), Settings { operation, ..Settings::default() }));
+    }
+    let name = &options.workload;
+    let mut presets: BTreeMap<String, Settings> = toml::from_str(PRESETS)?;
+    if let Some(preset) = presets.remove(&name.to_lowercase()) {
+        return Ok((name.clone(), preset));
+    }
+    let text = std::fs::read_to_string(name).with_context(|| {
+        let names: Vec<String> = presets.into_keys().collect();
+        format!("workload {name} is none of {}, and no file that can be read", names.join(", "))
+    })?;
+    let file = toml::from_str(text.trim_start_matches('\u{feff}'));
+    Ok((name.clone(), file.with_context(|| format!("workload {name}"))?))
+}
+
+impl Operation {
+    fn of(described: Described, usual: Size) -> Result<Operation> {
+        let Described { name, command, commands, value_size, inserts, scan, .. } = described;
+        let texts: Vec<String> = command.into_iter().chain(commands).collect();
+        let parse = |text: &String| Template::parse(text).with_context(|| format!("`{text}`"));
+        let commands = texts.iter().map(parse).collect::<Result<Vec<_>>>()?;
+        if scan > 1_000_000 {
+            bail!("scan must be 1000000 at most");
+        }
+        let verbs: Vec<&str> = texts.iter().filter_map(|it| it.split_whitespace().next()).collect();
+        let name = name.unwrap_or_else(|| verbs.join("+").to_uppercase());
+        Ok(Operation { name, commands, value_size: value_size.unwrap_or(usual), inserts, scan })
+    }
+}
+
+impl Size {
+    fn parse(text: &str) -> Result<Size, &'static str> {
+        let units = [("", 1.0), ("b", 1.0), ("kb", 1024.0), ("mb", 1_048_576.0)];
+        let bytes = |text| quantity(text, &units).filter(|it| *it <= VALUE_BYTES_MAX);
+        let (least, most) = text.split_once('-').unwrap_or((text, text));
+        match (bytes(least), bytes(most)) {
+            (Some(least), Some(most)) if least <= most => Ok(Size((least as u64, most as u64))),
+            _ => Err("a size looks like 100, 4kb or 16-1kb, and is 512mb at most"),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Size, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        let text = value.as_integer().map(|bytes| bytes.to_string());
+        Size::parse(text.as_deref().or(value.as_str()).unwrap_or_default())
+            .map_err(serde::de::Error::custom)
+    }
+}
