@@ -94,7 +94,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a certificate that expires within a week."
       - alert: QuoringArchiveFails
-        expr: quoring_archive_status{state="ok"} == 0
+        expr: >-
+          quoring_archive_status{state="ok"} == 0
+          and on (job, instance) quoring_archive_role{state="writer"} == 1
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -21,7 +21,7 @@ use crate::options::{Io, Options, Rate};
 use crate::report::results::{Event, FORMAT, Run, Stage, points_of};
 use crate::report::units::{count, time};
 use crate::routes::Routes;
-use crate::watch::{PERIOD, Watcher};
+use crate::watch::Watcher;
 use crate::workload::Workload;
 use crate::{net, resp};
 
@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> Result<Run> {
         let (_watching, ended) = channel::<()>();
         let watcher = &mut watcher;
         scope.spawn(move || {
-            while ended.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+            while ended.recv_timeout(watcher.period()) == Err(RecvTimeoutError::Timeout) {
                 watcher.look(&shared.access);
                 shared.publish(&watcher.routes);
             }

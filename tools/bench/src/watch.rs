@@ -15,7 +15,10 @@ use crate::report::results::EventKind;
 use crate::resp::{Value, command};
 use crate::routes::{Node, Routes, SLOTS};
 
-pub const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// While a node with slots is down: the time until its successor is found adds to the outage.
+const SEARCH_PERIOD: Duration = Duration::from_millis(10);
 
 /// A node that is silent for so long is asked again later.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -82,6 +85,13 @@ impl Watcher {
         let mut watcher = Watcher { routes, server, events, cpu, nodes, named, leader };
         watcher.look(access);
         Ok(watcher)
+    }
+
+    /// The time until the next look.
+    pub fn period(&self) -> Duration {
+        let mut nodes = self.nodes.iter().zip(self.routes.in_use());
+        let is_lost = nodes.any(|(node, is_used)| is_used && node.control.is_none());
+        if is_lost { SEARCH_PERIOD } else { PERIOD }
     }
 
     /// Asks every node once.
