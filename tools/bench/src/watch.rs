@@ -209,8 +209,13 @@ impl Control {
     }
 
     fn call(&mut self, request: &[u8]) -> Result<Value> {
-        self.0.get_mut().write_all(request)?;
-        Value::read(&mut self.0, 8)
+        let sent = self.0.get_mut().write_all(request).map_err(Into::into);
+        sent.and_then(|()| Value::read(&mut self.0, 8)).map_err(|error| {
+            match error.downcast_ref().map(std::io::Error::kind) {
+                Some(std::io::ErrorKind::WouldBlock) => anyhow!("timed out"),
+                _ => error,
+            }
+        })
     }
 
     /// Empty where the user may not ask.

@@ -132,7 +132,7 @@ fn redirects_and_passing_errors_are_followed() {
         Some(format!("-MOVED 12182 {second}\r\n"))
     });
     let mut command = program(&format!("--at {first} -c 1 --warm-up 0 -d 2s -q"));
-    command.args(["--command", "SET {foo}<key> <value>"]);
+    command.args(["--command", "SADD {foo}<number> <key>"]);
     let (code, said, run) = measure(command);
     assert_eq!(
         (code, number(&run, "all/errors"), number(&run, "retries")),

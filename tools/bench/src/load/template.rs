@@ -15,9 +15,14 @@ const KEY_DIGITS: usize = 12;
 /// A record of YCSB.
 const RECORD_FIELDS: u8 = 10;
 
+/// Commands whose second word is no key. Their first word with `<key>` decides the slot.
+const LATE_KEYS: &str = "bitop blmpop bzmpop eval eval_ro evalsha evalsha_ro fcall fcall_ro lmpop \
+    memory msetex object sintercard xgroup xinfo xread xreadgroup zdiff zinter zintercard zmpop \
+    zunion";
+
 pub struct Template {
     parts: Vec<Part>,
-    /// The word that decides the slot: the first with `<key>`, or else the second.
+    /// The word that decides the slot: the second, except in [`LATE_KEYS`].
     routing: Vec<Piece>,
     /// The words in lower case, with single spaces.
     pub shape: String,
@@ -61,7 +66,8 @@ impl Template {
         let texts = split(&text.replace("<record>", &record))?;
         ensure!(!texts.is_empty(), "a command is empty");
         let words = texts.iter().map(|word| pieces(word)).collect::<Result<Vec<_>>>()?;
-        let deciding = words.iter().position(|word| word.contains(&Piece::Key)).unwrap_or(1);
+        let is_late = LATE_KEYS.split(' ').any(|name| name.eq_ignore_ascii_case(&texts[0]));
+        let deciding = words.iter().position(|it| is_late && it.contains(&Piece::Key)).unwrap_or(1);
         let routing = words.get(deciding).cloned().unwrap_or_default();
         let (mut parts, mut bytes) = (Vec::new(), Vec::new());
         write_head(&mut bytes, b'*', words.len());

@@ -291,8 +291,9 @@ impl<'a> Worker<'a> {
         self.send(request, None, begun_ns);
     }
 
-    /// Sends the present command of a request: to its slot's node, or to the one that ASK named.
-    fn send(&mut self, request: Request, asked: Option<usize>, now_ns: u64) {
+    /// Sends the present command of a request: to its slot's node, or to the one that a redirect
+    /// has named, with whether that was ASK.
+    fn send(&mut self, request: Request, named: Option<(usize, bool)>, now_ns: u64) {
         let Shared { workload, pool, .. } = self.shared;
         let operation = &workload.operations[request.operation as usize];
         let place = (request.step as usize).min(operation.commands.len() - 1);
@@ -303,7 +304,7 @@ impl<'a> Worker<'a> {
         let (seed, size) = (request.seed.wrapping_add(request.step.into()), operation.value_size);
         let filling = Filling { workload, pool, key, length: request.length, seed, size };
         let template = &operation.commands[place];
-        let node = asked.unwrap_or_else(|| match &self.routes.owners[..] {
+        let node = named.map(|it| it.0).unwrap_or_else(|| match &self.routes.owners[..] {
             [only] => *only,
             owners => {
                 template.write_routing(&filling, &mut self.word);
@@ -318,7 +319,7 @@ impl<'a> Worker<'a> {
             let error = format!("no connection to {}: {why}", self.routes.nodes[node].address);
             return self.end(&request, Err(&error), now_ns);
         };
-        if asked.is_some() {
+        if named.is_some_and(|it| it.1) {
             link.out.extend(command(&["ASKING"]));
             link.awaited.push_back(None);
         }
@@ -379,7 +380,7 @@ impl<'a> Worker<'a> {
         request.redirects = request.redirects.saturating_add(1);
         match request.redirects % REDIRECTS_MAX {
             0 => self.parked.push(Request { redirects: 0, ..request }),
-            _ => self.send(request, (words[0] == "ASK").then_some(named), now_ns),
+            _ => self.send(request, Some((named, words[0] == "ASK")), now_ns),
         }
     }
 
