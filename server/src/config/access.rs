@@ -7,12 +7,16 @@ use crate::acl::file;
 use crate::acl::password::Hash;
 use crate::acl::selector::Reading;
 use crate::acl::user::User;
+use replication::cipher::Keyring;
 
 /// The name of the setting that may stand many times, once for each user.
 pub const USER: &str = "user";
 
 /// The file of the data directory in which `quoring-ctl rescue` leaves the hash of a password.
 pub const RESCUE_FILE: &str = "RESCUE";
+
+/// That file is encrypted where the data is. Else whoever can write the disk could log in.
+pub const RESCUE_PURPOSE: &[&[u8]] = &[b"rescue"];
 
 #[derive(Clone, Debug)]
 pub struct Access {
@@ -65,13 +69,17 @@ impl Access {
     }
 
     /// Takes the password that `quoring-ctl rescue` has left. It holds for this start alone.
-    pub fn take_rescue(&mut self, directory: &Path) -> Result<(), String> {
+    pub fn take_rescue(&mut self, directory: &Path, keyring: &Keyring) -> Result<(), String> {
         let path = directory.join(RESCUE_FILE);
         let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-        let digits = match std::fs::read(&path) {
+        let mut digits = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             read => read.map_err(|error| failed(&error))?,
         };
+        if keyring.is_on() {
+            let refusal = |_| failed(&"it was not made with this directory's key. Remove it");
+            digits = keyring.decrypt_once(RESCUE_PURPOSE, &digits).map_err(refusal)?;
+        }
         let hash = Hash::parse(digits.trim_ascii());
         self.rescue = Some(hash.ok_or_else(|| failed(&"damaged; run quoring-ctl rescue again"))?);
         std::fs::remove_file(&path).map_err(|error| failed(&error))?;

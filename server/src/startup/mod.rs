@@ -161,7 +161,7 @@ fn open_directory(
         let begun = identity.begin_start(&config.dir, incarnation, chance[1] as u32);
         begun.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()))?;
     }
-    config.access.take_rescue(&config.dir)?;
+    config.access.take_rescue(&config.dir, &config.encryption.keyring)?;
     Ok(Opened { lock, hearing, prepared })
 }
 

@@ -241,6 +241,17 @@ fn plain_directory_is_encrypted_by_a_start_even_if_that_is_interrupted() {
 }
 
 #[test]
+fn rescue_needs_the_key() {
+    let site = site();
+    site.start("data", KEY).unwrap().stop().unwrap();
+    site.ctl("rescue @data", false);
+    fs::write(site.path("data/RESCUE"), "0".repeat(64)).unwrap();
+    assert!(site.refuses("data", KEY).unwrap().contains("not made with this directory's key"));
+    let said = site.ctl(&format!("rescue @data {KEY}"), true);
+    assert_eq!(ask(&site.start("data", KEY).unwrap(), said.lines().last().unwrap()), "OK");
+}
+
+#[test]
 fn directories_of_earlier_programs_are_encrypted_whole() {
     let site = site();
     for (commit, name) in

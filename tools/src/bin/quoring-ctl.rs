@@ -165,6 +165,8 @@ enum Action {
     Rescue {
         /// The node's --dir
         directory: PathBuf,
+        #[command(flatten)]
+        key: KeyFlags,
     },
     /// Say whether every log of a data directory is sound
     Verify {
@@ -338,7 +340,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Repair { directory, yes_i_accept_losing_acknowledged_writes, key } => {
             verify::repair(&directory, &key, yes_i_accept_losing_acknowledged_writes, out)
         }
-        Action::Rescue { directory } => rescue::rescue(&directory, out),
+        Action::Rescue { directory, key } => rescue::rescue(&directory, &key, out),
         Action::Verify { directory, key } => verify::verify(&directory, &key, out),
     }
 }
