@@ -4,7 +4,8 @@ use std::fmt;
 
 use replication::cipher::Keyring;
 
-const FORMS: &str = "argument must be file:PATH, command:COMMAND, vault:MOUNT/KEY or aws-kms:KEY";
+const FORMS: &str = "argument must be the place of a key, not the key itself: file:PATH, \
+                     command:COMMAND, vault:MOUNT/KEY or aws-kms:KEY";
 
 #[derive(Clone, Debug)]
 pub struct Encryption {

@@ -228,6 +228,8 @@ fn without_secrets(line: &str) -> &str {
         settings::PASSWORD,
         settings::PASSPHRASE,
         settings::TOKEN,
+        settings::ENCRYPTION_KEY,
+        settings::PREVIOUS_KEY,
         "masterauth",
         "primaryauth",
     ];

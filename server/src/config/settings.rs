@@ -28,6 +28,9 @@ pub use values::SetError;
 
 pub const PASSWORD: &str = "requirepass";
 pub const PASSPHRASE: &str = "tls-key-file-pass";
+/// A value that is refused may be a key itself.
+pub const ENCRYPTION_KEY: &str = "encryption-key";
+pub const PREVIOUS_KEY: &str = "encryption-previous-key";
 pub const TOKEN: &str = "cluster-token";
 
 const IMMUTABLE: &str = "can't set immutable config";
@@ -78,7 +81,9 @@ pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result
             None => fixed::take(&name, &value.to_string_lossy()),
         };
         taken.map_err(|why| match name.as_str() {
-            PASSWORD | PASSPHRASE | TOKEN => format!("{name}: {why}"),
+            PASSWORD | PASSPHRASE | TOKEN | ENCRYPTION_KEY | PREVIOUS_KEY => {
+                format!("{name}: {why}")
+            }
             name => format!("{name} '{}': {why}", value.to_string_lossy()),
         })?;
     }

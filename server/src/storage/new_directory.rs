@@ -73,6 +73,10 @@ impl NewDirectory {
         Ok(new)
     }
 
+    pub fn is_encrypted(&self) -> bool {
+        self.keyring.is_on()
+    }
+
     /// A folder for what a further attempt can use. It goes at the end.
     pub fn scratch(&self) -> PathBuf {
         self.path.join(UNFINISHED)

@@ -14,6 +14,7 @@ use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
 use replication::checkpoint::catalogue::file_name as file_name_of;
+use replication::cipher::Keyring;
 use replication::ids::ShardId;
 use replication::log::Tail;
 use replication::log::limits::{BLOCK_BYTES, WRITE_BUFFER_BYTES};
@@ -27,7 +28,6 @@ use super::newest::Newest;
 use super::recovery::check_what_is_there;
 use super::replay::Bases;
 use super::segments::{core_directories, create_first_segment, lacks_logs};
-use crate::config::encryption::Encryption;
 use crate::limits::SEGMENT_BYTES_LEAST;
 use crate::runtime::disk::{DataLock, FileReader, SegmentFile, list_segments, remove_file};
 use crate::runtime::newest::NewestFiles;
@@ -75,12 +75,11 @@ impl From<StartError> for RepairError {
 /// The server must be stopped: the directory is locked meanwhile.
 pub fn repair(
     directory: &Path,
-    encryption: &Encryption,
+    keyring: Keyring,
     accepts_loss: bool,
 ) -> Result<Repaired, RepairError> {
     let lock = DataLock::acquire(directory).map_err(StartError::from)?;
-    let mut identity = Identity::load(directory).map_err(StartError::from)?;
-    identity.keyring = super::keys::unlock(directory, encryption).map_err(StartError::from)?;
+    let identity = Identity { keyring, ..Identity::load(directory).map_err(StartError::from)? };
     let cores = core_directories(directory)?;
     let short = find_short(&cores)?;
     let done = short.iter().try_for_each(|file| file.resize(file.whole_bytes));

@@ -109,6 +109,8 @@ fn starts_without_the_key_name_it_and_change_nothing() {
     assert!(refusal("--encryption-key file:@two.key").contains("it is a wrong key"));
     assert!(refusal("--encryption-key file:@none.key").contains("No such file"));
     assert!(refusal("--encryption-key command:false").contains("command:false fails"));
+    let said = site.refuses("data", &format!("--encryption-key {}", "1".repeat(64))).unwrap();
+    assert!(said.contains("not the key itself") && !said.contains("1111"), "{said}");
     assert!(site.ctl("repair @data", false).contains("give --encryption-key"));
 
     let [keys, copy, away] =
@@ -139,6 +141,13 @@ fn key_encrypting_key_is_replaced_while_running_and_by_a_restart() {
     let two = "--encryption-key file:@two.key";
     let flags = format!("{two} --encryption-previous-key file:@one.key --archive @archive");
     let server = site.start("data", &flags).unwrap();
+    // The archive follows by itself, and other nodes can still read it.
+    site.run(
+        &server,
+        &format!("archive mark @archive between {KEY} --encryption-previous-key file:@two.key"),
+        true,
+    );
+    site.ctl(&format!("archive verify @archive {two}"), true);
     site.run(&server, "encryption rewrap", true);
     fs::write(site.path("two.key"), "3".repeat(64) + "\n" + &"2".repeat(64)).unwrap();
     site.run(&server, "encryption rewrap", true);

@@ -43,6 +43,7 @@ pub fn finish(
     let write = |(parts, shard)| directory.write_shard(shard, parts);
     let written = parallel::map(shards.into_iter().zip(0..), parallel::processors(), write);
     written.collect::<Result<(), _>>().with_context(|| format!("cannot write to {path}"))?;
+    let key = if directory.is_encrypted() { " --encryption-key …" } else { "" };
     directory.finish(count, parent).map_err(|error| anyhow!("{path}: {error}"))?;
-    Ok(writeln!(out, "{path} has {keys} keys in {count} shards. Start: quoring --dir {path}")?)
+    Ok(writeln!(out, "{path} has {keys} keys in {count} shards. Start: quoring --dir {path}{key}")?)
 }

@@ -52,6 +52,6 @@ impl KeyFlags {
 /// `order` is ROTATE or REWRAP.
 pub fn order(server: &Server, order: &str, out: &mut impl Write) -> Result<bool> {
     command(server, &["ENCRYPTION", order])?;
-    writeln!(out, "OK. Each node has keys of its own: in a cluster, repeat this at every node.")?;
+    writeln!(out, "OK. This was done at this node alone; its log names the keys.")?;
     Ok(true)
 }

@@ -103,6 +103,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         ("uptime", duration(info.number("uptime_in_seconds")?)),
         ("cores", info.text("cores")?.to_owned()),
         ("durability", info.text("durability")?.to_owned()),
+        ("encryption", encryption(info)),
         ("clients", clients(info)?),
         ("memory", memory(info)?),
         ("keys", info.keys()?.to_string()),
@@ -264,6 +265,14 @@ impl Info {
 /// The server's INFO.
 fn ask(server: &Server) -> Result<String> {
     command(server, &["INFO"])
+}
+
+/// Older programs have none of these fields.
+fn encryption(info: &Info) -> String {
+    match (info.text("encryption_data_key"), info.number("encryption_data_key_age_seconds")) {
+        (Ok(key), Ok(age_s)) => format!("at rest, by data key {key} of {} ago", duration(age_s)),
+        _ => "none at rest".into(),
+    }
 }
 
 /// What the server answers to a command.

@@ -90,8 +90,10 @@ pub fn repair(
     out: &mut dyn Write,
 ) -> Result<bool> {
     let shown = directory.display();
+    // The owner may have no right to the key.
+    let keyring = key.unlock(directory)?;
     write_as_owner_of(directory)?;
-    let repaired = server::storage::repair::repair(directory, &key.settings()?, accepts_loss)
+    let repaired = server::storage::repair::repair(directory, keyring, accepts_loss)
         .map_err(|error| anyhow!("{shown}: {error}"))?;
     for file in &repaired.lengthened {
         writeln!(out, "{} has its full length again", file.display())?;

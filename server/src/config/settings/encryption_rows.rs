@@ -13,7 +13,7 @@ pub static ENCRYPTION: &[Setting] = &[
         "Encrypts log, checkpoints and archive: file:PATH, command:COMMAND, vault:MOUNT/KEY or \
          aws-kms:KEY",
         |c| c.encryption.key.as_ref().map_or(String::new(), KeySource::to_string),
-        Text(|c, v| put(&mut c.encryption.key, KeySource::parse_setting(v))),
+        Text(|c, v| put(&mut c.encryption.key, KeySource::parse(v).map(Some))),
     )
     .usually("none")
     .also_from("QUORING_ENCRYPTION_KEY"),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use archive::Result;
 use archive::store::ObjectStore;
@@ -25,6 +26,9 @@ const KEY_OBJECTS_MAX: usize = 100_000;
 /// AWS KMS gives at most 6 KiB.
 const KEY_OBJECT_BYTES_MAX: u64 = 16 << 10;
 
+/// Between two tries to follow a new key-encrypting key. A try may hold up the archive's writer.
+const FOLLOW_PAUSE: Duration = Duration::from_secs(600);
+
 /// The data keys of one archive.
 pub struct ArchiveKeys {
     store: Arc<dyn ObjectStore>,
@@ -35,6 +39,8 @@ pub struct ArchiveKeys {
     own: Option<(Keyring, PathBuf)>,
     /// The own key that is known to be in the store.
     stored: Mutex<Option<KeyId>>,
+    /// The key-encrypting key that was followed last, and the time if that failed.
+    followed: Mutex<(String, Option<Instant>)>,
 }
 
 impl ArchiveKeys {
@@ -44,7 +50,8 @@ impl ArchiveKeys {
         own: Option<(Keyring, PathBuf)>,
     ) -> Result<Arc<ArchiveKeys>> {
         let fetched = Keyring::new(random_bytes()?, []);
-        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored: Mutex::default() }))
+        let (stored, followed) = Default::default();
+        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored, followed }))
     }
 
     /// The key-encrypting key that an archive needs. `None` if it is not encrypted.
@@ -61,6 +68,42 @@ impl ArchiveKeys {
     /// Wraps every key by the key-encrypting key as it is now. The new object comes before the old
     /// ones go, so several nodes may do this at once.
     pub fn rewrap(&self) -> Result<()> {
+        for (id, names) in self.names_by_key()? {
+            self.wrap_anew(id)?;
+            names.iter().try_for_each(|name| self.store.delete(name))?;
+        }
+        Ok(())
+    }
+
+    /// A node's directory has got another key-encrypting key, so its operator may soon destroy the
+    /// previous one. Each key gets an object under the new one. None goes: other nodes need them.
+    fn follow_directory(&self) {
+        let Some((_, directory)) = &self.own else { return };
+        let Some(by) = KeysFile::load(directory).ok().flatten().map(|file| file.newest.by) else {
+            return;
+        };
+        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        if followed.0 == by && followed.1.is_none_or(|failed| failed.elapsed() < FOLLOW_PAUSE) {
+            return;
+        }
+        // A store that is away is reported by the request that follows.
+        let Ok(mut by_key) = self.names_by_key() else { return };
+        by_key.retain(|id, names| !names.iter().any(|name| name.starts_with(&prefix(*id, &by))));
+        let errors: Vec<_> = by_key.keys().filter_map(|id| self.wrap_anew(*id).err()).collect();
+        if let Some(error) = errors.first() {
+            let count = errors.len();
+            tracing::error!("{count} data keys of the archive do not open with {by}. {error}");
+        }
+        *followed = (by, errors.first().map(|_| Instant::now()));
+    }
+
+    fn wrap_anew(&self, id: KeyId) -> Result<()> {
+        let own = self.own.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
+        let known = own.into_iter().chain(self.fetched.keys()).find(|key| key.id == id);
+        self.put(id, &self.wrapper.wrap(&known.map_or_else(|| self.fetch(id), Ok)?)?)
+    }
+
+    fn names_by_key(&self) -> Result<BTreeMap<KeyId, Vec<String>>> {
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for name in self.store.list(KEYS, "", KEY_OBJECTS_MAX)? {
             let id = name.get(KEYS.len()..KEYS.len() + 16).map(|id| u64::from_str_radix(id, 16));
@@ -68,16 +111,11 @@ impl ArchiveKeys {
                 by_key.entry(KeyId(id)).or_default().push(name);
             }
         }
-        let own = self.own.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
-        for (id, names) in by_key {
-            let key = own.iter().find(|key| key.id == id).cloned();
-            self.put(&self.wrapper.wrap(&key.map_or_else(|| self.fetch(id), Ok)?)?)?;
-            names.iter().try_for_each(|name| self.store.delete(name))?;
-        }
-        Ok(())
+        Ok(by_key)
     }
 
     fn begin(&self, name: &str) -> Result<Cipher> {
+        self.follow_directory();
         let keyring = self.own.as_ref().map_or(&self.fetched, |(keyring, _)| keyring);
         let cipher = keyring.begin(&purpose(name)).ok_or("the archive has no data key")?;
         let (id, mut stored) = (cipher.label().key, self.stored());
@@ -86,7 +124,7 @@ impl ArchiveKeys {
                 let wrapped = KeysFile::load(directory).ok().flatten().map(|file| file.newest);
                 let key = keyring.keys().into_iter().find(|key| key.id == id);
                 let wrap = || self.wrapper.wrap(&key.expect("a keyring never loses its keys"));
-                self.put(&wrapped.filter(|it| it.id == id.to_string()).map_or_else(wrap, Ok)?)?;
+                self.put(id, &wrapped.filter(|it| it.id == id.to_string()).map_or_else(wrap, Ok)?)?;
             }
             *stored = Some(id);
         }
@@ -122,11 +160,12 @@ impl ArchiveKeys {
     }
 
     fn names_of(&self, id: KeyId) -> Result<Vec<String>> {
-        self.store.list(&format!("{KEYS}{id}/"), "", 16)
+        self.store.list(&format!("{KEYS}{id}/"), "", 100)
     }
 
-    fn put(&self, wrapped: &Wrapped) -> Result<()> {
-        let name = format!("{KEYS}{}/{:016x}", wrapped.id, u64::from_le_bytes(random_bytes()?));
+    fn put(&self, id: KeyId, wrapped: &Wrapped) -> Result<()> {
+        let name =
+            format!("{}{:016x}", prefix(id, &wrapped.by), u64::from_le_bytes(random_bytes()?));
         let bytes = serde_json::to_vec(wrapped).expect("it is plain data");
         self.store.create(&name, &bytes).map(drop)
     }
@@ -186,6 +225,7 @@ impl ObjectStore for Encrypted {
     /// A writer lists when it begins anew, perhaps in a store that was emptied or swapped.
     fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
         *self.keys.stored() = None;
+        self.keys.follow_directory();
         self.store.list(prefix, after, most)
     }
 
@@ -197,6 +237,11 @@ impl ObjectStore for Encrypted {
 fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
     let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
     serde_json::from_slice(&bytes).map_err(|_| format!("its data key {name} is damaged"))
+}
+
+/// A listing tells which key-encrypting key an object needs.
+fn prefix(id: KeyId, wrapped_by: &str) -> String {
+    format!("{KEYS}{id}/{:08x}-", crc32c::crc32c(wrapped_by.as_bytes()))
 }
 
 fn purpose(name: &str) -> [&[u8]; 2] {

@@ -99,20 +99,21 @@ impl KeysFile {
         let before = KeysFile::load(directory).ok().flatten();
         self.serial = before.map_or(0, |file| file.serial).saturating_add(1);
         self.check = self.check();
-        self.complete_copies(directory)
+        self.complete_copies(directory).map(drop)
     }
 
-    /// Writes each copy that is missing, damaged or older.
-    pub fn complete_copies(&self, directory: &Path) -> Result<(), String> {
+    /// Writes each copy that is missing, damaged or older. Returns their names.
+    pub fn complete_copies(&self, directory: &Path) -> Result<Vec<&'static str>, String> {
         let text = toml::to_string(self).map_err(|error| error.to_string())?;
-        NAMES.into_iter().try_for_each(|name| {
-            let path = directory.join(name);
-            if read_bounded(&path, FILE_BYTES_MAX).is_ok_and(|there| there == text.as_bytes()) {
-                return Ok(());
-            }
-            write_whole(directory, name, |_| Ok(text.clone()))
-                .map_err(|error| format!("cannot write {}: {error}", path.display()))
-        })
+        let read = |name: &str| read_bounded(&directory.join(name), FILE_BYTES_MAX);
+        let mut names = NAMES.to_vec();
+        names.retain(|name| !read(name).is_ok_and(|there| there == text.as_bytes()));
+        for name in &names {
+            write_whole(directory, name, |_| Ok(text.clone())).map_err(|error| {
+                format!("cannot write {name} of {}: {error}", directory.display())
+            })?;
+        }
+        Ok(names)
     }
 
     fn check(&self) -> String {

@@ -37,12 +37,13 @@ impl Kms {
     }
 
     /// The key is named for Decrypt too, so that no stored text chooses another one.
+    /// Returns the field's bytes, and the key's ARN.
     fn ask(
         &self,
         act: &str,
         (given, bytes): (&str, &[u8]),
         field: &str,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<(Vec<u8>, Option<String>), String> {
         let body = json!({
             "KeyId": self.key,
             "EncryptionContext": { "quoring": "data key" },
@@ -71,17 +72,21 @@ impl Kms {
             _ => "",
         };
         let answer = answer.and_then(|text| BASE64_STANDARD.decode(text).ok());
-        answer.ok_or_else(|| format!("{code} (HTTP {}){remedy}", reply.status))
+        // An alias may be given to another key later.
+        let arn = document["KeyId"].as_str().filter(|arn| *arn != self.key).map(one_line);
+        answer
+            .map(|bytes| (bytes, arn))
+            .ok_or_else(|| format!("{code} (HTTP {}){remedy}", reply.status))
     }
 }
 
 impl Provider for Kms {
-    fn wrap(&self, secret: &[u8]) -> Result<Vec<u8>, String> {
+    fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
         self.ask("Encrypt", ("Plaintext", secret), "CiphertextBlob")
     }
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
-        self.ask("Decrypt", ("CiphertextBlob", wrapped), "Plaintext")
+        self.ask("Decrypt", ("CiphertextBlob", wrapped), "Plaintext").map(|(secret, _)| secret)
     }
 }
 

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use replication::cipher::{CipherError, DataKey, KeyId, Keyring, Label};
+use rustix::process::geteuid;
 use sha2::{Digest, Sha256};
 
 use super::provider::{Provider, one_line};
@@ -24,7 +25,10 @@ pub struct LocalKeys(Vec<DataKey>);
 impl LocalKeys {
     pub fn of_file(path: &Path) -> Result<LocalKeys, String> {
         let bytes = read_bounded(path, TEXT_BYTES_MAX);
-        LocalKeys::parse(&bytes.map_err(|error| format!("cannot read it: {error}"))?)
+        LocalKeys::parse(&bytes.map_err(|error| {
+            let (path, user) = (std::path::absolute(path).unwrap_or_default(), geteuid().as_raw());
+            format!("user {user} cannot read {}: {error}", path.display())
+        })?)
     }
 
     pub fn of_command(line: &str) -> Result<LocalKeys, String> {
@@ -42,8 +46,10 @@ impl LocalKeys {
         let text = decode_text(bytes);
         let lines = text.lines().map(str::trim).zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-        let key = |(line, number)| {
-            decode_line(line).map(named).ok_or_else(|| format!("line {number} is no key. {REMEDY}"))
+        let key = |(line, number): (&str, usize)| {
+            decode_line(line).map(named).ok_or_else(|| {
+                format!("line {number}, of {} bytes, is no key. {REMEDY}", line.len())
+            })
         };
         match lines.map(key).collect::<Result<Vec<_>, _>>()? {
             keys if keys.is_empty() => Err(format!("it has no key. {REMEDY}")),
@@ -53,9 +59,11 @@ impl LocalKeys {
 }
 
 impl Provider for LocalKeys {
-    fn wrap(&self, secret: &[u8]) -> Result<Vec<u8>, String> {
+    fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
         let cipher = Keyring::new(random_bytes()?, self.0.first().cloned()).begin(PURPOSE);
-        Ok(cipher.ok_or("it has no key")?.encrypt_once(secret))
+        let cipher = cipher.ok_or("it has no key")?;
+        let name = format!("fingerprint {}", cipher.label().key);
+        Ok((cipher.encrypt_once(secret), Some(name)))
     }
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
@@ -69,12 +77,8 @@ impl Provider for LocalKeys {
         })
     }
 
-    fn fingerprint(&self) -> Option<KeyId> {
-        self.0.first().map(|key| key.id)
-    }
-
     fn is_current(&self, wrapped: &[u8]) -> bool {
-        Label::split(wrapped).map(|(label, _)| label.key) == self.fingerprint()
+        Label::split(wrapped).map(|(label, _)| label.key) == self.0.first().map(|key| key.id)
     }
 }
 
@@ -105,7 +109,10 @@ fn decode_line(line: &str) -> Option<[u8; 32]> {
     let digits: Option<Vec<u32>> = line.chars().map(|digit| digit.to_digit(16)).collect();
     let bytes = match digits.filter(|digits| digits.len() == 64) {
         Some(digits) => digits.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect(),
-        None => BASE64_STANDARD.decode(line).ok()?,
+        None => {
+            let usual = line.trim_end_matches('=').replace('-', "+").replace('_', "/");
+            BASE64_STANDARD_NO_PAD.decode(usual).ok()?
+        }
     };
     bytes.try_into().ok()
 }

@@ -77,7 +77,10 @@ pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String
     let opened = found.open(&wrapper).map_err(|error| refusal(directory, &error))?;
     match opened.is_whole {
         true => Ok(Keyring::new(random_bytes()?, opened.keys)),
-        false => Err(refusal(directory, "That was interrupted. Start its server to complete it")),
+        false => Err(format!(
+            "the encryption of {} was interrupted. Start its server to complete it",
+            directory.display()
+        )),
     }
 }
 
@@ -89,8 +92,9 @@ pub fn obey(order: &KeysOrder) -> Result<(), String> {
     if order.rotates || !order.archive.is_on() {
         return Ok(());
     }
-    super::archive::rewrap(&order.archive, &order.encryption, &order.directory)
-        .map_err(|error| format!("the directory has the new key, but not yet the archive: {error}"))
+    super::archive::rewrap(&order.archive, &order.encryption, &order.directory).map_err(|error| {
+        format!("the directory's keys are wrapped anew, the archive's are not: {error}")
+    })
 }
 
 /// Rotates the data key whenever it is old enough. Never returns while there is a schedule.
@@ -132,15 +136,15 @@ fn reopen(
 ) -> Result<(Keyring, bool), String> {
     let opened = found.open(wrapper).map_err(|error| refusal(directory, &error))?;
     if opened.is_current {
-        found.complete_copies(directory)?;
+        for name in found.complete_copies(directory)? {
+            tracing::warn!(
+                "{name} was missing, damaged or older than its twin: it is written anew"
+            );
+        }
     } else {
         let mut file = KeysFile::new(&opened.keys, wrapper, opened.is_whole)?;
         file.store(directory)?;
-        tracing::info!(
-            wrapped_by = file.newest.by,
-            "the data keys are wrapped anew. An archive needs the previous key until \
-             `quoring-ctl encryption rewrap`"
-        );
+        tracing::info!(wrapped_by = file.newest.by, "the data keys are wrapped anew");
     }
     Ok((Keyring::new(random_bytes()?, opened.keys), opened.is_whole))
 }

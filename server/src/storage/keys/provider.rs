@@ -1,17 +1,11 @@
 //! The common face of all holders of a key-encrypting key.
 
-use replication::cipher::KeyId;
-
 /// The holder of a key-encrypting key.
 pub(super) trait Provider {
-    fn wrap(&self, secret: &[u8]) -> Result<Vec<u8>, String>;
+    /// Also returns the exact name of the key, where one source may stand for several.
+    fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String>;
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String>;
-
-    /// It tells the keys apart that one source has held.
-    fn fingerprint(&self) -> Option<KeyId> {
-        None
-    }
 
     /// Whether `wrap` would use the same key.
     fn is_current(&self, _wrapped: &[u8]) -> bool {

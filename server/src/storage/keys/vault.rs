@@ -56,7 +56,7 @@ impl Vault {
         let said = one_line(document["errors"][0].as_str().unwrap_or("an unexpected reply"));
         let remedy = match reply.status {
             403 if self.token.is_empty() => ". Set VAULT_TOKEN or VAULT_TOKEN_FILE",
-            403 => ". The token needs `update` on the key's encrypt and decrypt",
+            403 => ". The key must exist, and a valid token needs `update` on its paths",
             _ => "",
         };
         let answer = document["data"][field].as_str().filter(|_| reply.status == 200);
@@ -65,9 +65,9 @@ impl Vault {
 }
 
 impl Provider for Vault {
-    fn wrap(&self, secret: &[u8]) -> Result<Vec<u8>, String> {
+    fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
         let question = json!({ "plaintext": BASE64_STANDARD.encode(secret) });
-        self.ask("encrypt", &question, "ciphertext").map(String::into_bytes)
+        self.ask("encrypt", &question, "ciphertext").map(|text| (text.into_bytes(), None))
     }
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {

@@ -45,12 +45,11 @@ impl Wrapper {
     pub fn wrap(&self, key: &DataKey) -> Result<Wrapped, String> {
         let wrap = || {
             let (provider, secret) = (self.provider(&self.key)?, encode_key(key));
-            let wrapped = provider.wrap(&secret)?;
+            let (wrapped, name) = provider.wrap(&secret)?;
             if provider.unwrap(&wrapped)? != secret {
                 return Err("it does not unwrap what it has wrapped".into());
             }
-            let fingerprint = provider.fingerprint().map(|id| format!(" (fingerprint {id})"));
-            let by = format!("{}{}", self.key, fingerprint.unwrap_or_default());
+            let by = name.map_or(self.key.to_string(), |name| format!("{} ({name})", self.key));
             Ok(Wrapped { id: key.id.to_string(), by, wrapped: BASE64_STANDARD.encode(wrapped) })
         };
         wrap().map_err(|cause: String| format!("the encryption key {}: {cause}", self.key))
@@ -72,7 +71,8 @@ impl Wrapper {
                 Err(cause) => text += &format!(". {source} fails: {cause}"),
             }
         }
-        Err(text)
+        let remedy = ". A key that was replaced goes into --encryption-previous-key";
+        Err(if self.previous.is_none() { text + remedy } else { text })
     }
 
     /// Of a key file that protects little.
@@ -83,7 +83,10 @@ impl Wrapper {
         if directory.canonicalize().is_ok_and(|directory| path.starts_with(directory)) {
             tracing::warn!("{file} lies in the data directory: each copy of it has the key");
         }
-        if path.metadata().is_ok_and(|found| found.permissions().mode() & 0o004 != 0) {
+        if path
+            .metadata()
+            .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o004 != 0)
+        {
             tracing::warn!("every user of this machine may read the key: chmod 600 {file}");
         }
     }
