@@ -133,10 +133,7 @@ pub struct Config {
     /// What each core reads of log and checkpoints for them; 0: no limit.
     pub catch_up_bytes_per_second: u64,
     pub bind: Vec<IpAddr>,
-    /// 0: none.
-    pub metrics_port: u16,
-    /// `None`: as `bind`.
-    pub metrics_bind: Option<Vec<IpAddr>>,
+    pub metrics: MetricsPort,
     pub dir: PathBuf,
     pub cores: usize,
     /// Shards of a new data directory; an existing one keeps its own.
@@ -213,6 +210,14 @@ pub struct Config {
     pub started_ns: u64,
 }
 
+#[derive(Clone, Debug, Default)]
+pub struct MetricsPort {
+    /// 0: none.
+    pub port: u16,
+    /// `None`: as `bind`.
+    pub bind: Option<Vec<IpAddr>>,
+}
+
 impl Default for Config {
     fn default() -> Config {
         Config {
@@ -232,8 +237,7 @@ impl Default for Config {
             catch_up_log_bytes: crate::limits::CATCH_UP_LOG_BYTES,
             catch_up_bytes_per_second: crate::limits::CATCH_UP_BYTES_PER_SECOND,
             bind: vec![IpAddr::from([127, 0, 0, 1])],
-            metrics_port: 0,
-            metrics_bind: None,
+            metrics: MetricsPort::default(),
             dir: PathBuf::from("quoring-data"),
             cores: 1,
             shards: None,
@@ -334,8 +338,8 @@ impl Config {
 
     /// None without a metrics port.
     pub fn metrics_addresses(&self) -> Vec<std::net::SocketAddr> {
-        let bind = self.metrics_bind.as_ref().unwrap_or(&self.bind).iter();
-        bind.filter(|_| self.metrics_port != 0).map(|ip| (*ip, self.metrics_port).into()).collect()
+        let bind = self.metrics.bind.as_ref().unwrap_or(&self.bind).iter();
+        bind.filter(|_| self.metrics.port != 0).map(|ip| (*ip, self.metrics.port).into()).collect()
     }
 
     /// Whether other nodes may come.

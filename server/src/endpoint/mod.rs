@@ -35,7 +35,7 @@ pub struct Endpoint {
 impl Endpoint {
     /// `None` without a metrics port.
     pub fn open(config: &Config) -> Result<Option<Endpoint>, StartError> {
-        let port = config.metrics_port;
+        let port = config.metrics.port;
         if port == 0 {
             return Ok(None);
         }

@@ -55,7 +55,7 @@ pub struct Measures {
 
 impl Measures {
     pub fn new(config: &Config) -> Measures {
-        let durations = (config.metrics_port != 0).then(BTreeMap::new);
+        let durations = (config.metrics.port != 0).then(BTreeMap::new);
         let mut measures = Measures { durations, ..Measures::default() };
         measures.configure(config);
         measures
