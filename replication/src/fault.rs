@@ -223,6 +223,8 @@ pub enum Fault {
     RevokedUnconfirmed,
     /// Only the first core hears of a change of users.
     RevokedOnOneCore,
+    /// A connection goes on after the end of its token.
+    TokenOutlivesExpiry,
     /// The archive goes on behind missing entries as if they were there.
     GapUnrecorded,
     /// A base counts before it is whole.

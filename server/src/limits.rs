@@ -28,6 +28,29 @@ pub const LOGIN_FAILURES_KEPT_NS: u64 = 60_000_000_000;
 /// Addresses whose failures a core remembers, some 130 bytes each.
 pub const LOGIN_ADDRESSES_MAX: usize = 8192;
 
+/// A token. No longer word passes before a login.
+pub const TOKEN_BYTES_MAX: usize = UNAUTHENTICATED_BULK_BYTES_MAX as usize;
+/// Tokens that a turn checks as they come, and again of those that have waited. The dearest
+/// signature, RSA with 8,192 bits or P-384, takes about half a millisecond.
+pub const TOKEN_CHECKS_PER_TURN_MAX: usize = 4;
+/// Logins end at multiples of this, so a core walks its connections at most ten times a second.
+pub const LOGIN_EXPIRY_STEP_NS: u64 = 100_000_000;
+/// Issuers of JWTs: each has a thread. Keys of one: providers publish fewer than ten.
+pub const ISSUERS_MAX: usize = 64;
+pub const ISSUER_KEYS_MAX: usize = 256;
+/// The issuers' file, a key set, a document of discovery, a bearer token: 4 KiB for each key.
+pub const ISSUER_DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
+/// Between two fetches that tokens with unknown keys cause.
+pub const KEYS_REFETCH_NS: u64 = 10_000_000_000;
+/// Such a login waits so long for the fetch, below the usual timeout of clients. It looks so often.
+pub const KEYS_WAIT_NS: u64 = 3_000_000_000;
+pub const KEYS_POLL_NS: u64 = 20_000_000;
+
+/// Lines that wait for the audit log's disk: some 25,000. As many may be in the writer's hands.
+pub const AUDIT_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// One field of a line, before escapes.
+pub const AUDIT_FIELD_BYTES_MAX: usize = 2048;
+
 /// Words and bytes of a command before the client has authenticated; more are a protocol error.
 pub const UNAUTHENTICATED_WORDS_MAX: i64 = 10;
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16_384;

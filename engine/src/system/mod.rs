@@ -33,6 +33,8 @@ pub struct System {
     earlier: VecDeque<(u64, Records)>,
     /// Set by the server while older programs may have to read this shard.
     pub awaits_version: bool,
+    /// The same for users with a rule `login=`.
+    pub awaits_login_rules: bool,
 }
 
 impl System {

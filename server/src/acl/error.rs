@@ -20,6 +20,10 @@ pub const NO_HASH: Why = "The password hash must be exactly 64 characters and co
     lowercase hexadecimal characters";
 pub const NO_SUCH_DATABASE: Why = "The provided database ID is out of range";
 pub const UNMATCHED: Why = "Unmatched parenthesis in selector definition";
+pub const NO_SUCH_METHOD: Why =
+    "A user has login=password, login=certificate, login=jwt:ISSUER[:SUBJECTS] or login=iam";
+pub const TAKES_NO_PASSWORD: Why =
+    "This user does not log in by password. Give the rule login=password first";
 pub const TOO_MANY: Why = "A user has at most 1024 passwords, selectors, or rules of one kind";
 
 #[derive(Debug, PartialEq, Eq)]

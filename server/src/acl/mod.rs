@@ -4,6 +4,7 @@
 //! - [`check`]: a command against a user. [`log`]: the refusals. [`failures`]: failed logins.
 //! - [`record`]: a user as it is stored. [`table`]: a core's users. [`changes`]: new records.
 //! - [`file`]: users of the configuration. [`password`]: hashes. [`error`]: faults in rules.
+//! - [`method`]: a user's way to log in. [`token`]: JWTs and IAM tokens.
 
 pub mod changes;
 pub mod check;
@@ -12,8 +13,10 @@ pub mod error;
 pub mod failures;
 pub mod file;
 pub mod log;
+pub mod method;
 pub mod password;
 pub mod record;
 pub mod selector;
 pub mod table;
+pub mod token;
 pub mod user;

@@ -162,6 +162,7 @@ impl Users {
             record.user.clone().unwrap_or_else(|| User::new(DEFAULT, Default::default()));
         let is_newer = self.requirepass_set_at == Some(record.password_changes);
         match self.requirepass {
+            _ if !user.method.takes_password() => {}
             Some(hash) if is_newer || record.replaced_requirepass != Some(hash) => {
                 user.passwords = Passwords::OneOf(vec![hash]);
             }

@@ -2,7 +2,10 @@
 //!
 //! Invariant: [`User::describe`] gives rules that make an equal user of a new one.
 
-use super::error::{NO_HASH, NO_SUCH_PASSWORD, RuleError, SYNTAX, UNMATCHED, Why, push_bounded};
+use super::error::{
+    NO_HASH, NO_SUCH_PASSWORD, RuleError, SYNTAX, TAKES_NO_PASSWORD, UNMATCHED, Why, push_bounded,
+};
+use super::method::{self, Method};
 use super::password::{Hash, Passwords};
 use super::selector::{Reading, Selector};
 
@@ -19,6 +22,8 @@ pub struct User {
     /// Differs from that of a deleted user of this name, whose logins do not hold for this one.
     pub generation: u64,
     pub is_enabled: bool,
+    pub method: Method,
+    /// None, unless the method takes them.
     pub passwords: Passwords,
     /// Only shown: RESTORE checks every payload.
     skips_sanitizing: bool,
@@ -33,6 +38,7 @@ impl User {
             name: name.to_vec(),
             generation: 0,
             is_enabled: false,
+            method: Method::Unset,
             passwords: Passwords::OneOf(Vec::new()),
             skips_sanitizing: false,
             root: Selector::new(reading),
@@ -84,6 +90,7 @@ impl User {
     pub fn describe(&self) -> Vec<u8> {
         let mut parts: Vec<Vec<u8>> = self.flags().into_iter().map(Vec::from).collect();
         parts.extend(self.passwords.hashes().iter().map(|hash| format!("#{hash}").into_bytes()));
+        parts.extend(self.method.describe().map(|text| [method::RULE, &text].concat()));
         parts.push(self.root.describe());
         parts.extend(self.selectors.iter().map(|it| [&b"("[..], &it.describe(), b")"].concat()));
         parts.join(&b' ')
@@ -102,6 +109,16 @@ impl User {
             b"off" => self.is_enabled = false,
             b"sanitize-payload" => self.skips_sanitizing = false,
             b"skip-sanitize-payload" => self.skips_sanitizing = true,
+            b"resetlogin" => self.method = Method::Unset,
+            lower if lower.starts_with(method::RULE) => {
+                self.method = Method::parse(&rule[method::RULE.len()..])?;
+                if !self.method.takes_password() {
+                    self.passwords = Passwords::OneOf(Vec::new());
+                }
+            }
+            b"nopass" | [b'>' | b'#', ..] if !self.method.takes_password() => {
+                return Err(TAKES_NO_PASSWORD);
+            }
             b"nopass" => self.passwords = Passwords::Any,
             b"resetpass" => self.passwords = Passwords::OneOf(Vec::new()),
             b"clearselectors" => self.selectors.clear(),

@@ -1,6 +1,7 @@
 //! ACL and its subcommands.
 
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 
 use engine::args::Args;
 use engine::command::parse::integer;
@@ -8,6 +9,7 @@ use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::{CommandError, CommandResult, wrong_arity};
 use engine::reply::Reply;
 
+use super::audit::audit_order;
 use super::command_command::shown_subcommands;
 use crate::acl::changes::{Changes, Present};
 use crate::acl::check::{Reason, Request};
@@ -39,6 +41,9 @@ pub(crate) fn acl_command(
         users
     });
     let users = drafted.as_ref().unwrap_or(&context.users);
+    if sub == "save" || sub == "log" && args.len() == 3 && args.is(2, "reset") {
+        audit_order(context, connection, args.iter_from(0).take(3));
+    }
     connection.reply(|reply| {
         let result = match sub {
             "cat" | "genpass" | "log" if args.len() > 3 => Err(unknown_or_arity(args)),
@@ -81,10 +86,15 @@ pub(crate) fn write_log(context: &Context, reply: &mut Reply<'_>, answers: &[Ans
 }
 
 /// Lines of INFO stats.
-pub(crate) fn info_denials(stats: &CoreStats) -> String {
+pub(crate) fn info_denials(context: &Context, stats: &CoreStats) -> String {
     let line = |((_, name), count)| format!("acl_access_denied_{name}:{count}\r\n");
     let denied: String = Reason::NAMES.into_iter().zip(stats.denied).map(line).collect();
-    format!("{denied}quoring_delayed_logins:{}\r\n", stats.logins_delayed)
+    let audit = context.host.audit_queue().map(|queue| {
+        let [written, dropped] = [&queue.written, &queue.dropped].map(|it| it.load(Relaxed));
+        format!("quoring_audit_lines:{written}\r\nquoring_audit_dropped_lines:{dropped}\r\n")
+    });
+    let (delayed, audit) = (stats.logins_delayed, audit.unwrap_or_default());
+    format!("{denied}quoring_delayed_logins:{delayed}\r\n{audit}")
 }
 
 fn cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
@@ -187,7 +197,8 @@ fn write_all(reply: &mut Reply<'_>, texts: impl ExactSizeIterator<Item = impl As
 
 fn write_user(reply: &mut Reply<'_>, user: &User) {
     let (flags, root) = (user.flags(), fields_of(&user.root));
-    reply.map(3 + root.len());
+    let method = user.method.describe();
+    reply.map(3 + root.len() + usize::from(method.is_some()));
     reply.bulk(b"flags");
     reply.set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
@@ -199,6 +210,10 @@ fn write_user(reply: &mut Reply<'_>, user: &User) {
     for fields in user.selectors.iter().map(fields_of) {
         reply.map(fields.len());
         fields.iter().flatten().for_each(|text| reply.bulk(text));
+    }
+    if let Some(method) = method {
+        reply.bulk(b"login");
+        reply.bulk(&method);
     }
 }
 

@@ -4,6 +4,7 @@ use engine::args::Args;
 use engine::command::glob;
 use engine::reply::Reply;
 
+use super::audit::audit_order;
 use crate::config::rewrite::rewrite;
 use crate::config::{Config, settings};
 use crate::connection::Connection;
@@ -22,6 +23,7 @@ pub(crate) fn config_command(
         "get" => config_get(context, connection, args),
         "set" => config_set(context, inquiries, connection, args),
         "rewrite" => {
+            audit_order(context, connection, args.iter_from(0));
             let result = config_rewrite(context);
             connection.reply_result(result);
         }
@@ -78,6 +80,9 @@ fn config_set(
     {
         let reason = "Unable to update TLS configuration. Check server logs.";
         return refuse_set(connection, name, reason);
+    }
+    for (name, _) in &changes {
+        context.audit_client("setting-changed", connection, |line| line.text("name", name));
     }
     inquiries.ask(Question::Settings(changes), Purpose::Ok);
 }

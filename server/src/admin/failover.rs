@@ -6,6 +6,7 @@ use engine::error::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use engine::number::parse_i64;
 use replication::group::NodeId;
 
+use super::audit::audit_order;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -35,7 +36,10 @@ pub(crate) fn failover(
     args: Args<'_>,
 ) {
     match failover_order(context, replication, args) {
-        Ok(order) => inquiries.ask(Question::Failover(order), Purpose::Ok),
+        Ok(order) => {
+            audit_order(context, connection, args.iter_from(0));
+            inquiries.ask(Question::Failover(order), Purpose::Ok);
+        }
         Err(error) => connection.reply(|reply| reply.error(&error.0)),
     }
 }

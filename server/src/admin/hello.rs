@@ -62,8 +62,9 @@ pub(crate) fn hello(
     replication: &Replication,
     connection: &mut Connection,
     args: Args<'_>,
+    in_exec: bool,
 ) {
-    if let Err(text) = try_hello(context, connection, args) {
+    if let Err(text) = try_hello(context, connection, args, in_exec) {
         return connection.reply(|reply| reply.error(&text));
     }
     let id = connection.client_id as i64;
@@ -99,12 +100,13 @@ fn try_hello(
     context: &mut Context,
     connection: &mut Connection,
     args: Args<'_>,
+    in_exec: bool,
 ) -> Result<(), String> {
     let words: Vec<&[u8]> = args.iter_from(0).collect();
     let Hello { protocol, login, name } = Hello::parse(&words)?;
     name.map_or(Ok(()), check_name)?;
     if let Some(login) = login {
-        log_in(context, connection, args.at(0), login)?;
+        log_in(context, connection, args.at(0), login, in_exec)?;
     }
     if context.is_unauthenticated(connection) {
         return Err(HELLO_UNAUTHENTICATED.into());

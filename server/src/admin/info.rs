@@ -100,7 +100,7 @@ pub(crate) fn info_text(
                     + &context.config.encryption.info(context.now.unix_ms)
             }
             "stats" => {
-                info_stats(sum, &pubsub.directory)
+                info_stats(context, sum, &pubsub.directory)
                     + &pubsub.info_stats(sum.tracked)
                     + &sum.scripts.info_stats()
                     + OF_NOTHING
@@ -205,7 +205,7 @@ fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String 
     ) + &info_checkpoints(context, sum)
 }
 
-fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
+fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> String {
     let (stats, shards) = (&sum.stats, &sum.shards);
     let PerSecond([commands, bytes_in, bytes_out]) = sum.per_second;
     format!(
@@ -248,7 +248,7 @@ fn info_stats(sum: &Snapshot, directory: &Directory) -> String {
         stats.writes,
         stats.query_limits_hit,
         stats.output_limits_hit,
-    ) + &super::acl_command::info_denials(stats)
+    ) + &super::acl_command::info_denials(context, stats)
 }
 
 fn info_cpu() -> String {

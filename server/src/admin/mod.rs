@@ -13,6 +13,7 @@
 pub mod acl_command;
 pub mod answers;
 pub mod archive;
+pub mod audit;
 pub mod client;
 pub mod cluster;
 pub mod command_command;
@@ -37,6 +38,7 @@ pub mod save;
 pub mod sentinel;
 pub mod session;
 pub mod slowlog;
+pub mod tokens;
 pub mod transaction;
 pub mod users;
 pub mod wait;

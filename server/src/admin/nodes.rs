@@ -9,6 +9,7 @@ use replication::group::NodeId;
 use replication::group::roster::Duty;
 use replication::version::Version;
 
+use super::audit::audit_order;
 use super::replication::text_of_range;
 use crate::config::cluster::id_of_token;
 use crate::connection::Connection;
@@ -23,6 +24,7 @@ use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …]
 pub(crate) fn nodes_command(
+    context: &Context,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
     args: Args<'_>,
@@ -31,12 +33,14 @@ pub(crate) fn nodes_command(
         return inquiries.ask(Question::Snapshot, Purpose::Nodes);
     }
     if args.is(1, "grow") {
+        audit_order(context, connection, args.iter_from(0).take(2));
         return match growth_order_of(args) {
             Ok(order) => inquiries.ask(Question::Grow(Box::new(order)), Purpose::Members),
             Err(why) => connection.reply(|reply| reply.error(format!("ERR {why}"))),
         };
     }
     if let Some(order) = order_of(args) {
+        audit_order(context, connection, args.iter_from(0));
         return inquiries.ask(Question::Members(order), Purpose::Members);
     }
     let why = match args.is(1, "init") {

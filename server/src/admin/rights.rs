@@ -71,6 +71,11 @@ fn check_limited(
     let Err(denial) = request.check(user) else {
         return if is_queued { Ok(()) } else { request.check_patterns(user) };
     };
+    context.audit_client("denied", connection, |line| {
+        let line = line.text("command", spec.full_name);
+        let line = line.text("reason", Reason::NAMES[denial.reason as usize].0);
+        line.text("object", request.object(denial)).text("context", place)
+    });
     report(context, connection, (denial.reason, place), request.object(denial), &user.name);
     let (before, why) = match (way, denial.reason) {
         (Way::Direct, _) => ("NOPERM ", request.explain(user, denial)),

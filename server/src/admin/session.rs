@@ -7,6 +7,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::table::write_help;
 use engine::reply::Protocol;
 
+use super::audit::audit_order;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -31,7 +32,12 @@ pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
 /// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]. Everything acknowledged is saved whatever is
 /// asked for; with NOW a node that leads does not hand over first. As in Redis there is no
 /// reply but the end of the connection.
-pub(crate) fn shutdown(inquiries: &mut Inquiries, connection: &mut Connection, args: Args<'_>) {
+pub(crate) fn shutdown(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
     let known = ["nosave", "save", "now", "force", "abort"];
     let mut given = [false; 5];
     for at in 1..args.len() {
@@ -44,6 +50,7 @@ pub(crate) fn shutdown(inquiries: &mut Inquiries, connection: &mut Connection, a
     if abort && args.len() > 2 || nosave && save {
         return connection.reply(|reply| reply.error("ERR syntax error"));
     }
+    audit_order(context, connection, args.iter_from(0));
     if abort {
         return connection.reply(|reply| {
             reply.error("ERR No shutdown in progress.");

@@ -7,6 +7,7 @@ use engine::error::CommandError;
 use engine::system::{SYSTEM_SHARD, Section};
 
 use super::rights::renew_login;
+use crate::acl::record::Record;
 use crate::acl::user::User;
 use crate::clients::Clients;
 use crate::context::Context;
@@ -29,8 +30,13 @@ pub(crate) fn store_configured(
     }
     let held = store.shards.get_mut(SYSTEM_SHARD.into());
     let Some(held) = held.filter(|held| !held.system.awaits_version) else { return };
-    context.users.has_stored_configured = true;
-    let edits = context.users.configured_records(held.system.records());
+    let mut edits = context.users.configured_records(held.system.records());
+    let all_count = edits.len();
+    edits.retain(|edit| !(held.system.awaits_login_rules && Record::has_login_rule(edit)));
+    context.users.has_stored_configured = edits.len() == all_count;
+    if edits.is_empty() {
+        return;
+    }
     if let Err(CommandError(why)) = held.edit_system(&context.settings, Section::Users, edits) {
         tracing::warn!("the configured users hold on this node alone: {}", why.escape_ascii());
     }

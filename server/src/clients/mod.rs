@@ -118,6 +118,9 @@ impl Clients {
             let (out, _) = connection.replies.begin();
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
         } else if closed && !context.draining {
+            context.audit("connection-refused", |line| {
+                line.text("client", peer.to_string()).text("reason", "protected-mode")
+            });
             connection.replies.begin().0.extend_from_slice(PROTECTED);
         }
         self.connections.insert(connection);

@@ -15,6 +15,7 @@ use super::table::Connections;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
+use crate::limits::TOKEN_CHECKS_PER_TURN_MAX;
 use crate::machine::io::ConnId;
 use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
 use crate::placement::{ShardSet, add_shard};
@@ -191,10 +192,12 @@ impl WaitingRoom {
         self.deadlines.first().into_iter().chain(login).map(|(at_ns, _)| *at_ns).min()
     }
 
-    /// Wakes the logins whose delay is over.
+    /// Wakes logins whose delay is over. Only a few a turn: each may check a signature.
     #[inline]
     pub fn wake_logins(&mut self, now_ns: u64) {
-        while let Some(first) = self.logins.first_entry().filter(|it| it.key().0 <= now_ns) {
+        for _ in 0..TOKEN_CHECKS_PER_TURN_MAX {
+            let due = self.logins.first_entry().filter(|it| it.key().0 <= now_ns);
+            let Some(first) = due else { break };
             self.woken.push_back(Woken::Client(first.remove()));
         }
     }

@@ -30,6 +30,17 @@ pub struct Access {
     pub log_entries_max: usize,
     pub delay_ms_max: u64,
     pub rescue: Option<Hash>,
+    /// `token-issuers-file`.
+    pub issuers_file: Option<PathBuf>,
+    pub audit: Audit,
+}
+
+#[derive(Clone, Debug)]
+pub struct Audit {
+    pub file: Option<PathBuf>,
+    pub file_bytes_max: u64,
+    /// Beside the one that is written.
+    pub files_kept: u32,
 }
 
 impl Default for Access {
@@ -42,6 +53,8 @@ impl Default for Access {
             log_entries_max: 128,
             delay_ms_max: 500,
             rescue: None,
+            issuers_file: None,
+            audit: Audit { file: None, file_bytes_max: 64 << 20, files_kept: 4 },
         }
     }
 }

@@ -13,6 +13,7 @@ mod page;
 mod row;
 mod rows;
 mod tls_rows;
+mod token_rows;
 mod values;
 
 use std::ffi::OsStr;

@@ -13,6 +13,10 @@ pub struct Login {
     pub is_proven: bool,
     /// The delay of its next login is over.
     pub has_waited: bool,
+    /// Its next login waits for an issuer's keys, at most until then.
+    pub awaits_keys_until_ns: Option<u64>,
+    /// The end of its token, by the monotonic clock. `u64::MAX` without one.
+    pub expires_ns: u64,
 }
 
 impl Login {
@@ -22,6 +26,8 @@ impl Login {
             is_limited: user.is_limited(),
             is_proven,
             has_waited: false,
+            awaits_keys_until_ns: None,
+            expires_ns: u64::MAX,
         }
     }
 

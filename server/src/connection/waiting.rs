@@ -26,7 +26,7 @@ pub enum Waiting {
     Release { command: OwnedArgs },
     /// Its command waits until CLIENT PAUSE is over.
     Pause { command: OwnedArgs },
-    /// Its login waits, because others from its address have failed.
+    /// Its login waits, after failures from its address, or for the check of its token.
     Login { command: OwnedArgs, until_ns: u64 },
     /// What its transaction published is heard once everything before is released.
     Publishing(Vec<Publication>),

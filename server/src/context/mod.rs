@@ -1,12 +1,15 @@
 //! The context of a core's parts: ids, settings, clock, outbox and counters.
 //!
 //! - [`budget`]: the work of a turn. [`counting`]: commands and turns. [`pause`]: CLIENT PAUSE.
-//! - [`system`]: the copy of users and libraries.
+//! - [`system`]: the copy of users and libraries. [`tokens`]: logins by token.
+//! - `audit`: events for the audit log.
 
+mod audit;
 pub mod budget;
 pub mod counting;
 pub mod pause;
 pub mod system;
+pub mod tokens;
 
 use engine::rng::Rng;
 use engine::settings::Settings;
@@ -35,6 +38,7 @@ use crate::storage::orders::{StorageOperation, VerifyOrder};
 use budget::Budget;
 use pause::Pause;
 use system::SystemCopy;
+use tokens::Tokens;
 
 /// Everything that any part may need.
 pub struct Context {
@@ -58,6 +62,7 @@ pub struct Context {
     pub users: Users,
     pub failed_logins: Failures,
     pub acl_log: Log,
+    pub tokens: Tokens,
 
     pub stats: CoreStats,
     pub measures: Measures,
@@ -108,6 +113,7 @@ impl Context {
             users: config.users(),
             failed_logins: Failures::default(),
             acl_log: Log::default(),
+            tokens: Tokens::default(),
             stats: CoreStats::default(),
             measures: Measures::new(&config),
             turn_meter: TurnMeter::default(),

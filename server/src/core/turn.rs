@@ -6,6 +6,7 @@ use replication::buggify::{Point, is_taken};
 use super::{Core, archive, system};
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchanged;
+use crate::admin::tokens::take_expired;
 use crate::admin::transaction::on_unwatch;
 use crate::limits::MESH_WAITING_MAX;
 use crate::machine::io::{ConnId, Input, Machine, Now, Output, Port};
@@ -35,6 +36,11 @@ impl Machine for Core {
         context.stats.turns += 1;
         context.begin_turn_meter();
         context.budget.renew();
+        if now.mono_ns >= context.tokens.next_expiry_ns {
+            take_expired(context, &self.clients)
+                .into_iter()
+                .for_each(|it| self.close_connection(it));
+        }
         self.refresh_serving();
         self.run_rest();
     }
@@ -260,8 +266,12 @@ impl Core {
         }
         let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
         let archive_ns = self.checkpoints.archiving.due_ns.max(self.context.now.mono_ns);
-        Some(self.wake_times_ns().iter().fold(archive_ns, sooner))
-            .filter(|at_ns| *at_ns != u64::MAX)
+        Some(
+            self.wake_times_ns()
+                .iter()
+                .fold(archive_ns.min(self.context.tokens.next_expiry_ns), sooner),
+        )
+        .filter(|at_ns| *at_ns != u64::MAX)
     }
 
     /// Work that came up after its stage of this turn. The next turn follows at once then.

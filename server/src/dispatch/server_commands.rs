@@ -70,8 +70,8 @@ impl Core {
             Command::Select => select(connection, args),
             Command::Acl if spec.has(SYSTEM) => users::change(self, connection, name, args),
             Command::Acl => acl_command(context, inquiries, connection, name, args),
-            Command::Auth => auth(context, connection, args),
-            Command::Hello => hello(context, replication, connection, args),
+            Command::Auth => auth(context, connection, args, in_exec),
+            Command::Hello => hello(context, replication, connection, args, in_exec),
             Command::Quit => {
                 connection.reply_ok();
                 connection.closing = true;
@@ -114,8 +114,8 @@ impl Core {
                 wait_in_transaction(context, store, inquiries, connection, args)
             }
             Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
-            Command::Shutdown => shutdown(inquiries, connection, args),
-            Command::Nodes => nodes_command(inquiries, connection, args),
+            Command::Shutdown => shutdown(context, inquiries, connection, args),
+            Command::Nodes => nodes_command(context, inquiries, connection, args),
             Command::Archive => archive_command(context, inquiries, connection, args),
             Command::Encryption => encryption_command(context, inquiries, connection, args),
             Command::Failover => failover(context, replication, inquiries, connection, args),

@@ -3,20 +3,35 @@
 use engine::args::Args;
 use engine::command::table::find_command;
 use engine::error::CommandError;
-use engine::system::Section;
+use engine::system::{SYSTEM_SHARD, Section};
 
+use crate::acl::record::Record;
 use crate::admin::acl_command::changes_of;
+use crate::admin::audit::audit_users;
 use crate::admin::rights::{Way, check_rights};
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::core::{Core, system};
 use crate::machine::io::ConnId;
 
+const AWAITS_VERSION: CommandError = CommandError::new(
+    "ERR The rule login= needs version 5 of the cluster. Upgrade all nodes, then run quoring-ctl \
+     raise-version",
+);
+
 /// ACL SETUSER, DELUSER and LOAD.
 pub(super) fn change(core: &mut Core, connection: &mut Connection, sub: &str, args: Args<'_>) {
     let written = changes_of(&core.context, sub, args).and_then(|edits| {
         let count = edits.iter().filter(|(_, record)| record.is_some()).count();
-        system::edit(core, Section::Users, edits).map(|()| count)
+        let held = core.store.shards.get(SYSTEM_SHARD.into());
+        if held.is_some_and(|held| held.system.awaits_login_rules)
+            && edits.iter().any(Record::has_login_rule)
+        {
+            return Err(AWAITS_VERSION);
+        }
+        system::edit(core, Section::Users, edits.clone())?;
+        audit_users(&core.context, connection, sub, args, &edits);
+        Ok(count)
     });
     connection.reply(|reply| match written {
         Ok(count) if sub == "deluser" => reply.count(count),

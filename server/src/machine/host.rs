@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::acquaintances::Acquaintances;
+use super::audit::AuditQueue;
+use super::keyring::Keyring;
 use super::tls::{TlsFigures, TlsSettings};
 
 pub trait Host: Send {
@@ -46,6 +48,16 @@ pub trait Host: Send {
 
     /// `None` without a TLS port.
     fn tls_figures(&self) -> Option<TlsFigures> {
+        None
+    }
+
+    /// `None` without a `token-issuers-file`.
+    fn keyring(&self) -> Option<&Keyring> {
+        None
+    }
+
+    /// `None` without an `audit-log`.
+    fn audit_queue(&self) -> Option<&AuditQueue> {
         None
     }
 

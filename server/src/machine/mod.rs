@@ -4,11 +4,14 @@
 //! - [`line_rate`]: the bound on log lines that outsiders cause.
 //! - [`exchange`]: commands for another server. [`founding`]: a lone server becomes a node.
 //! - [`tls`]: settings and figures of TLS.
+//! - [`keyring`]: the issuers of tokens. [`audit`]: the queue of the audit log.
 
 pub mod acquaintances;
+pub mod audit;
 pub mod exchange;
 pub mod founding;
 pub mod host;
 pub mod io;
+pub mod keyring;
 pub mod line_rate;
 pub mod tls;

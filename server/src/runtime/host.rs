@@ -12,24 +12,36 @@ use super::newest::note_reach;
 use super::tls::Acceptor;
 use super::{disk, timer};
 use crate::machine::acquaintances::Acquaintances;
+use crate::machine::audit::AuditQueue;
 use crate::machine::host::Host;
+use crate::machine::keyring::Keyring;
 use crate::machine::tls::{TlsFigures, TlsSettings};
 
 pub struct Machine {
     acquaintances: Arc<dyn Acquaintances>,
     removed: Arc<AtomicUsize>,
     tls: Option<Arc<Acceptor>>,
+    keyring: Option<Arc<Keyring>>,
+    audit: Option<Arc<AuditQueue>>,
 }
 
 impl Machine {
     /// The same on all cores. `acquaintances`: what the node's directory knows of others;
     /// `removed`: how many cores' logs have been removed.
     pub fn new(acquaintances: Arc<dyn Acquaintances>, removed: Arc<AtomicUsize>) -> Machine {
-        Machine { acquaintances, removed, tls: None }
+        Machine { acquaintances, removed, tls: None, keyring: None, audit: None }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>) -> Machine {
         Machine { tls, ..self }
+    }
+
+    pub fn with_access(
+        self,
+        keyring: Option<Arc<Keyring>>,
+        audit: Option<Arc<AuditQueue>>,
+    ) -> Machine {
+        Machine { keyring, audit, ..self }
     }
 }
 
@@ -79,6 +91,14 @@ impl Host for Machine {
 
     fn tls_figures(&self) -> Option<TlsFigures> {
         self.tls.as_deref().map(Acceptor::figures)
+    }
+
+    fn keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_deref()
+    }
+
+    fn audit_queue(&self) -> Option<&AuditQueue> {
+        self.audit.as_deref()
     }
 
     fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()> {

@@ -8,39 +8,50 @@ use crate::acl::table::Users;
 use crate::config::{Config, Durability};
 use crate::machine::tls::ClientAuth;
 use crate::runtime::{Io, Running};
+use crate::storage::recovery::Recovered;
+
+/// A node learns only later whether it has a leader, or was removed.
+const SERVES: &str = "only if its cluster agrees: ask quoring-ctl ready";
 
 pub struct Banner {
-    pub cores: usize,
-    pub io: Io,
-    /// A node learns only later whether it has a leader, or was removed.
-    pub is_member: bool,
-    pub shards: usize,
-    pub directory: Option<String>,
-    pub durability: Durability,
-    pub entries_recovered: u64,
-    pub records_cut: u64,
+    io: Io,
+    shards: usize,
+    entries_recovered: u64,
+    records_cut: u64,
     /// Entries of transactions that were not whole in all their logs.
-    pub entries_cut: u64,
+    entries_cut: u64,
 }
 
 impl Banner {
+    pub fn new(io: Io, recovered: &Recovered) -> Banner {
+        Banner {
+            io,
+            shards: recovered.shards.count(),
+            entries_recovered: recovered.replayed.entries,
+            records_cut: recovered.tails.iter().map(|tail| tail.cut_records).sum(),
+            entries_cut: recovered.replayed.entries_cut(),
+        }
+    }
+
     pub fn announce(&self, running: &Running, config: &Config, users: &Users) {
         for line in protections(running, config, users) {
             tracing::info!(target: "quoring", "{line}");
         }
         let addresses: Vec<String> = running.addresses().iter().map(ToString::to_string).collect();
+        let has_log = config.durability != Durability::None;
+        let directory = has_log.then(|| config.dir.display().to_string());
         tracing::info!(
             target: "quoring",
             version = env!("CARGO_PKG_VERSION"),
-            cores = self.cores,
+            cores = config.cores,
             io = self.io.name(),
             shards = self.shards,
-            directory = self.directory.as_deref().unwrap_or("none"),
-            durability = self.durability.name(),
+            directory = directory.as_deref().unwrap_or("none"),
+            durability = config.durability.name(),
             entries_recovered = self.entries_recovered,
             records_cut = self.records_cut,
             entries_cut = self.entries_cut,
-            serves = self.is_member.then_some("only if its cluster agrees: ask quoring-ctl ready"),
+            serves = config.is_member().then_some(SERVES),
             address = %addresses.join(" "),
             "ready"
         );
@@ -59,6 +70,10 @@ fn protections(running: &Running, config: &Config, users: &Users) -> Vec<String>
     lines.extend(running.peer_addresses().iter().map(nodes));
 
     lines.push(format!("data at rest: {}", super::encryption::protection(config)));
+    let issuers = config.access.issuers_file.iter();
+    lines.extend(issuers.map(|file| format!("issuers of tokens: {}", file.display())));
+    let audit = config.access.audit.file.as_ref().map(|file| file.display().to_string());
+    lines.push(format!("audit log: {}", audit.as_deref().unwrap_or("none")));
     lines
 }
 

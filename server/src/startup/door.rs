@@ -36,7 +36,8 @@ impl Door {
     pub fn log_in(&self, name: Option<&[u8]>, password: &[u8]) -> Result<Arc<User>, &'static str> {
         let name = name.unwrap_or(DEFAULT);
         let user = self.users.authenticate(name, password).cloned().or_else(|| self.anonymous());
-        let may_be_right = self.has_data || self.users.get(name).is_none();
+        let may_be_right =
+            self.has_data || self.users.get(name).is_none_or(|it| it.method.takes_token());
         user.ok_or(if may_be_right { NOT_LOADED } else { WRONG_PASSWORD })
     }
 

@@ -6,7 +6,9 @@
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores. `tls`: certificates, and the layer around each core. `banner`: the lines at the end.
 //! - `encryption`: core dumps, swap, and the rotation of keys.
+//! - `access`: the issuers of tokens, and the audit log.
 
+mod access;
 pub mod asking;
 mod banner;
 mod door;
@@ -54,6 +56,7 @@ use crate::storage::recovery::{self, Recovered};
 use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::{checkpoint_files, keys, origin};
+use access::AccessStart;
 use banner::Banner;
 use reception::{Hearing, Reception};
 use tls::TlsStart;
@@ -66,6 +69,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     check_sentinel_port(&config)?;
     let mut tls = TlsStart::load(&config)?;
     check_archive(&config)?;
+    let mut access = AccessStart::load(&config)?;
     let io = settle_io(&mut config)?;
     let endpoint = Endpoint::open(&config)?;
     runtime::signals::outlive_file_size_limit()?;
@@ -86,27 +90,18 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     };
     encryption::begin_rotation(&config)?;
     config.warn_of_plain_links();
+    access.open_audit_log(&config)?;
     warn_of_torn_ends(&prepared.recovered.tails);
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
     let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
     config.limit_clients(tls.reserve(descriptors, config.cores));
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
-    let banner = Banner {
-        cores: config.cores,
-        io,
-        is_member: config.is_member(),
-        shards: prepared.recovered.shards.count(),
-        directory: lock.is_some().then(|| config.dir.display().to_string()),
-        durability: config.durability,
-        entries_recovered: prepared.recovered.replayed.entries,
-        records_cut: prepared.recovered.tails.iter().map(|tail| tail.cut_records).sum(),
-        entries_cut: prepared.recovered.replayed.entries_cut(),
-    };
+    let banner = Banner::new(io, &prepared.recovered);
     let listening = hearing.map(Hearing::end).transpose()?.unwrap_or_default();
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals) };
     let removed = Arc::new(AtomicUsize::new(0));
-    let starts = prepared.into_starts(&config, chance[0], &removed, &tls);
+    let starts = prepared.into_starts(&config, chance[0], &removed, &access, &tls);
     let users = door::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
@@ -114,6 +109,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         let start = starts[usize::from(core.0)].take().ok_or("a core starts once")?;
         Ok(Core::new(start))
     };
+    access.warn_of_users(&users);
     tls.run(runtime_config, make, |running| {
         endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
         banner.announce(running, &config, &users);
@@ -371,6 +367,7 @@ impl Prepared {
         config: &Config,
         seed: u64,
         removed: &Arc<AtomicUsize>,
+        access: &AccessStart,
         tls: &TlsStart,
     ) -> Vec<CoreStart> {
         let noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
@@ -378,7 +375,7 @@ impl Prepared {
         let log = self.identity.map(|identity| identity.log(0));
         let host = || -> Box<dyn Host> {
             let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(removed));
-            Box::new(machine.with_tls(tls.acceptor.clone()))
+            Box::new(access.equip(machine).with_tls(tls.acceptor.clone()))
         };
         starts::deal_out(config, self.recovered, log, seed, host)
     }

@@ -8,16 +8,19 @@
 //!   there.
 //! - [`rebuild`], [`rebuild_files`]: one shard, while the server runs.
 //! - [`repair`], [`alone`]: changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
+//! - [`issuers`]: the keys of tokens. [`audit_log`]: its file.
 
 pub mod acquaintances;
 pub mod alone;
 pub mod appliers;
 pub mod archive;
+pub mod audit_log;
 pub mod catalogue;
 pub mod checkpoint_files;
 pub mod checkpoints;
 pub mod error;
 pub mod identity;
+pub mod issuers;
 pub mod keys;
 pub mod new_directory;
 pub mod newest;

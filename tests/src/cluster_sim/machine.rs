@@ -232,6 +232,12 @@ impl Machine {
         true_ns * self.rate_per_mille / 1000 + self.offset_ns
     }
 
+    pub fn wall_ms(&self, true_ns: u64) -> i64 {
+        crate::sim::node::EPOCH_MS
+            + self.wall_ahead_ms
+            + (self.local_ns(true_ns) / 1_000_000) as i64
+    }
+
     pub fn set_wall_clock(&mut self, ahead_ms: i64) {
         self.wall_ahead_ms = ahead_ms;
         if let Some(node) = self.node_mut() {

@@ -58,6 +58,7 @@ planted! {
     aside_unchecked AsideUnchecked 450
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 0
+    token_outlives_expiry TokenOutlivesExpiry 2
     gap_unrecorded GapUnrecorded 15
     base_too_early BaseTooEarly 0
     time_goes_back TimeGoesBack 2
@@ -191,7 +192,7 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
             let only = Some(Trouble::PauseInTurn);
             Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..usual }
         }
-        Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore => {
+        Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore | Fault::TokenOutlivesExpiry => {
             Plan { rights: true, only: Some(Trouble::Partition), shards: 1, cores: 2, ..killed }
         }
         Fault::GrowsUndrained | Fault::GrowsUndecided => {

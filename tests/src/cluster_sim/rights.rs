@@ -2,15 +2,20 @@
 //!
 //! A right never works once its end was answered, and always works between its grant and its end.
 //! The nodes have `replica-serve-stale-data no`, so this holds at those that are cut off too.
+//! Every third user logs in by a short-lived JWT, and no command of it runs after the token's end.
 
 use super::client::Client;
 use super::world::{Event, World};
 use crate::harness::client::encode;
+use crate::harness::issuer::SigningKey;
 use crate::sim::client::{Reply, parse};
 
 const PROBES: usize = 3;
 const THINK_NS_MAX: u64 = 120_000_000;
 const PATIENCE_NS: u64 = 3_000_000_000;
+const TOKEN_MS: u64 = 120;
+/// A token has ended by then on the slowest clock.
+const TOKEN_OVER_NS: u64 = TOKEN_MS * 1_250_000;
 
 #[derive(Default)]
 pub struct Rights {
@@ -26,6 +31,8 @@ pub struct Actor {
     is_operator: bool,
     /// The right as whose user this connection has logged in.
     user: Option<u64>,
+    /// The time at which its token was made.
+    token_ns: Option<u64>,
     step: Option<Step>,
     received: Vec<u8>,
 }
@@ -92,7 +99,10 @@ impl World {
         let n = self.rights.last;
         let mut lines = match &mut self.rights.granted {
             None => vec![
-                format!("ACL SETUSER u{n} on >p ~* +@all"),
+                format!(
+                    "ACL SETUSER u{n} on {} ~* +@all",
+                    if has_token(n) { "login=jwt:idp" } else { ">p" }
+                ),
                 format!(
                     "FUNCTION LOAD #!lua\tname=l{n}\nredis.register_function{{function_name='f{n}',\
                      flags={{'no-writes'}},callback=function()return(redis.call('GET','none'))end}}"
@@ -126,10 +136,23 @@ impl World {
         if client.is_multiple_of(PROBES) {
             lines.push(format!("FCALL_RO f{n} 0"));
         } else {
-            lines.extend(user.is_none().then(|| format!("AUTH u{n} p")));
+            lines.extend(user.is_none().then(|| format!("AUTH u{n} {}", self.password(client, n))));
             lines.push("GET none".into());
         }
         (n, lines)
+    }
+
+    /// A token is made by the clock of the client's node.
+    fn password(&mut self, client: usize, n: u64) -> String {
+        let Client { machine, actor: Some(actor), .. } = &mut self.clients[client] else {
+            return String::new();
+        };
+        if !has_token(n) {
+            return "p".into();
+        }
+        actor.token_ns = Some(self.now_ns);
+        let until_ms = self.machines[*machine].wall_ms(self.now_ns) + TOKEN_MS as i64;
+        SigningKey::new(1).token_until(&format!("u{n}"), until_ms)
     }
 
     pub fn on_actor_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
@@ -155,6 +178,10 @@ impl World {
             if step.was_revoked && error.is_none() {
                 return Err(format!("right {n} was taken away, and works for client {client}"));
             }
+            let has_expired = actor.token_ns.is_some_and(|ns| step.asked_ns > ns + TOKEN_OVER_NS);
+            if has_expired && self.outcome.wall_leaps + self.outcome.leaps == 0 {
+                return Err(format!("the token of client {client} has expired, and it is served"));
+            }
             // A node without a lease still takes logins.
             let is_denied = |text: &str| text.starts_with("NOPERM") || text.contains("not found");
             if self.rights.granted == Some((n, false)) && error.is_some_and(is_denied) {
@@ -168,6 +195,10 @@ impl World {
         }
         Ok(())
     }
+}
+
+fn has_token(right: u64) -> bool {
+    right % 3 == 1
 }
 
 fn first_error(replies: &[Reply]) -> Option<&str> {

@@ -5,6 +5,7 @@
 //! - [`acl`]: rules of users. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
+//! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 
 pub mod acl;
 pub mod aof;
@@ -15,6 +16,7 @@ pub mod recovery;
 pub mod resp;
 pub mod script;
 pub mod streams;
+pub mod tokens;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -42,6 +44,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "restore", case: rdb::restore_case },
     Fuzzer { name: "rdb-file", case: rdb::file_case },
     Fuzzer { name: "streams", case: streams::case },
+    Fuzzer { name: "tokens", case: tokens::case },
 ];
 
 /// How much to run.

@@ -5,6 +5,7 @@
 //! - [`ports`]: those that servers are told. [`volume`]: file systems to be filled up.
 //! - [`cases`]: what many tests do with them. [`archive`]: directories of earlier programs.
 //! - [`certificates`]: a CA for tests of TLS. [`site`]: a folder for directories and archives.
+//! - [`issuer`]: an issuer of tokens.
 
 pub mod archive;
 pub mod cases;
@@ -12,6 +13,7 @@ pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod files;
+pub mod issuer;
 pub mod metrics;
 pub mod network;
 pub mod ports;

@@ -24,6 +24,7 @@ use server::machine::acquaintances::{Acquaintances, Remembered};
 use server::machine::founding::{GrowthOrder, Prepared};
 use server::machine::host::Host;
 use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use server::machine::keyring::Keyring;
 use server::mesh::lead::FailoverOrder;
 use server::mesh::members::MembersOrder;
 use server::mesh::message::Message;
@@ -88,6 +89,10 @@ impl Host for Still {
 
     fn note_removed(&self, _: bool) {}
 
+    fn keyring(&self) -> Option<&Keyring> {
+        Some(crate::harness::issuer::keyring())
+    }
+
     fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -105,7 +110,7 @@ pub const ECONNREFUSED: i32 = 111;
 const EPIPE: i32 = 32;
 
 /// The wall clock at the start of time.
-const EPOCH_MS: i64 = 1_700_000_000_000;
+pub const EPOCH_MS: i64 = 1_700_000_000_000;
 
 /// What waits for a core's next turn.
 pub enum Waiting {

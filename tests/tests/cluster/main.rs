@@ -18,6 +18,7 @@ mod scripts;
 mod streams;
 mod timeouts;
 mod tls;
+mod token_logins;
 mod tokens;
 mod tunnel;
 mod upgrades;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod admin;
+mod audit;
 mod backups;
 mod blocking;
 mod checkpoints;
@@ -32,6 +33,7 @@ mod starts;
 mod strangers;
 mod streams;
 mod tls;
+mod tokens;
 mod transcripts;
 mod turns;
 mod upgrades;

@@ -23,6 +23,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Clients", CLIENTS),
     ("TLS", TLS),
     ("Users", ACCESS),
+    ("Tokens and audit log", super::token_rows::TOKENS),
     ("Durability and disk", DISK),
     ("Encryption at rest", super::encryption_rows::ENCRYPTION),
     ("Memory", MEMORY),

@@ -74,6 +74,8 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("acl_access_denied_key", "denied_keys_total", "Refusals for a key"),
     ("acl_access_denied_channel", "denied_channels_total", "Refusals for a channel"),
     ("quoring_delayed_logins", "delayed_logins_total", "Logins delayed after failures"),
+    ("quoring_audit_lines", "audit_lines_total", "Lines written to the audit log"),
+    ("quoring_audit_dropped_lines", "audit_dropped_lines_total", "Lines that it has lost"),
     ("busy_shards", "busy_shards", "Shards that a long script holds"),
     ("turns_over_5ms", "turns_long_total", "Turns of more than 5 ms by the clock"),
     ("turns_over_5ms_cpu", "turns_long_cpu_total", "Turns of more than 5 ms on the processor"),

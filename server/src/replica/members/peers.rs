@@ -135,6 +135,9 @@ impl Replication {
 
     /// The first core's word.
     pub(crate) fn on_around(&mut self, context: &mut Context, around: Around) {
+        if context.is_coordinator() && around.roster != self.membership.around.roster {
+            audit_members(context, &around.roster);
+        }
         self.links.require(around.roster.version);
         self.links.set_looked_up(around.named.clone());
         self.membership.around = around;
@@ -336,4 +339,13 @@ pub(crate) fn roster_of(context: &Context, replica: &Replica) -> Roster {
         true => told_roster(context).unwrap_or_default(),
         false => roster.clone(),
     }
+}
+
+fn audit_members(context: &Context, roster: &Roster) {
+    context.audit("members-changed", |line| {
+        let member = |it: &Known| format!("{} {} {:?}", it.node.0, it.address, it.duty);
+        let members: Vec<String> = roster.nodes.iter().map(member).collect();
+        let line = line.text("members", members.join(", ").to_lowercase());
+        line.number("version", roster.version.0.into())
+    });
 }

@@ -95,5 +95,6 @@ pub(crate) fn follow_version(context: &Context, store: &mut Store, shard: u16, r
     if let Some(held) = store.shards.get_mut(usize::from(shard)) {
         held.awaits_version = emitted_version(context, replica) < Version::STREAMS;
         held.system.awaits_version = emitted_version(context, replica) < Version::SYSTEM;
+        held.system.awaits_login_rules = emitted_version(context, replica) < Version::CLOSED;
     }
 }

@@ -1,12 +1,11 @@
 //! AWS Signature Version 4 in the header `Authorization`, as S3's API reference describes it.
 
-use hmac::{Hmac, KeyInit, Mac};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
 use super::http::Request;
-
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+pub use crate::acl::token::sigv4::encode;
+use crate::acl::token::sigv4::{ALGORITHM, hex, hmac};
 
 /// Without `Debug`, so that no log can have it.
 #[derive(Clone)]
@@ -52,29 +51,8 @@ pub fn sign_for<'a>(
     signed.with("authorization", &format!("{ALGORITHM} {proof}"))
 }
 
-/// Percent-encodes all except the unreserved characters of RFC 3986 and `kept`.
-pub fn encode(text: &str, kept: &[u8]) -> String {
-    let one = |byte: u8| match byte.is_ascii_alphanumeric()
-        || b"-._~".contains(&byte)
-        || kept.contains(&byte)
-    {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(one).collect()
-}
-
 pub fn encode_query(mut pairs: Vec<(&str, String)>) -> String {
     pairs.sort();
     let pairs = pairs.iter().map(|(name, value)| format!("{name}={}", encode(value, b"")));
     pairs.collect::<Vec<_>>().join("&")
-}
-
-fn hmac(key: Vec<u8>, text: &str) -> Vec<u8> {
-    let mac = Hmac::<Sha256>::new_from_slice(&key).expect("a key may have any length");
-    mac.chain_update(text).finalize().into_bytes().to_vec()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

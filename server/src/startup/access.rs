@@ -1,0 +1,53 @@
+//! Tokens and the audit log at the start: their files, and their threads.
+
+use std::sync::Arc;
+
+use crate::acl::method::Method;
+use crate::acl::table::Users;
+use crate::config::Config;
+use crate::machine::keyring::Keyring;
+use crate::runtime::host::Machine;
+use crate::storage::audit_log::AuditLog;
+use crate::storage::issuers;
+
+/// Kept until the cores have ended.
+pub struct AccessStart {
+    keyring: Option<Arc<Keyring>>,
+    audit: Option<AuditLog>,
+}
+
+impl AccessStart {
+    /// Keys are fetched while the data load.
+    pub fn load(config: &Config) -> Result<AccessStart, String> {
+        let keyring = config.access.issuers_file.as_deref().map(issuers::start).transpose();
+        let keyring = keyring.map_err(|why| format!("token-issuers-file: {why}"))?;
+        Ok(AccessStart { keyring, audit: None })
+    }
+
+    /// Once the data directory is locked, since the file may lie there.
+    pub fn open_audit_log(&mut self, config: &Config) -> Result<(), String> {
+        let settings = &config.access.audit;
+        let started = settings.file.as_deref().map(|path| AuditLog::start(path, settings));
+        self.audit = started.transpose()?;
+        Ok(())
+    }
+
+    pub fn equip(&self, machine: Machine) -> Machine {
+        machine.with_access(self.keyring.clone(), self.audit.as_ref().map(|log| log.queue.clone()))
+    }
+
+    /// Users are the cluster's, and issuers are each node's.
+    pub fn warn_of_users(&self, users: &Users) {
+        let trust = self.keyring.as_deref().map(Keyring::trust).unwrap_or_default();
+        let locked_out = users.all().into_iter().filter(|user| match &user.method {
+            Method::Jwt { issuer, .. } => !trust.jwt.contains_key(issuer),
+            Method::Iam => trust.iam.is_none(),
+            _ => false,
+        });
+        let names: Vec<_> = locked_out.map(|user| user.name.escape_ascii().to_string()).collect();
+        if !names.is_empty() {
+            let names = names.join(", ");
+            tracing::warn!("token-issuers-file lacks the issuers of these users: {names}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Logins by JWT in a cluster: at followers, across a failover, and before version 5.
+
+use std::process::Command;
+
+use serde_json::json;
+use tests::harness::archive::{Archive, COMMITS};
+use tests::harness::cases::{converse, hear};
+use tests::harness::cluster::STEADY_MS;
+use tests::harness::files::copy;
+use tests::harness::issuer::{Files, SigningKey, await_disconnect, log_in_briefly};
+use tests::harness::server::binary;
+use tests::harness::{Client, Cluster};
+
+#[test]
+fn a_followers_token_holds_across_a_failover_and_ends_at_the_leader_too() {
+    let files = Files::create();
+    let issuers = files.path("issuers.toml");
+    let flags = ["--token-issuers-file", &issuers, "--user", "app on login=jwt:idp ~a +@all"];
+    let mut cluster =
+        Cluster::start_with(3, &[&flags[..], &["--election-timeout-ms", STEADY_MS]].concat())
+            .unwrap();
+    let (leader, addresses) = (cluster.leader().unwrap(), cluster.addresses());
+    let followers = [1, 2].map(|next| addresses[(leader + next) % 3]);
+    let token = SigningKey::new(1).token("app", json!({"groups": "g".repeat(12_000)}));
+    let mut clients = followers.map(|address| Client::connect(address).unwrap());
+    for client in &mut clients {
+        converse(client, &format!("HELLO 3 AUTH app {token}"));
+        client.await_reply("SETRANGE a 4320 x", "4321").unwrap();
+    }
+    cluster.kill(leader).unwrap();
+    for client in &mut clients {
+        client.await_reply("STRLEN a", "4321").unwrap();
+        converse(client, &format!("AUTH app {token} => OK"));
+        client.await_reply("EVAL return(redis.pcall('get','b')) 0", "ACL failure").unwrap();
+    }
+
+    converse(&mut clients[0], "DEL a => 1");
+    let mut blocked = followers.map(|at| log_in_briefly(at, "PING", &["BLPOP", "a", "0"]));
+    blocked.iter_mut().for_each(await_disconnect);
+    for address in followers {
+        let mut client = Client::connect(address).unwrap();
+        client.await_reply("INFO clients", "blocked_clients:0").unwrap();
+    }
+    clients[0].send(&["ACL", "WHOAMI"]).unwrap();
+    hear(&mut clients[0], "app");
+}
+
+#[test]
+fn login_rules_await_version_5() {
+    let (files, archive) = (Files::create(), Archive::unpack(COMMITS[0]).unwrap());
+    let audit = files.path("audit");
+    let flags = ["--user", "app on login=iam", "--audit-log", &audit];
+    let mut cluster = Cluster::prepare(3, &flags).unwrap();
+    for place in 0..3 {
+        copy(&archive.path(&format!("node-{}", place + 1)), cluster.directory(place)).unwrap();
+        cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
+    }
+    cluster.await_ready().unwrap();
+    cluster.leader().unwrap();
+    let mut client = Client::connect(cluster.addresses()[0]).unwrap();
+    client.await_reply("NODES RAISE-VERSION 4", "OK").unwrap();
+    client.await_reply("ACL SETUSER u on", "OK").unwrap();
+    client.await_reply("ACL SETUSER u login=iam", "login= needs version 5").unwrap();
+    client.await_reply("NODES RAISE-VERSION 5", "OK").unwrap();
+    client.await_reply("ACL SETUSER u login=iam", "OK").unwrap();
+    let changes = files.events("members-changed", 6);
+    assert!(changes.iter().any(|line| line["version"] == 5), "{changes:?}");
+}
