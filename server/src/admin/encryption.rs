@@ -2,6 +2,7 @@
 
 use engine::args::Args;
 
+use super::audit::audit_order;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -17,8 +18,9 @@ pub(crate) fn encryption_command(
 ) {
     if !context.config.encryption.keyring.is_on() {
         return connection
-            .reply(|reply| reply.error("ERR This node runs without --encryption-key"));
+            .reply(|reply| reply.error("ERR This node encrypts no files: see --encryption-key"));
     }
+    audit_order(context, connection, args.iter_from(0));
     inquiries.ask(Question::Encryption { rotates: args.is(1, "rotate") }, Purpose::Members);
 }
 

@@ -3,7 +3,7 @@
 use crate::config::{Config, Durability};
 use crate::runtime::secrets::{forbid_core_dumps, plain_swap_areas};
 use crate::storage::error::StartError;
-use crate::storage::keys::rotate_on_schedule;
+use crate::storage::keys::tend;
 
 /// Before any key or value is in memory.
 pub fn protect_memory(config: &Config) -> Result<(), StartError> {
@@ -24,11 +24,11 @@ pub fn protect_memory(config: &Config) -> Result<(), StartError> {
 }
 
 /// The thread ends with the process.
-pub fn begin_rotation(config: &Config) -> Result<(), StartError> {
+pub fn tend_keys(config: &Config) -> Result<(), StartError> {
     if config.encryption.keyring.is_on() {
         let (directory, settings) = (config.dir.clone(), config.encryption.clone());
-        let thread = std::thread::Builder::new().name("key-rotation".into());
-        thread.spawn(move || rotate_on_schedule(&directory, &settings))?;
+        let thread = std::thread::Builder::new().name("keys".into());
+        thread.spawn(move || tend(&directory, &settings))?;
     }
     Ok(())
 }

@@ -88,7 +88,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         (lock, hearing) = (Some(opened.lock), Some(opened.hearing));
         opened.prepared
     };
-    encryption::begin_rotation(&config)?;
+    encryption::tend_keys(&config)?;
     config.warn_of_plain_links();
     access.open_audit_log(&config)?;
     warn_of_torn_ends(&prepared.recovered.tails);
@@ -116,6 +116,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         on_ready(running);
     })?;
     if lock.is_some() {
+        keys::put_back(&config.dir);
         check_left(&config.dir, removed.load(Ordering::Relaxed) > 0)?;
     }
     drop(lock);

@@ -52,8 +52,11 @@ fn files_in(folder: &Path, suffix: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// The start of the checksums, and each record of a segment with its offset and stored payload.
-fn records(segment: &[u8]) -> (u32, Vec<(usize, RecordHeader, &[u8])>) {
+/// With its offset and its stored payload.
+type Record<'a> = (usize, RecordHeader, &'a [u8]);
+
+/// The start of a segment's checksums, and its records.
+fn records(segment: &[u8]) -> (u32, Vec<Record<'_>>) {
     let start = SegmentHeader::decode(segment).unwrap().identity.checksum_start();
     let (mut at, mut found) = (4096, Vec::new());
     while at < segment.len() {
@@ -103,6 +106,9 @@ fn starts_without_the_key_name_it_and_change_nothing() {
     let site = site();
     let server = site.start("data", KEY).unwrap();
     let digest = fill(&server);
+    // A running server puts them back.
+    fs::remove_file(site.path("data/keys.toml")).unwrap();
+    fs::remove_file(site.path("data/keys.copy.toml")).unwrap();
     server.stop().unwrap();
     let refusal = |flags| site.refuses("data", flags).unwrap();
     assert!(refusal("").contains("one.key (fingerprint"));

@@ -146,7 +146,7 @@ impl ArchiveKeys {
 
     /// A rewrap may remove an object between the listing and the read, so it lists twice.
     fn fetch(&self, id: KeyId) -> Result<DataKey> {
-        let mut error = format!("its data key is missing: there is no object below {KEYS}{id}/");
+        let mut error = format!("Its data key is missing: there is no object below {KEYS}{id}/");
         for _ in 0..2 {
             for name in self.names_of(id)? {
                 match fetch_wrapped(&*self.store, &name).and_then(|it| self.wrapper.unwrap(&it)) {
@@ -236,7 +236,7 @@ impl ObjectStore for Encrypted {
 
 fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
     let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
-    serde_json::from_slice(&bytes).map_err(|_| format!("its data key {name} is damaged"))
+    serde_json::from_slice(&bytes).map_err(|_| format!("Its data key {name} is damaged"))
 }
 
 /// A listing tells which key-encrypting key an object needs.

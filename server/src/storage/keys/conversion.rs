@@ -20,7 +20,7 @@ use replication::log::walk::{Stored, walk_segment};
 use replication::log::{BlockBuffer, LogIdentity, Tail, recover};
 
 use crate::runtime::disk::{
-    FileReader, await_writes, list_files, remove_file, remove_leftovers, segment_path,
+    FileReader, await_writes, list_files, remove_file, remove_leftovers, segment_path, volume_of,
 };
 use crate::storage::checkpoint_files::{DIRECTORY, FileSource};
 use crate::storage::error::StartError;
@@ -49,6 +49,31 @@ pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartErr
     (0..)
         .zip(&cores)
         .try_for_each(|(core, path)| read_log(path, identity.log(core), &none).map(drop))
+}
+
+/// Refuses before the first step, since there is no way back from it.
+pub fn check_space(directory: &Path) -> Result<(), StartError> {
+    let folder = directory.join(DIRECTORY);
+    let largest = list_files(&folder)?.into_iter().map(|(_, bytes)| bytes).max();
+    let mut needs = Vec::from_iter(largest.map(|bytes| (folder, bytes)));
+    for core in core_directories(directory)? {
+        let bytes = list_files(&core)?.into_iter().map(|(_, bytes)| bytes).sum();
+        needs.push((core, bytes));
+    }
+    // Tags and envelopes add a few in a hundred to all files.
+    let growth_bytes = needs.iter().map(|(_, bytes)| bytes / 16).sum::<u64>();
+    for (folder, bytes) in needs {
+        let (needed, free) = (bytes + growth_bytes, volume_of(&folder)?.available_bytes);
+        if free < needed {
+            let (folder, needed, free) = (folder.display(), needed.div_ceil(1 << 20), free >> 20);
+            return Err(format!(
+                "encrypting {folder} needs {needed} MiB of free space, and there are {free}. \
+                 Nothing was changed"
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 pub fn encrypt_directory(

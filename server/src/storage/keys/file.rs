@@ -123,6 +123,10 @@ impl KeysFile {
     }
 }
 
+pub(super) fn is_missing(directory: &Path) -> bool {
+    NAMES.iter().any(|name| !directory.join(name).exists())
+}
+
 pub(super) fn remove(directory: &Path) -> Result<(), String> {
     let remove = |name: &str| remove_file(&directory.join(name));
     NAMES.into_iter().try_for_each(remove).map_err(|error| error.to_string())

@@ -15,10 +15,11 @@ mod vault;
 pub mod wrapper;
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use replication::cipher::{DataKey, KeyId, Keyring};
+use replication::link::hello::DirectoryId;
 
 use super::error::StartError;
 use super::identity::Identity;
@@ -28,11 +29,14 @@ use crate::runtime::secrets::random_bytes;
 use file::KeysFile;
 use wrapper::Wrapper;
 
-/// Between two looks at the age of the newest key, and two tries at a key service that is away.
-const ROTATION_LOOK_MS_MAX: u64 = 60_000;
+/// Between two looks at the files of the keys, and at the age of the newest.
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-/// Held while `keys.toml` of a running server is replaced.
-static CHANGE: Mutex<()> = Mutex::new(());
+/// Between two tries at a rotation.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The directory of the running server, and its `keys.toml`. Locked while that is replaced.
+static OWN: Mutex<Option<(DirectoryId, KeysFile)>> = Mutex::new(None);
 
 /// The keys for a start, which has locked the directory. Plain files are encrypted first.
 pub fn open(
@@ -50,15 +54,17 @@ pub fn open(
         None => {
             // A lost `keys.toml` is not replaced by a new one.
             conversion::check_plain(directory, identity)?;
+            conversion::check_space(directory)?;
             (create(directory, &wrapper, false)?, false)
         }
     };
+    let mut file = KeysFile::load(directory)?.ok_or("keys.toml has gone")?;
     if !is_whole {
         conversion::encrypt_directory(directory, identity, &keyring)?;
-        let mut file = KeysFile::load(directory)?.ok_or("keys.toml has gone")?;
         file.mark_whole(&keyring.keys())?;
         file.store(directory)?;
     }
+    *own() = Some((identity.directory, file));
     Ok(keyring)
 }
 
@@ -87,7 +93,6 @@ pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String
 /// ENCRYPTION ROTATE and REWRAP.
 pub fn obey(order: &KeysOrder) -> Result<(), String> {
     let _ = crate::runtime::processors::unpin_thread();
-    let _alone = CHANGE.lock().unwrap_or_else(PoisonError::into_inner);
     replace(&order.directory, &order.encryption, order.rotates)?;
     if order.rotates || !order.archive.is_on() {
         return Ok(());
@@ -97,35 +102,63 @@ pub fn obey(order: &KeysOrder) -> Result<(), String> {
     })
 }
 
-/// Rotates the data key whenever it is old enough. Never returns while there is a schedule.
-pub fn rotate_on_schedule(directory: &Path, settings: &Encryption) {
-    let Some(every_ms) = settings.rotate_every_ms else { return };
-    let mut last_error = None;
+/// Keeps the files of the keys in place, and rotates the data key on schedule. Never returns.
+pub fn tend(directory: &Path, settings: &Encryption) {
+    let mut failed: Option<(Instant, String)> = None;
     loop {
-        std::thread::sleep(Duration::from_millis(every_ms.min(ROTATION_LOOK_MS_MAX)));
-        let _alone = CHANGE.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(newest) = settings.keyring.newest() else { return };
-        if now_s().abs_diff(newest.made_s).saturating_mul(1000) < every_ms {
+        std::thread::sleep(LOOK_PAUSE);
+        put_back(directory);
+        let age_ms = |key: DataKey| now_s().abs_diff(key.made_s).saturating_mul(1000);
+        let age_ms = settings.keyring.newest().map(age_ms);
+        let is_due = settings.rotate_every_ms.is_some_and(|every_ms| age_ms >= Some(every_ms));
+        if !is_due || failed.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_PAUSE) {
             continue;
         }
         let error = replace(directory, settings, true).err();
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+        if let Some(error) = error.as_ref().filter(|it| failed.iter().all(|(_, last)| last != *it))
+        {
             tracing::error!("the data key cannot be rotated, and stays in use: {error}");
         }
-        last_error = error;
+        failed = error.map(|error| (Instant::now(), error));
+    }
+}
+
+/// Writes `keys.toml` and its copy again if one was removed. The data would be lost without them.
+pub fn put_back(directory: &Path) {
+    let own = own();
+    let Some((id, file)) = own.as_ref().filter(|_| file::is_missing(directory)) else { return };
+    // A failure is tried again at the next look.
+    if let Ok(names) = check_own(directory, *id).and_then(|()| file.complete_copies(directory)) {
+        tracing::warn!("{} had been removed, and is written anew", names.join(" and "));
+    }
+}
+
+fn own() -> MutexGuard<'static, Option<(DirectoryId, KeysFile)>> {
+    OWN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Another directory may have come to the same path. Its keys must not be overwritten.
+fn check_own(directory: &Path, id: DirectoryId) -> Result<(), String> {
+    match Identity::load(directory)?.directory == id {
+        true => Ok(()),
+        false => Err(format!("{} is not this server's directory any more", directory.display())),
     }
 }
 
 /// Wraps the keys in memory by the key-encrypting key as it is now.
 fn replace(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(), String> {
+    let mut own = own();
+    let (id, stored) = own.as_mut().ok_or("the directory is not encrypted")?;
     let wrapper = Wrapper::of(settings).ok_or("there is no --encryption-key")?;
     let mut keys = settings.keyring.keys();
     keys.extend(rotates.then(new_key).transpose()?);
     let mut file = KeysFile::new(&keys, &wrapper, true)?;
+    check_own(directory, *id)?;
     file.store(directory)?;
     keys.pop().into_iter().for_each(|key| settings.keyring.add(key));
     let what = if rotates { "a new data key encrypts" } else { "the data keys are wrapped anew" };
     tracing::info!(data_key = file.newest.id, wrapped_by = file.newest.by, "{what}");
+    *stored = file;
     Ok(())
 }
 
