@@ -401,6 +401,10 @@ pub const TUNNEL_FAREWELL_NS_MAX: u64 = 1_000_000_000;
 /// connection with a machine that is gone stands.
 pub const TUNNEL_SILENCE_NS_MAX: u64 = 5 * GOSSIP_NS;
 
+/// Tunnels of a core that are being connected at once. Eight cores fit `LINK_HELLOS_MAX` of one
+/// core of the leader. At four round trips of 1 ms each, a core connects 8,000 clients a second.
+pub const TUNNEL_GREETINGS_MAX: usize = 32;
+
 /// Between tries to reach the primary: at once, then this, doubled so often at most.
 pub const TUNNEL_RETRY_NS_MIN: u64 = 10_000_000;
 pub const TUNNEL_RETRIES_DOUBLED_MAX: u32 = 5;

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::NodeId;
+use crate::link::channel::Fingerprint;
 use crate::link::hello::DirectoryId;
 use crate::version::Version;
 
@@ -30,6 +31,8 @@ pub struct Known {
     /// Zeros where it is not known.
     pub directory: DirectoryId,
     pub duty: Duty,
+    /// The pin of its key (`docs/adr/0048`). None before [`Version::CLOSED`].
+    pub key: Option<Fingerprint>,
 }
 
 /// All nodes, ascending by number.
@@ -60,7 +63,7 @@ impl Roster {
     pub fn add(&mut self, address: SocketAddr, directory: DirectoryId) -> NodeId {
         self.last_node += 1;
         let node = NodeId(self.last_node);
-        self.nodes.push(Known { node, address, directory, duty: Duty::Full });
+        self.nodes.push(Known { node, address, directory, duty: Duty::Full, key: None });
         node
     }
 
@@ -70,11 +73,12 @@ impl Roster {
 
     /// `last-node:u64 count:u8`, then of each node `number:u64 directory:16 duty:u8 address`, where
     /// `address` is `4 or 6:u8`, the bytes of the IP address, `port:u16`; then `version:u16`, which
-    /// is left out where it is 1. Little-endian but for the IP address.
+    /// is left out where it is 1; then `number:u64 fingerprint:32` of each node that has a pin, in
+    /// their order. Little-endian but for the IP address.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.last_node.to_le_bytes());
         out.push(u8::try_from(self.nodes.len()).expect("a cluster has few nodes"));
-        for Known { node, address, directory, duty } in &self.nodes {
+        for Known { node, address, directory, duty, .. } in &self.nodes {
             out.extend_from_slice(&node.0.to_le_bytes());
             out.extend_from_slice(&directory.0);
             out.push(match duty {
@@ -86,6 +90,12 @@ impl Roster {
         }
         if self.version > Version(1) {
             out.extend_from_slice(&self.version.0.to_le_bytes());
+        }
+        for Known { node, key, .. } in &self.nodes {
+            if let Some(key) = key.filter(|_| self.version >= Version::CLOSED) {
+                out.extend_from_slice(&node.0.to_le_bytes());
+                out.extend_from_slice(&key.0);
+            }
         }
     }
 
@@ -104,13 +114,19 @@ impl Roster {
                 [2] => Duty::Leaving,
                 [_] => return None,
             };
-            nodes.push(Known { node, address: decode_address(rest)?, directory, duty });
+            nodes.push(Known { node, address: decode_address(rest)?, directory, duty, key: None });
         }
         let bytes_left = rest.len();
         let version = match bytes_left {
             0 => Version(1),
             _ => Version(u16::from_le_bytes(take(rest)?)),
         };
+        for known in nodes.iter_mut().filter(|_| version >= Version::CLOSED) {
+            if let Some(pin) = rest.strip_prefix(&known.node.0.to_le_bytes()) {
+                *rest = pin;
+                known.key = Some(Fingerprint(take(rest)?));
+            }
+        }
         let ascending = nodes.is_sorted_by(|a, b| a.node < b.node);
         let said = bytes_left == 0 || version > Version(1);
         (ascending && said && rest.is_empty()).then_some(Roster { nodes, last_node, version })
@@ -181,5 +197,35 @@ mod tests {
         assert!(roster.has_removed(second) && !roster.has_removed(first));
         assert_eq!(roster.add(SocketAddr::from(([1; 8], 9)), DirectoryId([1; 16])), NodeId(3));
         assert!(!roster.has_removed(NodeId(4)));
+    }
+
+    /// Each choice of pins. Whatever is cut or changed, what is read encodes to those bytes.
+    #[test]
+    fn pins_follow_the_version_and_have_one_form() {
+        let encoded = |roster: &Roster| {
+            let mut bytes = Vec::new();
+            roster.encode(&mut bytes);
+            bytes
+        };
+        for pinned in 0..8 {
+            let mut roster = Roster { version: Version::CLOSED, ..Roster::default() };
+            (0..3).for_each(|_| _ = roster.add(([10, 0, 0, 1], 1).into(), DirectoryId([7; 16])));
+            let (mut expected, older) = (encoded(&roster), Version::SYSTEM);
+            let without = encoded(&Roster { version: older, ..roster.clone() });
+            for place in (0..3).filter(|place| pinned >> place & 1 == 1) {
+                roster.nodes[usize::from(place)].key = Some(Fingerprint([place; 32]));
+                expected.extend([place + 1, 0, 0, 0, 0, 0, 0, 0].into_iter().chain([place; 32]));
+            }
+            assert_eq!(encoded(&roster), expected);
+            assert_eq!(Roster::decode(&expected), Some(roster.clone()));
+            assert_eq!(encoded(&Roster { version: older, ..roster }), without);
+            for (at, bit) in (0..expected.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+                let mut changed = expected.clone();
+                changed[at] ^= 1 << bit;
+                for bytes in [&changed[..], &changed[..at]] {
+                    assert!(Roster::decode(bytes).is_none_or(|read| encoded(&read) == bytes));
+                }
+            }
+        }
     }
 }

@@ -92,11 +92,13 @@ pub enum Notice {
     OtherProcess,
     /// The directory of the node that says this is older than what it had confirmed.
     Outdated,
+    /// The roster pins another key for the node that this is said to.
+    OtherKey,
 }
 
 impl Notice {
     fn of(byte: u8) -> Notice {
-        let all = [Notice::Removed, Notice::OtherProcess, Notice::Outdated];
+        let all = [Notice::Removed, Notice::OtherProcess, Notice::Outdated, Notice::OtherKey];
         all.into_iter().find(|notice| *notice as u8 == byte).unwrap_or_default()
     }
 }
@@ -368,6 +370,7 @@ impl Hello {
             Notice::Removed => Err(LinkError::Removed { node }),
             Notice::OtherProcess => Err(LinkError::TwinLinked { node }),
             Notice::Outdated => Err(LinkError::Outdated { node }),
+            Notice::OtherKey => Err(LinkError::KnownByOtherKey { node }),
         }
     }
 

@@ -1,6 +1,7 @@
 //! A link between a core of this node and one of another: one connection that carries the messages
 //! of every group the two share. Sans-IO: bytes in, frames out, and the reverse.
 //!
+//! - [`channel`]: what the encryption under a link says of the other side.
 //! - [`proof`]: both sides have the cluster's token, which neither says.
 //! - [`hello`]: who speaks to whom, in which version; a stranger is refused.
 //! - [`start`]: which start of a node's directory it is that speaks.
@@ -13,6 +14,7 @@
 //! never delivers one twice, out of order or changed.
 
 pub mod backoff;
+pub mod channel;
 pub mod frame;
 pub mod hello;
 pub mod meeting;
@@ -54,6 +56,12 @@ pub enum LinkError {
     OtherToken { node: Option<u64> },
     /// It does not prove that it has the token.
     Unproven { node: Option<u64> },
+    /// It speaks without encryption, although its program or the cluster's version has it.
+    Plain { node: Option<u64> },
+    /// That node has another key than the one that the roster pins.
+    OtherKey { node: u64 },
+    /// That node's roster pins another key for this one.
+    KnownByOtherKey { node: u64 },
     /// It is of another cluster, whatever the tokens are.
     OtherFoundation { node: u64 },
     /// It is meant for this node, which is another.
@@ -121,6 +129,9 @@ impl LinkError {
                 | LinkError::OtherToken { .. }
                 | LinkError::Unproven { .. }
                 | LinkError::OtherFoundation { .. }
+                | LinkError::Plain { .. }
+                | LinkError::OtherKey { .. }
+                | LinkError::KnownByOtherKey { .. }
                 | LinkError::NoCommonVersion { .. }
                 | LinkError::OtherTimeout { .. }
                 | LinkError::KnownByOther { .. }
@@ -356,6 +367,37 @@ impl LinkError {
                  {founded}, this node's with {own}: they were first started with different \
                  programs. Stop the one that is wrong, and start it with an empty directory and \
                  the program of the others, if it never took part"
+            ),
+            _ => self.fmt_of_encryption(f),
+        }
+    }
+
+    fn fmt_of_encryption(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            LinkError::Plain { node } => {
+                match node {
+                    Some(node) => write!(f, "node {node}")?,
+                    None => f.write_str("a machine")?,
+                }
+                f.write_str(
+                    " speaks without encryption, which only older programs may, until the cluster \
+                     has version 5. Start it with the program of the others. If it has that, see \
+                     that nothing between the machines ends or changes TLS",
+                )
+            }
+            LinkError::OtherKey { node } => write!(
+                f,
+                "node {node} has come with another key than the one that the roster pins for it: \
+                 its node.key was lost or replaced, or someone else speaks in its name. It takes \
+                 no part. Stop it, and put its node.key back. If that is lost, take the node out \
+                 (quoring-ctl remove-node {node}), and start it with an empty directory and --join"
+            ),
+            LinkError::KnownByOtherKey { node } => write!(
+                f,
+                "node {node} knows this node by another key: node.key in the data directory was \
+                 lost or replaced. Stop this node, and put its node.key back. If that is lost, \
+                 take this node out (quoring-ctl remove-node, said to another one), and start it \
+                 with an empty directory and --join"
             ),
             _ => Ok(()),
         }

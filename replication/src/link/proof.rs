@@ -12,6 +12,7 @@
 //! | 0 | 8 | `QUORCALL`; `QUORHEAR` from who is called |
 //! | 8 | 2 | version: 1 |
 //! | 10 | 1 | [`Kind`] of the cluster, by its number |
+//! | 11 | 1 | 1: the program can encrypt; older ones leave 0 |
 //! | 16 | 8 | node that speaks; 0: it is none yet |
 //! | 24 | 8 | node that is spoken to; 0: whichever is there |
 //! | 32 | 32 | nonce: never said before, and not to be foreseen |
@@ -20,11 +21,15 @@
 //! A proof is the HMAC-SHA-256, under a [`Key`] of the cluster, of a label for its direction and
 //! both greetings, the caller's first. While a token is replaced nodes have several [`Keys`]: the
 //! caller says a proof under each, and hears one under the newest that both sides have.
+//!
+//! Inside TLS the session's [`Binding`] follows the greetings, so a proof holds for that session
+//! alone. Without TLS the proofs cover byte 11, so nobody can pass a program off as an older one.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 
 use super::LinkError;
+use super::channel::Binding;
 use super::hello::{DirectoryId, FIRST_BYTES};
 
 /// As much as every version of a link says first: each reads it, and sees that it is another thing.
@@ -204,6 +209,7 @@ impl Side {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
     pub kind: Kind,
+    pub encrypts: bool,
     pub node: u64,
     pub to_node: u64,
     pub nonce: [u8; 32],
@@ -215,7 +221,7 @@ impl Greeting {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, side.magic());
         put(8, &VERSION.to_le_bytes());
-        put(10, &[self.kind as u8]);
+        put(10, &[self.kind as u8, u8::from(self.encrypts)]);
         put(16, &self.node.to_le_bytes());
         put(24, &self.to_node.to_le_bytes());
         put(32, &self.nonce);
@@ -235,6 +241,7 @@ impl Greeting {
         };
         (sound && bytes.starts_with(side.magic())).then(|| Greeting {
             kind,
+            encrypts: bytes[11] != 0,
             node: u64::from_le_bytes(bytes_at(bytes, 16)),
             to_node: u64::from_le_bytes(bytes_at(bytes, 24)),
             nonce: bytes_at(bytes, 32),
@@ -259,6 +266,8 @@ pub struct Exchange {
     pub keys: Keys,
     pub caller: [u8; GREETING_BYTES],
     pub called: [u8; GREETING_BYTES],
+    /// `None`: the connection is plain.
+    pub binding: Option<Binding>,
 }
 
 impl Exchange {
@@ -289,11 +298,15 @@ impl Exchange {
     }
 
     fn proof(&self, key: Key, side: Side) -> [u8; PROOF_BYTES] {
-        key.number(side.label(), &[&self.caller, &self.called])
+        key.number(side.label(), &self.parts())
     }
 
     fn holds(&self, key: Key, side: Side, said: &[u8; PROOF_BYTES]) -> bool {
-        key.mac(side.label(), &[&self.caller, &self.called]).verify_slice(said).is_ok()
+        key.mac(side.label(), &self.parts()).verify_slice(said).is_ok()
+    }
+
+    fn parts(&self) -> [&[u8]; 3] {
+        [&self.caller, &self.called, self.binding.as_ref().map_or(&[], |binding| &binding.0)]
     }
 }
 
@@ -305,6 +318,7 @@ pub struct Caller {
     /// What it has to say once it was greeted.
     message: Vec<u8>,
     exchange: Option<Exchange>,
+    binding: Option<Binding>,
 }
 
 /// What comes next of a call.
@@ -320,7 +334,12 @@ pub enum Step {
 
 impl Caller {
     pub fn new(keys: Keys, own: Greeting, message: Vec<u8>) -> Caller {
-        Caller { keys, own, message, exchange: None }
+        Caller { keys, own, message, exchange: None, binding: None }
+    }
+
+    /// The connection is encrypted. Comes before anything is read.
+    pub fn bind(&mut self, binding: Binding) {
+        self.binding = Some(binding);
     }
 
     /// What the connection begins with.
@@ -337,8 +356,11 @@ impl Caller {
             if other.node != node {
                 return Err(LinkError::OtherNode { node: other.node });
             }
+            if self.binding.is_none() && self.own.encrypts && other.encrypts {
+                return Err(LinkError::Plain { node: Some(node) });
+            }
             let caller = self.own.encode(Side::Caller);
-            let exchange = Exchange { keys: self.keys, caller, called };
+            let exchange = Exchange { keys: self.keys, caller, called, binding: self.binding };
             let mut said = exchange.proofs().to_vec();
             said.append(&mut self.message);
             self.exchange = Some(exchange);
@@ -379,12 +401,12 @@ mod tests {
     }
 
     fn greeting(node: u64, to_node: u64, nonce: u8) -> Greeting {
-        Greeting { kind: Kind::Token, node, to_node, nonce: [nonce; 32] }
+        Greeting { kind: Kind::Token, encrypts: false, node, to_node, nonce: [nonce; 32] }
     }
 
     #[test]
     fn a_greeting_is_read_back_whole_or_not_at_all() {
-        let own = Greeting { kind: Kind::HashedId, ..greeting(1, 2, 3) };
+        let own = Greeting { kind: Kind::HashedId, encrypts: true, ..greeting(1, 2, 3) };
         let bytes = own.encode(Side::Caller);
         assert_eq!(Greeting::decode(Side::Caller, &bytes), Some(own));
         assert_eq!(Greeting::decode(Side::Called, &bytes), None);
@@ -397,11 +419,12 @@ mod tests {
 
     const KEY: Key = Key([9; 32]);
 
-    /// A proof holds for its direction, its greetings and its token alone.
+    /// A proof holds for its direction, its greetings, its session and its token alone.
     #[test]
     fn a_proof_is_of_one_exchange_and_one_side() {
         let (caller, called) = (greeting(1, 2, 3).encode(Side::Caller), greeting(2, 1, 4));
-        let exchange = Exchange { keys: KEY.into(), caller, called: called.encode(Side::Called) };
+        let (keys, binding) = (KEY.into(), Some(Binding([1; 32])));
+        let exchange = Exchange { keys, caller, called: called.encode(Side::Called), binding };
         let proofs = exchange.proofs();
         assert_eq!(exchange.key_of_caller(&proofs), Some(KEY));
         assert_eq!(exchange.key_of_called(proofs.first_chunk().unwrap()), None);
@@ -410,7 +433,11 @@ mod tests {
             Greeting { nonce: [5; 32], ..called },
             Greeting { kind: Kind::HashedId, ..called },
             Greeting { node: 3, ..called },
+            Greeting { encrypts: true, ..called },
         ];
+        for binding in [None, Some(Binding([2; 32]))] {
+            assert_eq!(Exchange { binding, ..exchange }.key_of_caller(&proofs), None);
+        }
         for other in others {
             let other = Exchange { called: other.encode(Side::Called), ..exchange };
             assert_eq!(other.key_of_caller(&proofs), None, "{other:?}");
@@ -424,7 +451,7 @@ mod tests {
         let mut caller = Caller::new(caller, greeting(1, 2, 3), b"message".to_vec());
         let call = *caller.call().first_chunk().unwrap();
         let greeted = other.encode(Side::Called);
-        let exchange = Exchange { keys: called, caller: call, called: greeted };
+        let exchange = Exchange { keys: called, caller: call, called: greeted, binding: None };
         let mut received = greeted[..GREETING_BYTES - 1].to_vec();
         assert_eq!(caller.read(&mut received), Ok(Step::Wait));
         received.push(greeted[GREETING_BYTES - 1]);

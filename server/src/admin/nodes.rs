@@ -7,6 +7,7 @@ use engine::args::Args;
 use engine::number::parse_i64;
 use replication::group::NodeId;
 use replication::group::roster::Duty;
+use replication::link::channel::Credential;
 use replication::version::Version;
 
 use super::audit::audit_order;
@@ -84,9 +85,15 @@ pub(crate) fn describe_nodes(
             false => replication.entrance_of(node).filter(|_| replication.has_told_entrance(node)),
         };
         let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));
+        let pinned = if known.key.is_some() { "yes" } else { "no" };
+        let protection = match node == own {
+            true => own_protection(context),
+            false => replication.links.protection_of(node),
+        };
         text += &format!(
             "node={number} address={address} role={role} duty={duty} leads={leads} \
-             link={link} lag={lag} applies={applies} clients={clients}\r\n"
+             link={link} lag={lag} applies={applies} protection={protection} \
+             pinned={pinned} clients={clients}\r\n"
         );
     }
     if text.is_empty() {
@@ -97,6 +104,14 @@ pub(crate) fn describe_nodes(
         text += &describe_lack(context, replication, groups);
     }
     text
+}
+
+/// How this node protects its links with programs that can encrypt.
+pub(crate) fn own_protection(context: &Context) -> &'static str {
+    match context.config.has_port_for_nodes() {
+        true => Credential::name(context.host.link_credential().ok().flatten()),
+        false => "none",
+    }
 }
 
 fn own_host(context: &Context, address: SocketAddr) -> String {

@@ -111,6 +111,7 @@ pub(super) fn info_replication(
         groups.version(),
         text_of_range(Some(context.config.applied)),
     );
+    text += &format!("quoring_link_protection:{}\r\n", super::nodes::own_protection(context));
     text += &info_history(context);
     text.extend(groups.shards.values().map(String::as_str));
     for (place, other) in others.iter().enumerate() {
@@ -122,7 +123,7 @@ pub(super) fn info_replication(
             text += &format!(",matched={},behind={behind}", other.matched);
             text += &info_catch_up(groups, other.node);
         }
-        text += "\r\n";
+        text += &format!(",protection={}\r\n", replication.links.protection_of(other.node));
     }
     text
 }

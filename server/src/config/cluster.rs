@@ -118,6 +118,7 @@ impl Cluster {
             address: *address,
             directory: DirectoryId::default(),
             duty: Duty::Full,
+            key: None,
         };
         let nodes: Vec<Known> = self.nodes.iter().map(known).collect();
         if nodes.is_empty() {

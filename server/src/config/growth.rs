@@ -37,7 +37,6 @@ impl Config {
         self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
         self.entry = MEMBER_ENTRY;
         self.cluster = Some(cluster);
-        self.warn_of_plain_links();
         let of_links = DESCRIPTORS_LINKS_CORE as usize * self.cores;
         self.limit_clients(self.clients_possible.saturating_sub(of_links).max(self.cores));
     }

@@ -31,13 +31,11 @@ impl Config {
         if self.is_tls_only() { self.tls.port } else { self.port }
     }
 
-    /// An operator who has turned on TLS may take all traffic for encrypted.
-    pub fn warn_of_plain_links(&self) {
-        if self.tls.port != 0 && self.has_port_for_nodes() {
-            tracing::warn!(
-                "TLS covers clients only: links between nodes are not encrypted, and carry data \
-                 and the commands that followers pass on"
-            );
+    /// How links between nodes are protected, in words. Those with older programs are not.
+    pub fn link_protection(&self) -> &'static str {
+        match self.tls.settings.covers_nodes() {
+            true => "TLS, with certificates",
+            false => "TLS, with node keys",
         }
     }
 

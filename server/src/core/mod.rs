@@ -177,6 +177,7 @@ fn links_of(start: &CoreStart) -> Links {
         election_timeout_ms: start.config.election_timeout_ms as u16,
         founded: start.config.cluster.as_ref().map_or(Version(1), |cluster| cluster.founded),
         applied: start.config.applied,
+        encrypts: start.config.has_port_for_nodes() && start.host.link_credential() != Ok(None),
     };
     // Not the numbers that commands get.
     let known = start.host.acquaintances();

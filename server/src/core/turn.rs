@@ -2,6 +2,7 @@
 //! touched shard, one log write for all, then what is released is sent.
 
 use replication::buggify::{Point, is_taken};
+use replication::link::channel::Channel;
 
 use super::{Core, archive, system};
 use crate::admin::login::log_in_by_certificate;
@@ -53,6 +54,15 @@ impl Machine for Core {
         if let Some(connection) = self.clients.connections.get_mut(conn) {
             log_in_by_certificate(&mut self.context, connection, names);
         }
+    }
+
+    fn stays_plain(&self, conn: ConnId) -> bool {
+        self.replication.links.is_plain_dial(conn)
+    }
+
+    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
+        self.replication.links.on_secured(conn, channel);
+        self.on_upstream_secured(conn, channel);
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {

@@ -8,6 +8,8 @@ use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::command::table::find_command;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
+use replication::link::LinkError;
+use replication::link::channel::Channel;
 
 use crate::connection::Connection;
 use crate::connection::login::Login;
@@ -239,6 +241,7 @@ impl Core {
         let mut paused = std::mem::take(&mut self.tunnels.paused);
         paused.retain(|conn| !resume_upstream(&mut self.context, &mut self.clients, *conn));
         self.tunnels.paused.append(&mut paused);
+        self.tunnels.advance_line(&mut self.clients, self.context.now.mono_ns);
     }
 
     pub(crate) fn tend_all_tunnels(&mut self) {
@@ -278,8 +281,8 @@ impl Core {
         };
         match (&mut connection.tunnel, result) {
             (Some(tunnel), Ok(conn)) if tunnel.upstream.is_connecting(attempt) => {
-                let own = replication.links.client_hello(node);
-                let caller = replication.links.caller(&own).map(Box::new);
+                let (own, caller) = replication.links.begin_tunnel(conn, node);
+                let caller = caller.map(Box::new);
                 let call = caller.as_ref().map(|caller| caller.call());
                 tunnel.preface = call.unwrap_or_else(|| own.encode().to_vec());
                 tunnel.welcome.clear();
@@ -295,6 +298,20 @@ impl Core {
         }
         tunnels.tend(context, replication, waiting, &mut connection);
         self.settle_tunnelled(connection);
+    }
+
+    /// The handshake with a primary is over, if it is one.
+    pub(crate) fn on_upstream_secured(&mut self, conn: ConnId, channel: Channel) {
+        let client = self.tunnels.by_upstream.get(&conn);
+        let connection = client.and_then(|client| self.clients.connections.get_mut(*client));
+        let Some(tunnel) = connection.and_then(|of| of.tunnel.as_mut()) else { return };
+        let Upstream::Greeting { node, caller, .. } = &mut tunnel.upstream else { return };
+        if channel.peer.contradicts(self.replication.links.pin_of(*node)) {
+            tracing::warn!("a client is not passed on: {}", LinkError::OtherKey { node: node.0 });
+            self.on_upstream_ended(conn);
+        } else if let Some(caller) = caller {
+            caller.bind(channel.binding);
+        }
     }
 
     /// Bytes of a primary, if they are.

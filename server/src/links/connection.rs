@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use replication::group::NodeId;
+use replication::link::channel::Channel;
 use replication::link::frame::FrameReader;
 use replication::link::hello::{Agreed, DirectoryId, Hello};
 use replication::link::outbox::Outbox;
@@ -22,6 +23,8 @@ pub struct Connection {
     pub address: SocketAddr,
     pub stage: Stage,
     pub trust: Trust,
+    /// `None`: it is plain, or in its handshake.
+    pub channel: Option<Channel>,
     /// This side's own proof, said before anything else that it says.
     pub proof: Option<[u8; PROOF_BYTES]>,
     /// What came before the other side was known.
@@ -115,6 +118,7 @@ impl Connection {
             address,
             stage: Stage::Accepted,
             trust: Trust::Open,
+            channel: None,
             proof: None,
             received: Vec::new(),
             dirty: false,

@@ -192,8 +192,9 @@ impl Links {
         match result {
             Ok(conn) => {
                 route.on_connected(conn);
+                let is_older = route.is_plain;
                 let own = self.hello((node.0, peer::core_of(link, cores)), link);
-                let caller = self.caller(&own);
+                let caller = self.begin_dial(conn, &own, is_older);
                 self.table.insert(Connection::dialled(conn, address, own, caller, self.now_ns));
                 self.mark_dirty(conn);
             }

@@ -30,7 +30,7 @@ impl Links {
     }
 
     /// What this node says to another one before it speaks for a client.
-    pub fn client_hello(&mut self, node: NodeId) -> Hello {
+    pub(super) fn client_hello(&mut self, node: NodeId) -> Hello {
         let cores = self.peers.get(&node).and_then(|peer| peer.cores);
         Hello { purpose: Purpose::Client, ..self.hello((node.0, peer::core_of(0, cores)), 0) }
     }
@@ -58,11 +58,14 @@ impl Links {
             self.told_out = Some(Out::Outdated);
         }
         let hears = error.needs_operator() || matches!(error, LinkError::WrongWay { .. });
+        // Nothing is said in the clear to a program that can encrypt.
+        let hears = hears && !matches!(error, LinkError::Plain { .. });
         let own = hears.then(|| self.answer_to(first)).flatten();
         let own = own.map(|own| match error {
             LinkError::OtherCluster { .. } => own.to_stranger(),
             LinkError::RemovedNode { .. } => Hello { notice: Notice::Removed, ..own },
             LinkError::Twin { .. } => own.to_twin(),
+            LinkError::OtherKey { .. } => Hello { notice: Notice::OtherKey, ..own },
             _ => own,
         });
         match error {

@@ -13,7 +13,7 @@
 //! - `connection`: one connection, from its first byte. `peer`: another node and our links with it.
 //! - `dials`: who connects to whom; `addresses`: and where.
 //! - `place`: where links begin. `proofs`: who has the token; `hellos`: what is said then.
-//!   [`versions`]: who applies what.
+//!   [`versions`]: who applies what. `protection`: what is encrypted, and whose key is whose.
 //! - [`identity`]: whom this node knows by which data directory. `starts`: who comes with a copy of
 //!   one, or an old state.
 //! - [`batch`]: messages for groups of other cores of this node.
@@ -26,6 +26,7 @@ mod hellos;
 mod peer;
 pub(crate) mod place;
 mod proofs;
+mod protection;
 mod starts;
 pub mod stats;
 #[cfg(test)]
@@ -42,6 +43,7 @@ use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::ids::{Incarnation, ShardId};
 use replication::link::LinkError;
+use replication::link::channel::Fingerprint;
 use replication::link::frame::{Frame, FrameReader};
 use replication::link::hello::{DirectoryId, FIRST_BYTES, HELLO_BYTES, Hello, Purpose};
 use replication::link::meeting::{Answer, Question};
@@ -68,6 +70,10 @@ pub struct Links {
     /// The version of the cluster that the other side of a link must apply.
     required: Version,
     peers: BTreeMap<NodeId, Peer>,
+    /// The keys of nodes, as the roster has them.
+    pins: BTreeMap<NodeId, Fingerprint>,
+    /// The connection that was made last, if that is to do without TLS.
+    plain_dial: Option<ConnId>,
     /// The highest number that any node has had: at or below it, whoever is no peer was removed.
     last_node: u64,
     /// Another node has said that this one was removed.
@@ -149,6 +155,8 @@ impl Links {
             acquaintances,
             required: Version(1),
             peers: BTreeMap::new(),
+            pins: BTreeMap::new(),
+            plain_dial: None,
             last_node: 0,
             told_removed: false,
             told_out: None,
@@ -172,7 +180,8 @@ impl Links {
     }
 
     /// A lone server has become a node. It has had no links.
-    pub fn found_cluster(&mut self, founding: &Founding) {
+    pub fn found_cluster(&mut self, founding: &Founding, encrypts: bool) {
+        self.place.encrypts = encrypts;
         (self.place.keys, self.place.founded) = (Some(founding.key.into()), founding.version);
     }
 
@@ -240,11 +249,18 @@ impl Links {
             return None;
         }
         let first = *self.table.get_mut(conn)?.received.first_chunk::<FIRST_BYTES>()?;
+        let question = Question::decode(&first);
+        if (first == ONLY_ASKS || question.is_some())
+            && let Some(why) = self.why_unanswered(conn, question.as_ref())
+        {
+            self.answer(conn, Answer::Wait(why).encode());
+            return None;
+        }
         if first == ONLY_ASKS {
             self.answer(conn, Answer::Cluster(self.place.cluster).encode());
             return None;
         }
-        if let Some(question) = Question::decode(&first) {
+        if let Some(question) = question {
             self.on_question(conn, question);
             return None;
         }
@@ -307,6 +323,7 @@ impl Links {
 
     /// The other side closed, or a socket failed.
     pub fn on_ended(&mut self, conn: ConnId) {
+        self.fall_back(conn);
         self.give_up(conn);
     }
 
@@ -402,6 +419,7 @@ impl Links {
                 Hello { purpose: other.purpose, ..own }
             }
         };
+        self.check_channel(conn, &other)?;
         let agreed = own.agree(&other)?;
         // What there is to apply may be more than when this side spoke.
         Hello { version: self.required, ..own }.check_versions(&other)?;
@@ -435,13 +453,21 @@ impl Links {
         self.mark_dirty(conn);
         self.learn_cores(node, other.cores);
         self.note_address(conn, node, other.link, dialled.is_none());
-        let newest = self.place.keys.map(|keys| keys.newest);
+        self.on_linked(conn, &other);
+        Ok(())
+    }
+
+    /// A connection is the link that its hello names.
+    fn on_linked(&mut self, conn: ConnId, other: &Hello) {
+        let (node, newest) = (NodeId(other.node), self.place.keys.map(|keys| keys.newest));
         let has_newest_token = self.proven_key(conn) == newest;
-        let Some(peer) = self.peers.get_mut(&node) else { return Ok(()) };
+        let credential = self.channel_of(conn).map(|channel| channel.peer);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        peer.credential = credential;
         (peer.applied, peer.start) = (other.applied, other.start);
         peer.has_newest_token = has_newest_token;
         let before = peer.on_linked(other.link, conn, self.now_ns);
-        self.stats.on_linked(node, peer.addresses.best(), other.link);
+        self.stats.on_linked(node, peer.addresses.best(), other.link, credential);
         if let Some((before, stood)) = before {
             self.stats.standing -= usize::from(stood);
             self.stats.replaced += 1;
@@ -449,7 +475,6 @@ impl Links {
             self.closes.push(before);
         }
         self.end_token_before();
-        Ok(())
     }
 
     /// A node that is known speaks for one of its clients: the connection is no link.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use replication::ids::ShardId;
 use replication::link::backoff::Backoff;
+use replication::link::channel::Credential;
 use replication::link::hello::CORE_UNKNOWN;
 use replication::link::start::Start;
 use replication::version::Versions;
@@ -24,6 +25,8 @@ pub struct Peer {
     pub start: Start,
     /// It has shown so when a link was made last.
     pub has_newest_token: bool,
+    /// What it showed then. `None`: that link is plain.
+    pub credential: Option<Credential>,
     /// Another start came while a link stood.
     pub knock: Knock,
     /// Ascending by link.
@@ -76,6 +79,8 @@ pub struct Route {
     backoff: Backoff,
     /// How many of the node's addresses were tried in vain since the last wait.
     pub tried: usize,
+    /// This try is without TLS: the one before it, with TLS, was ended.
+    pub is_plain: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -111,6 +116,7 @@ impl Peer {
             applied,
             start,
             has_newest_token: false,
+            credential: None,
             knock,
             routes: Vec::new(),
             probe: None,
@@ -134,7 +140,7 @@ impl Peer {
         for route in self.routes.iter_mut().filter(|route| route.conn().is_none()) {
             route.state = State::Due { at_ns: now_ns };
             route.backoff = Backoff::default();
-            route.tried = 0;
+            (route.tried, route.is_plain) = (0, false);
         }
     }
 
@@ -189,6 +195,14 @@ impl Peer {
         }
     }
 
+    /// The try by this connection is repeated without TLS, unless it was without.
+    pub fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
+        let mut routes = self.routes.iter_mut().chain(&mut self.probe);
+        if let Some(route) = routes.find(|route| route.conn() == Some(conn) && !route.is_plain) {
+            (route.state, route.is_plain) = (State::Due { at_ns: now_ns }, true);
+        }
+    }
+
     pub fn route_mut(&mut self, link: u16) -> Option<&mut Route> {
         self.routes.iter_mut().find(|route| route.link == link)
     }
@@ -204,7 +218,7 @@ impl Peer {
             Ok(place) => {
                 let route = &mut self.routes[place];
                 route.backoff.on_made(now_ns);
-                route.tried = 0;
+                (route.tried, route.is_plain) = (0, false);
                 let stood = route.stands();
                 let before = std::mem::replace(&mut route.state, state).conn()?;
                 (before != conn).then_some((before, stood))
@@ -272,7 +286,7 @@ impl Peer {
 
 impl Route {
     fn new(link: u16, state: State, dials: bool) -> Route {
-        Route { link, state, dials, backoff: Backoff::default(), tried: 0 }
+        Route { link, state, dials, backoff: Backoff::default(), tried: 0, is_plain: false }
     }
 
     pub fn conn(&self) -> Option<ConnId> {
@@ -310,7 +324,7 @@ impl Route {
     /// The next try is at the node's next address at once, or after a while at the first one.
     /// Returns whether there is to be any.
     fn on_failed(&mut self, addresses: usize, now_ns: u64, chance: u64) -> bool {
-        self.tried += 1;
+        (self.tried, self.is_plain) = (self.tried + 1, false);
         if self.tried < addresses {
             self.state = State::Due { at_ns: now_ns };
             return true;

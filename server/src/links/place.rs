@@ -23,4 +23,6 @@ pub struct Place {
     /// What the cluster began with, and what this node's program applies.
     pub founded: Version,
     pub applied: Versions,
+    /// False for a program before version 5.
+    pub encrypts: bool,
 }

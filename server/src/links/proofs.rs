@@ -1,7 +1,8 @@
 //! Proofs of the token. The connecting side proves that it has the cluster's token before it is
 //! heard, and so does this side before it answers (`docs/adr/0025`). Nodes of clusters whose id is
-//! a hash of the token know each other by that, as programs before did; machines that ask there
-//! prove it all the same. While a token is replaced, node by node, the one before holds too: until
+//! a hash of the token know each other by that on plain links; inside TLS, and from machines that
+//! ask, it is proven all the same.
+//! While a token is replaced, node by node, the one before holds too: until
 //! all nodes have the newest.
 
 use replication::link::LinkError;
@@ -23,10 +24,10 @@ const SEALED_BYTES: usize = SEALED.len() + 2 * PROOF_BYTES;
 
 impl Links {
     /// How this side begins where it has to be sure whom it talks to.
-    pub fn caller(&mut self, own: &Hello) -> Option<Caller> {
-        let keys = self.place.keys?;
+    pub(super) fn caller(&mut self, own: &Hello) -> Caller {
+        let keys = self.keys();
         let greeting = self.greeting(keys.newest, own.to_node);
-        Some(Caller::new(keys, greeting, own.encode().to_vec()))
+        Caller::new(keys, greeting, own.encode().to_vec())
     }
 
     /// Once all nodes have shown that they have the newest token, the one before holds no more.
@@ -60,7 +61,7 @@ impl Links {
         ];
         let nonce = key.nonce(&occasion.concat());
         let kind = if self.place.keys.is_some() { Kind::Token } else { Kind::HashedId };
-        Greeting { kind, node: self.place.node.0, to_node, nonce }
+        Greeting { kind, encrypts: self.place.encrypts, node: self.place.node.0, to_node, nonce }
     }
 
     fn keys(&mut self) -> Keys {
@@ -133,18 +134,15 @@ impl Links {
         if first.starts_with(SEALED) {
             return self.unseal(conn);
         }
-        let knows_by_id = self.knows_by_id();
-        match self.place.keys {
-            None => Ok(true),
-            Some(_) if knows_by_id => Ok(true),
-            Some(_) if Question::decode(&first).is_some() => {
-                Err(LinkError::Unproven { node: None })
-            }
-            Some(_) => {
-                let Hello { node, .. } = Hello::decode_first(&first)?;
-                Err(LinkError::Unproven { node: Some(node) })
-            }
+        // An id is not bound to a session: whoever is in the middle could pass it on.
+        if connection.channel.is_none() && (self.place.keys.is_none() || self.knows_by_id()) {
+            return Ok(true);
         }
+        if Question::decode(&first).is_some() {
+            return Err(LinkError::Unproven { node: None });
+        }
+        let Hello { node, .. } = Hello::decode_first(&first)?;
+        Err(LinkError::Unproven { node: Some(node) })
     }
 
     /// This node has the first token that is proven in its cluster, and not all others have it.
@@ -158,7 +156,8 @@ impl Links {
         let own = self.greeting(keys.newest, call.node);
         let called = own.encode(Side::Called);
         let Some(connection) = self.table.get_mut(conn) else { return };
-        connection.trust = Trust::Greeted(Box::new(Exchange { keys, caller, called }));
+        let binding = connection.channel.map(|channel| channel.binding);
+        connection.trust = Trust::Greeted(Box::new(Exchange { keys, caller, called, binding }));
         connection.say(&called);
         self.mark_dirty(conn);
     }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use replication::group::NodeId;
 use replication::link::LinkError;
+use replication::link::channel::Credential;
 
 use crate::machine::io::OsError;
 use crate::machine::line_rate::LineRate;
@@ -57,11 +58,17 @@ impl LinkStats {
     }
 
     /// A link stands. One line a node is enough: that of its first link.
-    pub fn on_linked(&mut self, node: NodeId, address: SocketAddr, link: u16) {
+    pub fn on_linked(
+        &mut self,
+        node: NodeId,
+        address: SocketAddr,
+        link: u16,
+        shown: Option<Credential>,
+    ) {
         self.standing += 1;
         self.made += 1;
         if link == 0 {
-            tracing::info!(node = node.0, %address, "linked");
+            tracing::info!(node = node.0, %address, protection = Credential::name(shown), "linked");
         }
     }
 

@@ -31,6 +31,7 @@ fn place(node: u64, core: u16, cores: u16) -> Place {
         election_timeout_ms: 300,
         founded: Version(1),
         applied: Versions { least: Version(1), most: Version(3) },
+        encrypts: false,
     }
 }
 

@@ -5,6 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use replication::link::channel::Credential;
+
 use super::acquaintances::Acquaintances;
 use super::audit::AuditQueue;
 use super::keyring::Keyring;
@@ -59,6 +61,12 @@ pub trait Host: Send {
     /// `None` without an `audit-log`.
     fn audit_queue(&self) -> Option<&AuditQueue> {
         None
+    }
+
+    /// What this node shows to other nodes. `None`: it cannot encrypt. The first call may make its
+    /// key, which takes as long as a small file is written: not for a server that stays alone.
+    fn link_credential(&self) -> Result<Option<Credential>, String> {
+        Ok(None)
     }
 
     /// Random bytes that nobody can foresee, unlike those of a core's own generator.

@@ -6,6 +6,8 @@
 
 use std::net::SocketAddr;
 
+use replication::link::channel::Channel;
+
 /// A connection of one core, with a client or another node. An index is used again only with
 /// another generation, so that a late completion or a late reply is never taken for a newer
 /// connection's.
@@ -143,6 +145,16 @@ pub trait Machine {
     /// A client's verified certificate has these names for its user. Called between
     /// [`Input::Accepted`] and its first bytes.
     fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}
+
+    /// Whether a connection to another node is to do without TLS. Asked right behind its
+    /// [`Input::Connected`].
+    fn stays_plain(&self, _conn: ConnId) -> bool {
+        false
+    }
+
+    /// A connection with another node is encrypted. Called before its first bytes, and again on the
+    /// core that it is handed over to.
+    fn on_secured(&mut self, _conn: ConnId, _channel: Channel) {}
 
     /// The runtime delivers mesh messages before anything a client sent, so that a command never
     /// overtakes one that was forwarded before its cause was answered.

@@ -26,6 +26,16 @@ pub struct TlsSettings {
     pub reload_interval_s: u32,
     pub handshakes_per_turn: usize,
     pub handshake_timeout_ms: u64,
+    /// `tls-cluster` and `tls-replication`. Each alone makes nodes show certificates.
+    pub for_cluster: bool,
+    pub for_replication: bool,
+}
+
+impl TlsSettings {
+    /// Whether nodes show certificates to each other, in place of their own keys.
+    pub fn covers_nodes(&self) -> bool {
+        self.for_cluster || self.for_replication
+    }
 }
 
 /// Whether a client must show a certificate.
@@ -76,6 +86,8 @@ impl Default for TlsSettings {
             reload_interval_s: 0,
             handshakes_per_turn: 1,
             handshake_timeout_ms: 10_000,
+            for_cluster: false,
+            for_replication: false,
         }
     }
 }

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use replication::link::channel::Credential;
+
 use super::newest::note_reach;
-use super::tls::Acceptor;
+use super::tls::{Acceptor, NodeTls};
 use super::{disk, timer};
 use crate::machine::acquaintances::Acquaintances;
 use crate::machine::audit::AuditQueue;
@@ -23,17 +25,18 @@ pub struct Machine {
     tls: Option<Arc<Acceptor>>,
     keyring: Option<Arc<Keyring>>,
     audit: Option<Arc<AuditQueue>>,
+    nodes: Option<Arc<NodeTls>>,
 }
 
 impl Machine {
     /// The same on all cores. `acquaintances`: what the node's directory knows of others;
     /// `removed`: how many cores' logs have been removed.
     pub fn new(acquaintances: Arc<dyn Acquaintances>, removed: Arc<AtomicUsize>) -> Machine {
-        Machine { acquaintances, removed, tls: None, keyring: None, audit: None }
+        Machine { acquaintances, removed, tls: None, nodes: None, keyring: None, audit: None }
     }
 
-    pub fn with_tls(self, tls: Option<Arc<Acceptor>>) -> Machine {
-        Machine { tls, ..self }
+    pub fn with_tls(self, tls: Option<Arc<Acceptor>>, nodes: Option<Arc<NodeTls>>) -> Machine {
+        Machine { tls, nodes, ..self }
     }
 
     pub fn with_access(
@@ -86,7 +89,19 @@ impl Host for Machine {
     }
 
     fn change_tls(&self, edit: &dyn Fn(&mut TlsSettings)) -> bool {
-        self.tls.as_ref().is_none_or(|tls| tls.change(edit).is_ok())
+        if let Some(tls) = &self.tls {
+            return tls.change(edit).is_ok();
+        }
+        let mut settings = TlsSettings::default();
+        edit(&mut settings);
+        if settings.covers_nodes() {
+            tracing::warn!("certificates between nodes need a start with tls-cert-file");
+        }
+        !settings.covers_nodes()
+    }
+
+    fn link_credential(&self) -> Result<Option<Credential>, String> {
+        self.nodes.as_deref().map(NodeTls::prepare).transpose().map_err(|why| why.0)
     }
 
     fn tls_figures(&self) -> Option<TlsFigures> {

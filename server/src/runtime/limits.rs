@@ -161,3 +161,17 @@ pub const SEALED_SPARE_BYTES_MAX: usize = 2 * SEAL_AT_ONCE_BYTES_MAX;
 
 /// Longest file of certificates or keys. A system's bundle of CAs has some 250 KB.
 pub const PEM_FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Steps of handshakes with other nodes that a turn takes, two for each: some 0.1 ms a step.
+pub const NODE_HANDSHAKE_STEPS_MAX: usize = 16;
+
+/// Tickets that are kept of one other node, of some 300 bytes: for the tunnels that eight cores
+/// begin at once. And the addresses that have some: several times the nodes of a cluster.
+pub const NODE_TICKETS_MAX: usize = 256;
+pub const NODE_TICKET_ADDRESSES_MAX: usize = 64;
+
+/// Life of a ticket between nodes. The certificate in it is checked again at each use.
+pub const NODE_TICKET_S: u32 = 3600;
+
+/// How long a session waits for its socket to reach another core: far beyond the longest turn.
+pub const PARKED_NS_MAX: u64 = 10_000_000_000;

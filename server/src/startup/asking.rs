@@ -1,26 +1,26 @@
 //! The talk of a machine that is no node yet, at the ports for nodes: both sides prove that they
 //! have the cluster's token first. It blocks, and says nothing of the token itself.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::time::{Duration, Instant};
+use std::io::ErrorKind;
+use std::net::ToSocketAddrs;
+use std::time::Duration;
 
 use replication::link::hello::FIRST_BYTES;
-use replication::link::meeting::{ANSWER_BYTES_MAX, Answer, Question, Welcome};
+use replication::link::meeting::{Answer, Question, Welcome};
 use replication::link::proof::{
     Exchange, Greeting, Key, Kind, ONLY_ASKS, PROOFS_BYTES, REFUSAL, Side, take,
 };
 
+use super::call::Call;
 use super::talks::Talk;
 use crate::config::cluster::Token;
 use crate::links::{FOR_NODES, is_of_client};
+use crate::runtime::tls::NodeTls;
 use crate::storage::identity::random;
 
 /// Between two rounds of questions, and of looks at who has come.
 pub const ASK_PERIOD: Duration = Duration::from_millis(300);
 pub const LOOK_PERIOD: Duration = Duration::from_millis(20);
-/// For a connect, and then for all that is said to one that was asked.
-const ASKED_MAX: Duration = Duration::from_millis(500);
 
 /// The cluster of whoever was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +53,13 @@ pub enum Reply {
 }
 
 /// Asks who listens there which cluster it is of. `None`: it waits for one itself.
-pub fn ask_cluster(name: &str, token: &Token, node: u64) -> Result<Option<Found>, AskError> {
-    let (key, answer) = talk(name, token, node, &ONLY_ASKS)?;
+pub fn ask_cluster(
+    name: &str,
+    token: &Token,
+    tls: Option<&NodeTls>,
+    node: u64,
+) -> Result<Option<Found>, AskError> {
+    let (key, answer) = talk(name, (token, tls), node, &ONLY_ASKS)?;
     Ok(match answer {
         Answer::Cluster(cluster) => Some(Found { cluster: u128::from_le_bytes(cluster), key }),
         _ => None,
@@ -62,11 +67,16 @@ pub fn ask_cluster(name: &str, token: &Token, node: u64) -> Result<Option<Found>
 }
 
 /// Asks to become a node of the cluster of who listens there.
-pub fn ask(name: &str, token: &Token, question: &Question) -> Result<Reply, AskError> {
-    match talk(name, token, 0, &question.encode())?.1 {
+pub fn ask(
+    name: &str,
+    token: &Token,
+    tls: Option<&NodeTls>,
+    question: &Question,
+) -> Result<Reply, AskError> {
+    match talk(name, (token, tls), 0, &question.encode())?.1 {
         Answer::Wait(why) => Ok(Reply::Wait(why)),
         Answer::Welcome(welcome) => {
-            let found = ask_cluster(name, token, 0)?;
+            let found = ask_cluster(name, token, tls, 0)?;
             let found = found.ok_or_else(|| AskError::Refused(format!("{name} has no cluster")))?;
             Ok(Reply::Welcome(found, welcome))
         }
@@ -78,40 +88,46 @@ pub fn ask(name: &str, token: &Token, question: &Question) -> Result<Reply, AskE
 /// answer, and the token's key if the cluster has one.
 fn talk(
     name: &str,
-    token: &Token,
+    (token, tls): (&Token, Option<&NodeTls>),
     node: u64,
     message: &[u8; FIRST_BYTES],
 ) -> Result<(Option<Key>, Answer), AskError> {
     let unreached = |error: std::io::Error| AskError::Unreached(format!("{name}: {error}"));
     let refused = |why: &str| AskError::Refused(format!("{name} {why}"));
-    let silent = |error: std::io::Error| {
-        if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) {
-            return refused("did not answer in time");
-        }
-        refused(
+    let silent = |error: std::io::Error| match error.kind() {
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => refused("did not answer in time"),
+        ErrorKind::InvalidData => AskError::Refused(format!("{name}: {error}")),
+        _ => refused(
             "ends the connection without an answer: it is no node, or its program is older than \
              this one; then start the same program on all, the others first",
-        )
+        ),
     };
     let mut found = name.to_socket_addrs().map_err(unreached)?;
     let address = found.next().ok_or_else(|| unreached(ErrorKind::NotFound.into()))?;
-    let mut stream = TcpStream::connect_timeout(&address, ASKED_MAX).map_err(unreached)?;
-    stream.set_write_timeout(Some(ASKED_MAX)).map_err(unreached)?;
-    let until = Instant::now() + ASKED_MAX;
-    let own = greeting(node).map_err(AskError::Refused)?;
+    let mut call = Call::connect(address).map_err(unreached)?;
+    let mut binding = None;
+    if let Some(tls) = tls {
+        binding = call.secure(tls).map_err(silent)?;
+        if binding.is_none() {
+            call = Call::connect(address).map_err(unreached)?;
+        }
+    }
+    let own = greeting(node, tls.is_some()).map_err(AskError::Refused)?;
     let caller = own.encode(Side::Caller);
-    stream.write_all(&caller).map_err(silent)?;
-    let called = read_next(&mut stream, until).map_err(silent)?;
+    call.say(&caller).map_err(silent)?;
+    let called = call.read_next().map_err(silent)?;
     let other = Greeting::decode(Side::Called, &called);
     let other = other.ok_or_else(|| refused("is no node: see that the address is right"))?;
+    if binding.is_none() && own.encrypts && other.encrypts {
+        return Err(refused("can encrypt, but a connection with TLS was ended; it is tried again"));
+    }
     let (key, proven) = match other.kind {
         Kind::HashedId => (None, Key::of_hashed_id(token.hashed_id.to_le_bytes())),
         Kind::Token => (Some(token.key), token.key),
     };
-    let exchange = Exchange { keys: proven.into(), caller, called };
-    let said = [&exchange.proofs()[..], message].concat();
-    stream.write_all(&said).map_err(silent)?;
-    let proof = read_next(&mut stream, until).map_err(silent)?;
+    let exchange = Exchange { keys: proven.into(), caller, called, binding };
+    call.say(&[&exchange.proofs()[..], message].concat()).map_err(silent)?;
+    let proof = call.read_next().map_err(silent)?;
     if exchange.key_of_called(&proof).is_none() {
         let who = if other.node > 0 { format!("node {}", other.node) } else { name.to_owned() };
         return Err(AskError::Refused(format!(
@@ -119,43 +135,8 @@ fn talk(
              that of the others, or correct its --join or --nodes"
         )));
     }
-    let bytes = read_until(&mut stream, until).map_err(silent)?;
-    let answer = Answer::decode(&bytes);
+    let answer = Answer::decode(&call.read_rest().map_err(silent)?);
     Ok((key, answer.ok_or_else(|| refused("gives an answer that cannot be read"))?))
-}
-
-/// What comes next, whole.
-fn read_next<const N: usize>(stream: &mut TcpStream, until: Instant) -> std::io::Result<[u8; N]> {
-    let (mut bytes, mut count) = ([0; N], 0);
-    while count < N {
-        match read_some(stream, &mut bytes[count..], until)? {
-            0 => return Err(ErrorKind::UnexpectedEof.into()),
-            len => count += len,
-        }
-    }
-    Ok(bytes)
-}
-
-/// All that the other side says. One that has not ended by then has said nothing of use.
-fn read_until(stream: &mut TcpStream, until: Instant) -> std::io::Result<Vec<u8>> {
-    let mut said = Vec::new();
-    let mut bytes = [0; 4096];
-    while said.len() < ANSWER_BYTES_MAX {
-        match read_some(stream, &mut bytes, until)? {
-            0 => break,
-            len => said.extend_from_slice(&bytes[..len]),
-        }
-    }
-    Ok(said)
-}
-
-fn read_some(stream: &mut TcpStream, out: &mut [u8], until: Instant) -> std::io::Result<usize> {
-    let left = until.saturating_duration_since(Instant::now());
-    if left.is_zero() {
-        return Err(ErrorKind::TimedOut.into());
-    }
-    stream.set_read_timeout(Some(left))?;
-    stream.read(out)
 }
 
 /// What somebody has asked who connected here.
@@ -184,9 +165,11 @@ pub fn hear(talk: &mut Talk, token: &Token) -> std::io::Result<Asked> {
             }
             return Ok(Asked::Nothing);
         }
-        let called = greeting(0).map_err(std::io::Error::other)?.encode(Side::Called);
+        let called = greeting(0, talk.encrypts()).map_err(std::io::Error::other)?;
+        let (called, binding) = (called.encode(Side::Called), talk.binding()?);
         talk.say(&called)?;
-        talk.exchange = Some(Box::new(Exchange { keys: token.key.into(), caller, called }));
+        talk.exchange =
+            Some(Box::new(Exchange { keys: token.key.into(), caller, called, binding }));
         return Ok(Asked::More);
     };
     if talk.received.len() < PROOFS_BYTES + FIRST_BYTES {
@@ -209,10 +192,10 @@ pub fn hear(talk: &mut Talk, token: &Token) -> std::io::Result<Asked> {
 }
 
 /// Of a machine that is no node yet.
-fn greeting(node: u64) -> Result<Greeting, String> {
+fn greeting(node: u64, encrypts: bool) -> Result<Greeting, String> {
     let mut nonce = [0; 32];
     let (first, second) = nonce.split_at_mut(16);
     first.copy_from_slice(&random()?.to_le_bytes());
     second.copy_from_slice(&random()?.to_le_bytes());
-    Ok(Greeting { kind: Kind::Token, node, to_node: 0, nonce })
+    Ok(Greeting { kind: Kind::Token, encrypts, node, to_node: 0, nonce })
 }

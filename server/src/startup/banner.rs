@@ -66,7 +66,8 @@ fn protections(running: &Running, config: &Config, users: &Users) -> Vec<String>
     let http = |at: SocketAddr| listener(at, "scrapers and probes", "without a login", "no TLS");
     lines.extend(config.metrics_addresses().into_iter().map(http));
 
-    let nodes = |at: &SocketAddr| listener(*at, "nodes", "with the cluster's token", "no TLS");
+    let wire = config.link_protection();
+    let nodes = |at: &SocketAddr| listener(*at, "nodes", "with the cluster's token", wire);
     lines.extend(running.peer_addresses().iter().map(nodes));
 
     lines.push(format!("data at rest: {}", super::encryption::protection(config)));

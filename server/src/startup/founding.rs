@@ -5,6 +5,7 @@
 //! the cluster's data, and the others have lost their directories.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -17,6 +18,7 @@ use super::talks::{Talk, Talks};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, address_of};
 use crate::runtime::supervisor;
+use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
 use crate::storage::identity::{Identity, random};
 
@@ -27,7 +29,11 @@ type Names = Vec<(NodeId, String)>;
 type Addresses = Vec<(NodeId, SocketAddr)>;
 
 /// Returns once `config` says of which cluster the node is.
-pub fn settle_cluster(config: &mut Config, clients: &mut Reception) -> Result<(), StartError> {
+pub fn settle_cluster(
+    config: &mut Config,
+    clients: &mut Reception,
+    tls: Option<&Arc<NodeTls>>,
+) -> Result<(), StartError> {
     let Some((cluster, token)) = config.cluster.as_ref().zip(config.token_told) else {
         return Ok(());
     };
@@ -36,18 +42,16 @@ pub fn settle_cluster(config: &mut Config, clients: &mut Reception) -> Result<()
     }
     let mut cluster = cluster.clone();
     await_addresses(&mut cluster, clients)?;
-    let mut peers = Talks::listen_to_nodes(config)?;
+    let mut peers = Talks::listen_to_nodes(config, tls)?;
     let cluster = config.cluster.insert(cluster);
     let own = cluster.node;
     let first = cluster.nodes.first().map_or(own, |(node, _)| *node);
     let others = cluster.nodes.iter().filter(|(node, _)| *node != own);
     let others: Vec<String> = others.map(|(_, address)| address.to_string()).collect();
     let ask_all = || -> std::io::Result<JoinHandle<Answers>> {
-        let others = others.clone();
-        let ask = move |name: String| {
-            let answer = ask_cluster(&name, &token, own.0);
-            (name, answer)
-        };
+        let (others, tls) = (others.clone(), tls.cloned());
+        let ask =
+            move |name: String| (name.clone(), ask_cluster(&name, &token, tls.as_deref(), own.0));
         let asking = std::thread::Builder::new().name("founding".into());
         asking.spawn(move || others.into_iter().map(ask).collect())
     };

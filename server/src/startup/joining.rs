@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use super::talks::{Talk, Talks};
 use crate::config::Config;
 use crate::config::join::Join;
 use crate::runtime::supervisor;
+use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 
@@ -38,6 +40,7 @@ type Round = JoinHandle<(SocketAddr, Vec<Result<Reply, AskError>>)>;
 struct Joining<'a> {
     config: &'a Config,
     join: &'a Join,
+    tls: Option<Arc<NodeTls>>,
     host: OwnAddress,
     own: Question,
     /// Others that wait too: where they are, what they asked, and when they were heard last.
@@ -54,13 +57,14 @@ pub fn await_cluster(
     config: &Config,
     join: &Join,
     clients: &mut Reception,
+    tls: Option<&Arc<NodeTls>>,
 ) -> Result<(), StartError> {
     if Identity::exists(&config.dir) {
         return Ok(());
     }
     let directory = Identity::directory_to_be(&config.dir)?;
     let ip = config.bind.first().ok_or("no address to listen on")?;
-    let mut peers = Talks::listen_to_nodes(config)?;
+    let mut peers = Talks::listen_to_nodes(config, tls)?;
     let name = join.advertise.clone().unwrap_or_else(|| ip.to_string());
     let host = OwnAddress { name, port: peers.address()?.port() };
     let address = host.look_up(&join.named)?;
@@ -78,7 +82,8 @@ pub fn await_cluster(
     let applied = config.applied;
     let own = Question { cluster, directory, shards, address, election_timeout_ms, applied };
     let (met, strangers, said) = (BTreeMap::new(), BTreeMap::new(), String::new());
-    let mut joining = Joining { config, join, host, own, met, strangers, said, formed: None };
+    let (tls, formed) = (tls.cloned(), None);
+    let mut joining = Joining { config, join, tls, host, own, met, strangers, said, formed };
     tracing::info!(
         address = %clients.address()?,
         peers = %address,
@@ -149,13 +154,13 @@ impl Joining<'_> {
 
     fn ask_all(&self) -> std::io::Result<Round> {
         let (names, token) = (self.join.named.clone(), self.join.token);
-        let (host, own) = (self.host.clone(), self.own);
+        let (host, own, tls) = (self.host.clone(), self.own, self.tls.clone());
         let ask_them = move || {
             // A name that leads nowhere for a while leads where it did.
             let address = host.look_up(&names).unwrap_or(own.address);
             let own = Question { address, ..own };
             let others = names.iter().filter(|name| !is_own(address, &found(name)));
-            (address, others.map(|name| ask(name, &token, &own)).collect())
+            (address, others.map(|name| ask(name, &token, tls.as_deref(), &own)).collect())
         };
         std::thread::Builder::new().name("joining".into()).spawn(ask_them)
     }

@@ -2,15 +2,16 @@
 //!
 //! - [`reception`]: clients that come before it is ready. `door`: their logins.
 //! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
-//!   id. [`asking`]: whom they ask, and [`talks`]: with whoever connects.
+//!   id. [`asking`]: whom they ask, by a `call`. [`talks`]: with whoever connects.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
-//!   cores. `tls`: certificates, and the layer around each core. `banner`: the lines at the end.
+//!   cores. `tls`: certificates, and the layers around each core. `banner`: the last lines.
 //! - `encryption`: core dumps, swap, and the rotation of keys.
 //! - `access`: the issuers of tokens, and the audit log.
 
 mod access;
 pub mod asking;
 mod banner;
+mod call;
 mod door;
 mod encryption;
 pub mod founding;
@@ -89,7 +90,6 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         opened.prepared
     };
     encryption::tend_keys(&config)?;
-    config.warn_of_plain_links();
     access.open_audit_log(&config)?;
     warn_of_torn_ends(&prepared.recovered.tails);
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
@@ -146,12 +146,15 @@ fn open_directory(
         config.port = reception.address()?.port();
     }
     if let Some(join) = &config.join {
-        joining::await_cluster(config, join, &mut reception)?;
+        joining::await_cluster(config, join, &mut reception, tls.nodes.as_ref())?;
     }
-    founding::settle_cluster(config, &mut reception)?;
+    founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
     tracing::info!(address = %reception.address()?, "listens, and loads its data");
     let hearing = reception.hear_meanwhile();
     let mut prepared = Prepared::from_directory(config)?;
+    if let Some(nodes) = tls.nodes.as_ref().filter(|_| config.has_port_for_nodes()) {
+        nodes.prepare()?;
+    }
     settle_election_timeout(config, prepared.identity.as_mut(), alone_since)?;
     if let Some(identity) = &mut prepared.identity {
         let incarnation = next_incarnation(&prepared.recovered.tails);
@@ -376,7 +379,7 @@ impl Prepared {
         let log = self.identity.map(|identity| identity.log(0));
         let host = || -> Box<dyn Host> {
             let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(removed));
-            Box::new(access.equip(machine).with_tls(tls.acceptor.clone()))
+            Box::new(access.equip(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()))
         };
         starts::deal_out(config, self.recovered, log, seed, host)
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine::args::Args;
+use replication::link::channel::Binding;
 use replication::link::proof::Exchange;
 
 use super::door::Door;
@@ -20,7 +21,7 @@ use crate::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
 use crate::resp::is_of_a_browser;
 use crate::resp::parser::{ParseLimits, Parsed, Parser};
 use crate::runtime::socket::{Listening, listen_early};
-use crate::runtime::tls::{Acceptor, Session};
+use crate::runtime::tls::{Acceptor, NodeTls, Rules, Session};
 
 /// Talks at once; with one more the one ends that has been silent for longest.
 const TALKS_MAX: usize = 256;
@@ -36,11 +37,16 @@ pub struct Talks {
     open: Vec<Talk>,
     /// The port that speaks TLS.
     tls: Option<(u16, Arc<Acceptor>)>,
+    /// At the port for nodes: whoever begins with TLS gets it.
+    nodes: Option<Arc<NodeTls>>,
 }
 
 pub struct Talk {
     stream: TcpStream,
     session: Option<Box<Session>>,
+    /// At the port for nodes of a program that encrypts.
+    rules: Option<Arc<Rules>>,
+    is_new: bool,
     heard: Instant,
     /// What has come and was not taken.
     pub received: Vec<u8>,
@@ -52,15 +58,20 @@ pub struct Talk {
 
 impl Talks {
     /// At the port for nodes, of all addresses: the first one may be a loopback address.
-    pub fn listen_to_nodes(config: &Config) -> std::result::Result<Talks, String> {
+    pub fn listen_to_nodes(
+        config: &Config,
+        nodes: Option<&Arc<NodeTls>>,
+    ) -> std::result::Result<Talks, String> {
+        nodes.map(|nodes| nodes.prepare()).transpose().map_err(|why| why.0)?;
         let addresses = config.bind.iter().map(|ip| SocketAddr::new(*ip, config.peer_port));
         let listeners = listen_early(&addresses.collect::<Vec<_>>(), config.tcp_keepalive_s);
-        listeners.map(Talks::over).map_err(|error| format!("{error} (--peer-port)"))
+        let listeners = listeners.map_err(|error| format!("{error} (--peer-port)"))?;
+        Ok(Talks { nodes: nodes.cloned(), ..Talks::over(listeners) })
     }
 
     /// With those who come by sockets that do not wait for anybody.
     pub fn over(listeners: Vec<TcpListener>) -> Talks {
-        Talks { listeners, open: Vec::new(), tls: None }
+        Talks { listeners, open: Vec::new(), tls: None, nodes: None }
     }
 
     pub fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> Talks {
@@ -121,7 +132,10 @@ impl Talks {
             _ => None,
         };
         let (heard, received) = (Instant::now(), Vec::new());
-        self.open.push(Talk { stream, session, heard, received, user: None, exchange: None });
+        let rules = self.nodes.as_ref().map(|nodes| nodes.rules()).transpose();
+        let (rules, is_new) = (rules.map_err(std::io::Error::other)?, true);
+        let (user, exchange) = (None, None);
+        self.open.push(Talk { stream, session, rules, is_new, heard, received, user, exchange });
         Ok(())
     }
 
@@ -156,6 +170,11 @@ impl Talk {
     }
 
     fn take_in(&mut self, bytes: &[u8]) -> Result<()> {
+        if std::mem::take(&mut self.is_new)
+            && let Some(rules) = self.rules.as_ref().filter(|_| bytes[0] == HELLO_BEGIN[0])
+        {
+            self.session = Some(Box::new(rules.accept().map_err(std::io::Error::other)?));
+        }
         let mut keep = |plain: &[u8]| self.received.extend_from_slice(plain);
         let Some(session) = &mut self.session else {
             keep(bytes);
@@ -165,6 +184,19 @@ impl Talk {
         let mut records = Vec::new();
         session.flush(&mut records);
         self.stream.write_all(&records)
+    }
+
+    /// Whether this side could encrypt a talk with another node.
+    pub fn encrypts(&self) -> bool {
+        self.rules.is_some()
+    }
+
+    /// Of a talk with another node that has said something. `None`: it is plain.
+    pub fn binding(&self) -> Result<Option<Binding>> {
+        let Some((rules, session)) = self.rules.as_ref().zip(self.session.as_ref()) else {
+            return Ok(None);
+        };
+        rules.admit(session).map(|channel| Some(channel.binding)).map_err(std::io::Error::other)
     }
 
     /// Fails where the other side does not read.

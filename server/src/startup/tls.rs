@@ -1,18 +1,22 @@
-//! TLS at the start: the check of its ports, its files, and its layer around each core.
+//! TLS at the start: the check of its ports, its files, and its layers around each core.
 
 use std::sync::Arc;
 
-use crate::config::Config;
+use replication::version::Version;
+
+use crate::config::{Config, Durability};
 use crate::core::Core;
 use crate::runtime::error::MachineError;
 use crate::runtime::limits::HANDSHAKES_MAX;
-use crate::runtime::tls::{Acceptor, Layer};
+use crate::runtime::tls::{Acceptor, Layer, NodeLayer, NodeTls};
 use crate::runtime::{self, CoreId, Running, RuntimeError};
 use crate::storage::error::StartError;
 
 pub struct TlsStart {
-    /// `None` without a TLS port.
+    /// `None` without a TLS port, unless nodes show certificates.
     pub acceptor: Option<Arc<Acceptor>>,
+    /// `None` for a server that can never have encrypted links.
+    pub nodes: Option<Arc<NodeTls>>,
     ports: Vec<u16>,
     /// Of each core.
     handshakes_max: usize,
@@ -20,35 +24,45 @@ pub struct TlsStart {
 
 impl TlsStart {
     pub fn load(config: &Config) -> Result<TlsStart, StartError> {
+        let settings = &config.tls.settings;
         let acceptor = match config.tls.port {
             0 if config.has_sentinel_tls() => return Err("--sentinel-tls needs --tls-port".into()),
+            0 if settings.covers_nodes() && !settings.cert_file.is_empty() => {
+                Some(Acceptor::start(settings.clone())?)
+            }
             0 => None,
             port if port == config.port || port == config.discovery.sentinel_port => {
                 let why = "--tls-port must differ from --port and --sentinel-port; --port 0 \
                            leaves TLS only";
                 return Err(why.into());
             }
-            _ => Some(Acceptor::start(config.tls.settings.clone())?),
+            _ => Some(Acceptor::start(settings.clone())?),
         };
-        Ok(TlsStart { acceptor, ports: config.tls_ports().collect(), handshakes_max: 0 })
+        let encrypts =
+            config.durability != Durability::None && config.applied.most >= Version::CLOSED;
+        let nodes = NodeTls::new(config.dir.clone(), acceptor.clone(), settings.covers_nodes());
+        let nodes = encrypts.then(|| Arc::new(nodes));
+        Ok(TlsStart { acceptor, nodes, ports: config.tls_ports().collect(), handshakes_max: 0 })
     }
 
     /// Sets aside up to a quarter of the descriptors for handshakes. Returns those left to clients.
     pub fn reserve(&mut self, descriptors: usize, cores: usize) -> usize {
-        if self.acceptor.is_some() {
+        if !self.ports.is_empty() {
             self.handshakes_max = (descriptors / 4 / cores).clamp(1, HANDSHAKES_MAX);
         }
         descriptors.saturating_sub(self.handshakes_max * cores).max(1)
     }
 
-    /// [`runtime::run`], with the layer of TLS if there is a port for it.
+    /// [`runtime::run`], with the layer for nodes, and that for clients if they have a TLS port.
     pub fn run(
         self,
         config: runtime::Config,
         make: impl Fn(CoreId) -> Result<Core, MachineError> + Send + Sync + 'static,
         on_ready: impl FnOnce(&Running),
     ) -> Result<(), RuntimeError> {
-        let TlsStart { acceptor: Some(acceptor), ports, handshakes_max } = self else {
+        let TlsStart { acceptor, nodes, ports, handshakes_max } = self;
+        let make = move |core| make(core).map(|core| NodeLayer::new(core, nodes.clone()));
+        let Some(acceptor) = acceptor.filter(|_| !ports.is_empty()) else {
             return runtime::run(config, make, on_ready);
         };
         let wrap = move |core| Layer::new(core, acceptor.clone(), ports.clone(), handshakes_max);

@@ -8,10 +8,12 @@
 //! - [`follower`]: commands are passed on. [`session`]: what the client has set goes along.
 //! - [`upstream`]: the connection with the leader. [`silence`]: followers that hang.
 //! - [`redirect`]: cluster clients are sent to the leader instead.
+//! - `greetings`: few clients connect at once.
 //!
 //! One client's state is in `connection::tunnel`, the flows are in `dispatch::tunnels`.
 
 pub mod follower;
+mod greetings;
 pub mod redirect;
 pub mod session;
 pub mod silence;
@@ -39,6 +41,7 @@ pub struct Tunnels {
     pub(crate) wake_ns: Option<u64>,
     /// A node that stops waits so long for what is under way.
     drained_by_ns: Option<u64>,
+    greetings: greetings::Greetings,
     pub(crate) silences: silence::Silences,
 }
 

@@ -84,6 +84,9 @@ impl Tunnels {
                 if now_ns < tunnel.retry_ns {
                     return self.note_wake(tunnel.retry_ns);
                 }
+                if !self.greetings.admits(connection.id, tunnel, leader) {
+                    return;
+                }
                 self.last_attempt += 1;
                 let attempt = ATTEMPTS_FROM + self.last_attempt;
                 tunnel.upstream = Upstream::Connecting { attempt };
@@ -111,6 +114,7 @@ impl Tunnels {
             tunnel.waits_since_ns = None;
             return;
         }
+        self.greetings.excuse_wait(tunnel);
         let until_ns = *tunnel.waits_since_ns.get_or_insert(now_ns) + TUNNEL_PRIMARY_NS_MAX;
         if now_ns < until_ns {
             return self.note_wake(until_ns);

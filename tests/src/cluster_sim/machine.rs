@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use engine::hash::Hasher64;
 use engine::rng::Rng;
 use replication::group::{GroupStart, NodeId};
+use replication::link::channel::{Credential, Fingerprint};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
 use replication::log::limits::SEGMENT_BYTES_MIN;
@@ -52,6 +53,9 @@ struct Slot {
 }
 
 pub struct Machine {
+    /// What the last start shows to other nodes, if the run and its program have encryption.
+    pub credential: Option<Credential>,
+    encrypts: bool,
     pub number: usize,
     pub config: Config,
     pub state: State,
@@ -166,6 +170,8 @@ impl Machine {
             crate::sim::cache::configure(&mut config, plan.seed);
         }
         Machine {
+            credential: None,
+            encrypts: plan.proves,
             number,
             config,
             state: State::Down(Box::default()),
@@ -282,12 +288,16 @@ impl Machine {
         }
         let disk = std::mem::take(&mut **disk);
         self.known = Arc::new(self.known.begin(self.start));
+        let encrypts = self.encrypts && self.config.applied.most >= Version::CLOSED;
+        // A key is lost and copied with its directory.
+        self.credential = encrypts.then(|| Credential::Key(Fingerprint::of(&self.known.own().0)));
         let started = Node::start_among_peers(
             &self.config,
             disk,
             rng,
             self.clock.clone(),
             self.known.clone(),
+            self.credential,
         );
         let mut node = match started {
             Ok(node) => node,

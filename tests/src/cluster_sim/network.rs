@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use replication::link::channel::{Binding, Channel};
 use server::machine::io::{ConnId, OsError};
 
 use super::machine::Machine;
@@ -52,6 +53,7 @@ impl World {
         let from = own.machine(1 - end).unwrap_or(machine);
         let ip = self.machines[from].address().ip();
         self.add(machine, to, Waiting::AcceptedPeer(conn, ip));
+        self.secure(wire, (machine, to, conn), from);
         self.add(machine, to, Waiting::Received(conn, bytes));
     }
 
@@ -82,7 +84,21 @@ impl World {
         self.machines[machine].set_wire(conn, wire);
         self.machines[to].set_wire(there, wire);
         self.add(to, by, Waiting::AcceptedPeer(there, from));
+        self.secure(wire, (to, by, there), machine);
+        if self.machines[machine].credential.is_some() && self.machines[to].credential.is_none() {
+            return self.add(machine, core, Waiting::ConnectedToOlder(attempt, conn));
+        }
         self.add(machine, core, Waiting::Connected(attempt, Ok(conn)));
+        self.secure(wire, (machine, core, conn), to);
+    }
+
+    /// In place of TLS: where both programs encrypt, each end hears the other's key, and a secret
+    /// that this wire alone has.
+    fn secure(&mut self, wire: u64, (machine, core, conn): (usize, u16, ConnId), other: usize) {
+        let both = self.machines[machine].credential.zip(self.machines[other].credential);
+        let Some((_, peer)) = both else { return };
+        let binding = Binding(std::array::from_fn(|at| wire.to_le_bytes()[at % 8]));
+        self.add(machine, core, Waiting::Secured(conn, Channel { binding, peer }));
     }
 
     pub fn on_dial_failed(&mut self, caller: (usize, u16), start: u32, attempt: u64) {

@@ -47,7 +47,8 @@ pub struct Plan {
     pub transactions_percent: u64,
     /// Nodes keep little for others and make checkpoints often: who was away is sent one, slowly.
     pub forgetful: bool,
-    /// Nodes prove to each other that they have the cluster's token.
+    /// Nodes prove to each other that they have the cluster's token. Programs of version 5 then
+    /// encrypt their links, and pin each other's keys.
     pub proves: bool,
     /// Nodes speak the cluster protocol, and clients follow MOVED.
     pub redirects: bool,

@@ -6,6 +6,7 @@
 //! - [`cases`]: what many tests do with them. [`archive`]: directories of earlier programs.
 //! - [`certificates`]: a CA for tests of TLS. [`site`]: a folder for directories and archives.
 //! - [`issuer`]: an issuer of tokens.
+//! - [`proxy`]: records what nodes say to each other.
 
 pub mod archive;
 pub mod cases;
@@ -17,6 +18,7 @@ pub mod issuer;
 pub mod metrics;
 pub mod network;
 pub mod ports;
+pub mod proxy;
 pub mod server;
 pub mod site;
 pub mod volume;

@@ -12,6 +12,7 @@ use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::rng::Rng;
 use replication::ids::{Incarnation, ShardId};
+use replication::link::channel::{Channel, Credential};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
 use replication::log::recovery::read_chain;
@@ -57,6 +58,7 @@ struct Still {
     known: Known,
     available: Available,
     reach: Reach,
+    credential: Option<Credential>,
 }
 
 impl Host for Still {
@@ -93,6 +95,10 @@ impl Host for Still {
         Some(crate::harness::issuer::keyring())
     }
 
+    fn link_credential(&self) -> Result<Option<Credential>, String> {
+        Ok(self.credential)
+    }
+
     fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -125,6 +131,10 @@ pub enum Waiting {
     SendFailed(ConnId),
     /// What became of a connect to another node.
     Connected(u64, Result<ConnId, OsError>),
+    /// The handshake of a connection with another node is over.
+    Secured(ConnId, Channel),
+    /// A connect has reached a program that ends connections with TLS.
+    ConnectedToOlder(u64, ConnId),
     Log(LogDone),
     Shutdown,
     Failover,
@@ -212,7 +222,7 @@ impl Node {
     /// Starts from what is on the disk, as the server does.
     pub fn start(config: &Config, disk: Disk, rng: &mut Rng) -> Result<Node, Box<NoStart>> {
         let known = Arc::new(Remembered::new(DirectoryId([1; 16])));
-        Node::start_with(config, disk, rng, (TurnClock::default(), known), false)
+        Node::start_with(config, disk, rng, (TurnClock::default(), known, None), false)
     }
 
     /// As one of several, with a clock that goes on within a turn.
@@ -222,15 +232,16 @@ impl Node {
         rng: &mut Rng,
         clock: TurnClock,
         known: Known,
+        credential: Option<Credential>,
     ) -> Result<Node, Box<NoStart>> {
-        Node::start_with(config, disk, rng, (clock, known), true)
+        Node::start_with(config, disk, rng, (clock, known, credential), true)
     }
 
     fn start_with(
         config: &Config,
         mut disk: Disk,
         rng: &mut Rng,
-        world: (TurnClock, Known),
+        world: (TurnClock, Known, Option<Credential>),
         has_peers: bool,
     ) -> Result<Node, Box<NoStart>> {
         match Node::recover(config, &mut disk, rng, world) {
@@ -246,7 +257,7 @@ impl Node {
         config: &Config,
         disk: &mut Disk,
         rng: &mut Rng,
-        (clock, known): (TurnClock, Known),
+        (clock, known, credential): (TurnClock, Known, Option<Credential>),
     ) -> Result<(Vec<Seat>, Option<Keys>), String> {
         let hasher = Hasher64::new(std::array::from_fn(|_| rng.next_u64()));
         let recovered = recover_disk(config, disk, hasher)?;
@@ -257,7 +268,7 @@ impl Node {
         let host = || -> Box<dyn Host> {
             let (clock, known) = (clock.clone(), known.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            Box::new(Still { clock, known, available, reach })
+            Box::new(Still { clock, known, available, reach, credential })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let seat =
@@ -549,6 +560,14 @@ fn deliver(core: &mut Core, input: Waiting) {
         }
         Waiting::Connected(attempt, result) => {
             Input::Connected { attempt: *attempt, result: *result }
+        }
+        Waiting::Secured(conn, channel) => return core.on_secured(*conn, *channel),
+        Waiting::ConnectedToOlder(attempt, conn) => {
+            core.on_input(Input::Connected { attempt: *attempt, result: Ok(*conn) });
+            if !core.stays_plain(*conn) {
+                core.on_input(Input::ReceiveEnded { conn: *conn, error: None });
+            }
+            return;
         }
         Waiting::SentPart(conn) => Input::SentPart { conn: *conn },
         Waiting::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },

@@ -9,6 +9,7 @@ mod exports;
 mod failover;
 mod growth;
 mod handover;
+mod links;
 mod logins;
 mod members;
 mod metrics;

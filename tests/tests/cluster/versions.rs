@@ -100,7 +100,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(leader))).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let (kind, nonce) = (Kind::Token, [7; 32]);
-    let greeting = Greeting { kind, node: from.0, to_node: to.0, nonce };
+    let greeting = Greeting { kind, encrypts: false, node: from.0, to_node: to.0, nonce };
     let mut caller = Caller::new(identity.keys.unwrap(), greeting, hello.encode().to_vec());
     stream.write_all(&caller.call()).unwrap();
     let mut heard = Vec::new();
@@ -130,7 +130,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
 }
 
 /// Directories as the program before made them: nothing in them says a version.
-fn of_the_first_version() -> Cluster {
+pub fn of_the_first_version() -> Cluster {
     let cluster = Cluster::prepare(3, &[]).unwrap();
     for place in 0..3 {
         let node = place as u64 + 1;
@@ -221,7 +221,7 @@ fn streams_and_deadlines_of_fields_wait_for_version_3() {
 }
 
 /// A program that applies the first version only.
-fn older() -> &'static Path {
+pub fn older() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_older"))
 }
 
@@ -306,7 +306,8 @@ fn a_machine_joins_a_cluster_that_an_older_program_formed_and_its_token_is_repla
         replace_token(cluster.directory(place), token).unwrap();
         cluster.start_node(place).unwrap();
         cluster.await_links(place).unwrap();
-        assert_eq!(cluster.ask(&format!("SET with:{place} 1")).unwrap(), Value::ok());
+        // The machine that has joined may lead by now.
+        client(&cluster, place).await_reply(&format!("SET with:{place} 1"), "OK").unwrap();
     }
     joined.stop().unwrap();
     replace_token(folder.path(), token).unwrap();

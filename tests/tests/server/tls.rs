@@ -372,9 +372,11 @@ fn unfinished_handshakes_are_bounded_in_number_size_and_time() -> Result<()> {
 #[test]
 fn ctl_speaks_tls_to_a_server_with_a_redis_conf() -> Result<()> {
     let mut file = tempfile::NamedTempFile::new()?;
-    file.write_all(b"port 0\ntls-port 1\ntls-protocols \"TLSv1.2 TLSv1.3\"\ntls-cluster yes\n")?;
+    file.write_all(
+        b"port 0\ntls-port 1\ntls-protocols \"TLSv1.2 TLSv1.3\"\ntls-client-cert-file a\n",
+    )?;
     let secured = Secured::start(&format!("--config {}", file.path().display()))?;
-    assert_has(secured.server.said_at_start(), "links between nodes are not encrypted");
+    assert_has(secured.server.said_at_start(), "nodes show tls-cert-file to each other");
     let run = |line: &str| {
         let words = secured.ca.words(&format!("{line} --at {}", secured.address()));
         ctl(&words.iter().map(OsStr::new).collect::<Vec<_>>()).unwrap()

@@ -160,6 +160,22 @@ pub static TLS: &[Setting] = &[
         Text(|c, v| put(&mut c.tls.announced_port, number(v, 0, u16::MAX.into()))),
     ),
     Setting::new(
+        "tls-cluster",
+        "yes|no",
+        "Nodes show `tls-cert-file` to each other, in place of keys of their own",
+        |c| yes_no(c.tls.settings.for_cluster),
+        Text(|c, v| put(&mut c.tls.settings.for_cluster, switch(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "tls-replication",
+        "yes|no",
+        "The same: either of the two is enough",
+        |c| yes_no(c.tls.settings.for_replication),
+        Text(|c, v| put(&mut c.tls.settings.for_replication, switch(v))),
+    )
+    .changes(Always),
+    Setting::new(
         "sentinel-tls",
         "yes|no",
         "The Sentinel port speaks TLS",

@@ -51,6 +51,8 @@ pub struct Tunnel {
     /// Since when another node leads than the one that has commands.
     pub(crate) strays_since_ns: Option<u64>,
     pub(crate) marked: bool,
+    /// It waits for its turn to connect.
+    pub(crate) is_in_line: bool,
 }
 
 impl Tunnel {

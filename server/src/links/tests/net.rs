@@ -139,6 +139,7 @@ impl Net {
                     election_timeout_ms: 300,
                     founded: Version(1),
                     applied: Versions::OWN,
+                    encrypts: false,
                 };
                 let known = self.acquaintances[node].clone();
                 let mut links = Links::new(place, known, Incarnation(starts), self.rng.next_u64());

@@ -18,7 +18,7 @@ fn node(keys: Keys) -> Links {
 }
 
 /// What the node answers to this.
-fn answer(links: &mut Links, index: u32, bytes: &[u8]) -> Vec<u8> {
+pub fn answer(links: &mut Links, index: u32, bytes: &[u8]) -> Vec<u8> {
     if let Some(incoming) = links.on_received(conn(index), bytes) {
         links.on_read(incoming);
     }
@@ -42,7 +42,8 @@ fn call_with(
     key: Key,
     hello: &Hello,
 ) -> Result<(Vec<u8>, Vec<Vec<u8>>), LinkError> {
-    let greeting = Greeting { kind: Kind::Token, node: 1, to_node: 2, nonce: [index as u8; 32] };
+    let nonce = [index as u8; 32];
+    let greeting = Greeting { kind: Kind::Token, encrypts: false, node: 1, to_node: 2, nonce };
     let mut caller = Caller::new(key.into(), greeting, hello.encode().to_vec());
     links.on_accepted(conn(index), address_of(1));
     let mut said = vec![caller.call()];

@@ -185,7 +185,7 @@ impl Replication {
         }
         context.config.grow(cluster);
         context.settings = context.config.engine_settings();
-        self.links.found_cluster(founding);
+        self.links.found_cluster(founding, context.host.link_credential() != Ok(None));
         self.renew_watches(store);
         self.begin_membership(context);
         listen_to_nodes(context);
@@ -203,6 +203,7 @@ pub(crate) fn tell_others(context: &mut Context, step: GrowthStep) {
 fn store_founding(context: &mut Context, founding: &Founding) -> Result<(), String> {
     // CONFIG SET may have come in between.
     context.config.port_to_grow(Some(founding.address.port()))?;
+    context.host.link_credential()?;
     context.host.acquaintances().found_cluster(founding).map_err(|error| match error {
         FoundingError::Unchanged(error) => format!("cannot write node.toml: {error}"),
         FoundingError::InDoubt(error) => {

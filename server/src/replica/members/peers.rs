@@ -61,6 +61,7 @@ impl Replication {
             self.membership.around.roster = roster;
         }
         self.begin_versions();
+        self.links.set_pins(&self.membership.around.roster);
         self.note_members(context);
         self.refresh_peers(context);
         self.use_peers();
@@ -139,6 +140,7 @@ impl Replication {
             audit_members(context, &around.roster);
         }
         self.links.require(around.roster.version);
+        self.links.set_pins(&around.roster);
         self.links.set_looked_up(around.named.clone());
         self.membership.around = around;
         self.refresh_peers(context);

@@ -17,6 +17,7 @@ use replication::group::{Members, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 use replication::link::meeting::{self, Welcome};
+use replication::version::Version;
 
 use super::peers::roster_of;
 use crate::config::cluster::{Cluster, NODES_MAX};
@@ -166,6 +167,9 @@ impl Replication {
             }
             return;
         }
+        if self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal)) {
+            return;
+        }
         match self.membership.plan.as_ref().and_then(|plan| plan.voting) {
             Some(node) if self.is_near(node) => {
                 self.change_first(store, &with_voter(&members, node));
@@ -179,6 +183,22 @@ impl Replication {
                 }
             }
         }
+    }
+
+    /// The members with the keys of linked nodes pinned, if that is news (`docs/adr/0048`).
+    fn with_pins(&self, context: &Context, members: &Members) -> Option<Members> {
+        if members.roster.version < Version::CLOSED {
+            return None;
+        }
+        let mut goal = members.clone();
+        for known in &mut goal.roster.nodes {
+            known.key = match known.node.0 == context.node.node {
+                // A survivor that went on alone may have lost its key.
+                true => context.host.link_credential().ok()??.key().or(known.key),
+                false => known.key.or_else(|| self.links.credential_of(known.node)?.key()),
+            };
+        }
+        (goal != *members).then_some(goal)
     }
 
     fn first_members(&self) -> Option<&Members> {

@@ -13,6 +13,7 @@ use rustls::{RootCertStore, ServerConfig};
 
 use super::error::{ISSUE, TlsError, explain};
 use super::files::{read_authorities, read_identity};
+use super::node_trust::Rules;
 use super::session::Session;
 use super::suites::provider;
 use super::tickets::Tickets;
@@ -32,6 +33,8 @@ pub(super) struct Policy {
     authorities: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
     config: Arc<ServerConfig>,
+    /// Where nodes show certificates. A lone server starts in spite of an error here.
+    pub of_nodes: Option<Result<Arc<Rules>, TlsError>>,
 }
 
 impl Acceptor {
@@ -84,6 +87,11 @@ impl Acceptor {
             let mut settings = old.settings.clone();
             edit(&mut settings);
             let new = Policy::load(settings)?;
+            if let Some(Err(why)) = &new.of_nodes
+                && !matches!(old.of_nodes, Some(Err(_)))
+            {
+                return Err(why.clone());
+            }
             if new.identity.cert != old.identity.cert {
                 new.check_dates()?;
             } else if new.settings == old.settings && new.authorities.roots == old.authorities.roots
@@ -157,7 +165,9 @@ impl Policy {
             config.ticketer = Arc::new(Tickets::new(settings.session_timeout_s).map_err(unusable)?);
             config.send_tls13_tickets = 1;
         }
-        Ok(Policy { settings, identity, authorities, verifier, config: Arc::new(config) })
+        let of_nodes = || Rules::of_certificate(identity.clone(), authorities.clone());
+        let of_nodes = settings.covers_nodes().then(|| of_nodes().map(Arc::new));
+        Ok(Policy { settings, identity, authorities, verifier, config: Arc::new(config), of_nodes })
     }
 
     fn fields(&self) -> Fields<'_> {
@@ -193,6 +203,6 @@ fn unusable(why: impl std::fmt::Display) -> TlsError {
     TlsError(format!("cannot set up TLS: {why}"))
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,8 @@
 //! Refusals of TLS. Each is one sentence with the cause and the remedy.
 
-use rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage};
+use rustls::{
+    AlertDescription as Alert, CertificateError, Error, InvalidMessage, PeerIncompatible,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsError(pub String);
@@ -52,6 +54,25 @@ pub(super) fn explain(error: &Error, peer: &str) -> TlsError {
              1.2 or 1.3, within tls-protocols, tls-ciphers, tls-ciphersuites and tls-groups"
         ),
         error => format!("TLS with the {peer} failed: {error}"),
+    })
+}
+
+/// Of a connection with another node.
+pub(super) fn explain_of_node(error: &Error) -> TlsError {
+    TlsError(match error {
+        Error::DecryptError | Error::AlertReceived(Alert::BadRecordMac) => {
+            "a TLS record was changed on its way. The link is made anew; if this goes on, check \
+             the network between the nodes"
+                .into()
+        }
+        Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension)
+        | Error::AlertReceived(Alert::HandshakeFailure) => {
+            "one side shows a node key and the other wants a certificate, or it is no node: give \
+             tls-cluster and tls-replication the same values on all nodes"
+                .into()
+        }
+        Error::InvalidCertificate(_) | Error::AlertReceived(_) => explain(error, "other node").0,
+        error => format!("TLS with the other side failed: {error}"),
     })
 }
 

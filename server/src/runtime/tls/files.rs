@@ -19,7 +19,7 @@ const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
 /// A chain of certificates with the key of the first one.
 pub fn read_identity(cert: &str, key: &str, password: &str) -> Result<CertifiedKey, TlsError> {
     let chain = read_certificates(Path::new(cert))?;
-    let signer = any_supported_type(&read_key(key, password)?).map_err(|_| {
+    let signer = any_supported_type(&read_key(Path::new(key), password)?).map_err(|_| {
         TlsError(format!(
             "the key in {key} is none of RSA with 2048 to 8192 bits, P-256, P-384, P-521 and \
              Ed25519: make one with `{MAKE_KEY}`"
@@ -83,8 +83,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
     }
 }
 
-fn read_key(path: &str, password: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let text = read_pem(Path::new(path))?;
+pub fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let (text, path) = (read_pem(path)?, path.display());
     let convert = |cause: &str| {
         TlsError(format!(
             "{path} {cause}: convert the key with `openssl pkcs8 -topk8 -in {path} -out NAME.key`"

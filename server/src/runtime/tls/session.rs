@@ -3,18 +3,23 @@
 use std::io::{BufRead, Write};
 use std::sync::Arc;
 
+use replication::link::channel::Binding;
 use rustls::pki_types::CertificateDer;
 use rustls::{Connection, HandshakeKind, ServerConfig, ServerConnection};
 
-use super::error::{TlsError, explain};
+use super::error::{TlsError, explain, explain_of_node};
 use crate::machine::tls::HELLO_BEGIN;
 
 /// Sent in the clear, so that a client without TLS can show it.
 const USE_TLS: &[u8] = b"-ERR This port speaks TLS. Connect with rediss:// or --tls\r\n";
 
+/// The label of the secret that is exported for the proofs of the token (RFC 8446, section 7.5).
+const BINDING: &[u8] = b"EXPORTER-quoring-link";
+
 pub struct Session {
     connection: Connection,
     state: State,
+    explain: fn(&rustls::Error) -> TlsError,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +38,15 @@ impl Session {
         let mut connection = ServerConnection::new(config).map_err(|e| explain(&e, "client"))?;
         // `send` empties the buffer each time, and its caller bounds it.
         connection.set_buffer_limit(None);
-        Ok(Session { connection: connection.into(), state: State::New })
+        let explain = |error: &rustls::Error| explain(error, "client");
+        Ok(Session { connection: connection.into(), state: State::New, explain })
+    }
+
+    /// Either end of a connection with another node.
+    pub(super) fn of_node(made: Result<Connection, rustls::Error>) -> Result<Session, TlsError> {
+        let mut connection = made.map_err(|error| explain_of_node(&error))?;
+        connection.set_buffer_limit(None);
+        Ok(Session { connection, state: State::Open, explain: explain_of_node })
     }
 
     /// Takes any number of bytes, and calls `on_plain` for each whole record of data.
@@ -53,7 +66,7 @@ impl Session {
         while !bytes.is_empty() && self.state == State::Open {
             let read = self.connection.read_tls(&mut bytes);
             read.map_err(|error| TlsError(format!("a TLS message is too long: {error}")))?;
-            let news = self.connection.process_new_packets().map_err(|e| explain(&e, "client"))?;
+            let news = self.connection.process_new_packets().map_err(|e| (self.explain)(&e))?;
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
                 let len = plain.len();
@@ -95,6 +108,11 @@ impl Session {
 
     pub fn has_peer_ended(&self) -> bool {
         self.state == State::Ended
+    }
+
+    pub(super) fn binding(&self) -> Result<Binding, TlsError> {
+        let exported = self.connection.export_keying_material([0; 32], BINDING, None);
+        exported.map(Binding).map_err(|error| (self.explain)(&error))
     }
 
     pub(super) fn is_resumed(&self) -> bool {

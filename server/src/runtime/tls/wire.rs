@@ -1,4 +1,4 @@
-//! One TLS client of a core: its handshake, and the bytes on their way to its socket.
+//! One TLS connection of a core: its handshake, and the bytes on their way to its socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,6 +8,10 @@ use super::error::TlsError;
 use super::session::Session;
 use crate::machine::io::{ConnId, Output};
 use crate::runtime::limits::{HANDSHAKE_BYTES_MAX, SEAL_SLICE_BYTES, SEALED_SPARE_BYTES_MAX};
+
+/// Plaintext of a full record, and the most that sealing adds to it.
+const RECORD_BYTES: usize = 16 << 10;
+const RECORD_MORE_BYTES: usize = 29;
 
 pub struct Wire {
     pub conn: ConnId,
@@ -58,10 +62,18 @@ impl Wire {
         let handshake =
             Handshake { policy, local, deadline_ns, unread, received_bytes: 0, is_paused: false };
         Ok(Box::new(Wire {
+            handshake: Some(Box::new(handshake)),
+            ..Wire::new(conn, peer, session)
+        }))
+    }
+
+    /// Its owner leads the handshake.
+    pub fn new(conn: ConnId, peer: SocketAddr, session: Session) -> Wire {
+        Wire {
             conn,
             peer,
             session,
-            handshake: Some(Box::new(handshake)),
+            handshake: None,
             has_ended: false,
             is_broken: false,
             is_sending: false,
@@ -70,7 +82,7 @@ impl Wire {
             plain_used: 0,
             await_sent: false,
             begun_turn: 0,
-        }))
+        }
     }
 
     /// Works on the unread bytes of the handshake. `None`: it needs more.
@@ -85,8 +97,13 @@ impl Wire {
                 return Err(TlsError(format!("the handshake exceeds {HANDSHAKE_BYTES_MAX} bytes")));
             }
         };
-        self.session.flush(&mut self.sealed);
+        self.flush();
         Ok(admitted)
+    }
+
+    /// The messages of the handshake so far wait for the socket.
+    pub fn flush(&mut self) {
+        self.session.flush(&mut self.sealed);
     }
 
     pub fn begin_send(&mut self, plain: Vec<u8>, await_sent: bool, turn: u64) {
@@ -102,8 +119,11 @@ impl Wire {
         self.await_sent |= turn != self.begun_turn && !self.plain.is_empty();
     }
 
-    /// Plaintext that the next send would seal.
+    /// Plaintext that the next send would seal. It waits for the end of the handshake.
     pub fn slice_bytes(&self) -> usize {
+        if !self.session.is_established() {
+            return 0;
+        }
         (self.plain.len() - self.plain_used).min(SEAL_SLICE_BYTES)
     }
 
@@ -118,6 +138,8 @@ impl Wire {
         }
         let slice = &self.plain[self.plain_used..][..self.slice_bytes()];
         if !slice.is_empty() {
+            self.sealed
+                .reserve(slice.len() + slice.len().div_ceil(RECORD_BYTES) * RECORD_MORE_BYTES);
             self.session.send(slice, &mut self.sealed);
             self.plain_used += slice.len();
         }
@@ -130,7 +152,7 @@ impl Wire {
     /// Returns the machine's buffer, once all of it is out.
     pub fn on_sent(&mut self, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
         self.is_sending = false;
-        let goes_on = self.slice_bytes() > 0;
+        let goes_on = self.plain_used < self.plain.len();
         if self.sealed.is_empty() && (goes_on || buffer.capacity() <= SEALED_SPARE_BYTES_MAX) {
             buffer.clear();
             self.sealed = buffer;

@@ -1,0 +1,84 @@
+//! The key of a node: an Ed25519 key in the file `node.key` of its data directory. Blocks.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use aws_lc_rs::signature::Ed25519KeyPair;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use replication::link::channel::Fingerprint;
+use rustls::crypto::aws_lc_rs::sign::any_eddsa_type;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+
+use super::error::TlsError;
+use super::files::read_key;
+
+const FILE: &str = "node.key";
+
+/// Makes the key if the directory has none. The public key stands in place of a certificate.
+pub fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerprint), TlsError> {
+    let path = directory.join(FILE);
+    let shown = path.display();
+    if !path.exists() {
+        create(directory).map_err(|error| TlsError(format!("cannot write {shown}: {error}")))?;
+    }
+    File::open(&path).map_err(|error| TlsError(format!("cannot read {shown}: {error}")))?;
+    let signer = match read_key(&path, "") {
+        Ok(PrivateKeyDer::Pkcs8(key)) => any_eddsa_type(&key).ok(),
+        _ => None,
+    };
+    let public = signer.as_ref().and_then(|signer| Some(signer.public_key()?.to_vec()));
+    let Some((signer, public)) = signer.zip(public) else {
+        return Err(TlsError(format!(
+            "{shown} is damaged: it has no Ed25519 key in PEM form. Restore it from a backup. \
+             Without one, take the node out (quoring-ctl remove-node), and start it with an empty \
+             directory and --join"
+        )));
+    };
+    let fingerprint = Fingerprint::of(&public);
+    Ok((CertifiedKey::new(vec![CertificateDer::from(public)], signer), fingerprint))
+}
+
+/// Whole or absent, durable before anybody sees the key, and for its owner alone.
+fn create(directory: &Path) -> io::Result<()> {
+    let key = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1());
+    let key = STANDARD.encode(key.map_err(|_| io::Error::other("no key could be made"))?);
+    let temporary = directory.join(format!("{FILE}.new"));
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let label = "PRIVATE KEY";
+    file.write_all(format!("-----BEGIN {label}-----\n{key}\n-----END {label}-----\n").as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, directory.join(FILE))?;
+    File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn key_is_made_once_kept_secret_and_refused_when_cut() {
+        let [one, other] = [0; 2].map(|_| tempfile::tempdir().unwrap());
+        let load = |folder: &tempfile::TempDir| load_or_create(folder.path()).map(|key| key.1);
+        let made = load(&one).unwrap();
+        assert_ne!(load(&other), Ok(made));
+        let path = one.path().join(FILE);
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+        assert_eq!(load(&one), Ok(made));
+        for len in 0..text.len() - "-----\n".len() {
+            fs::write(&path, &text[..len]).unwrap();
+            assert!(load(&one).map_or_else(|why| why.0.contains("damaged"), |key| key == made));
+        }
+    }
+}
