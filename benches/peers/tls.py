@@ -8,6 +8,7 @@ A row with far fewer than 1,000 new connections a second does not show that the 
 """
 
 import argparse
+import csv
 import multiprocessing
 import os
 import random
@@ -25,8 +26,9 @@ from typing import NamedTuple
 from saving import PEERS
 
 HOST = "127.0.0.1"
-# Name, depth of the pipeline, requests, target of the ratio.
-LOADS = [("50x16", 16, 600_000, 1.25), ("50x1", 1, 80_000, 1.15)]
+# Depth of the pipeline, offered rate, target of the ratio. At a fixed rate the client's own cost of
+# TLS does not change the server's batches.
+LOADS = [(16, "max", 1.25), (1, "max", 1.15), (1, "30k", 1.15)]
 CONNECTIONS_PER_SECOND = 1000
 CONNECTORS = 8
 # The measuring client leaves its processor some time for the new ones.
@@ -79,13 +81,15 @@ def running(name: str, path: str, has_tls: bool) -> Iterator[Server]:
                 process.kill()
 
 
-def cpu_us(server: Server, depth: int, requests: int) -> float:
+def cpu_us(bench: str, server: Server, load: str) -> float:
     """Of SET, on 100,000 keys."""
-    command = f"redis-benchmark -p {server.port} -c 50 -P {depth} -n {requests} -r 100000 -t set -q"
-    tls = ["--tls", "--insecure"] if server.has_tls else []
-    before = server.cpu_seconds()
-    subprocess.run(command.split() + tls, check=True, capture_output=True)
-    return (server.cpu_seconds() - before) * 1e6 / requests
+    flags = f"--at {HOST}:{server.port} -w set -c 50 --threads 1 --warm-up 0 --no-load -q {load}"
+    command = [bench, *flags.split(), *(["--insecure"] if server.has_tls else [])]
+    with tempfile.NamedTemporaryFile("r") as results:
+        before = server.cpu_seconds()
+        subprocess.run([*command, "--csv", results.name], check=True, capture_output=True)
+        used = server.cpu_seconds() - before
+        return used * 1e6 / int(next(csv.DictReader(results))["done"])
 
 
 def trusting() -> ssl.SSLContext:
@@ -162,15 +166,16 @@ def storm(server: Server, count: int, group: str, seconds: float) -> list[float]
     return [alone, beside, made / seconds, extra * 1e6 / made]
 
 
-def print_cpu(paths: dict[str, str], rounds: int, scale: float) -> None:
+def print_cpu(bench: str, paths: dict[str, str], rounds: int, scale: float) -> None:
     print("| CPU µs a SET | server | plain | TLS | ratio | target |\n" + "| --- " * 6 + "|")
-    for load, depth, requests, target in LOADS:
+    for depth, rate, target in LOADS:
+        load = f"-P {depth} --rate {rate} -d {int(2000 * scale)}ms"
         for name, path in paths.items():
             with running(name, path, False) as plain, running(name, path, True) as tls:
-                count = int(requests * scale)
-                runs = [[cpu_us(one, depth, count) for one in (plain, tls)] for _ in range(rounds)]
+                runs = [[cpu_us(bench, one, load) for one in (plain, tls)] for _ in range(rounds)]
             low, high = map(median, zip(*runs, strict=True))
-            print(f"| {load} | {name} | {low:.2f} | {high:.2f} | {high / low:.2f} | {target} |")
+            cells = f"{low:.2f} | {high:.2f} | {high / low:.2f} | {target}"
+            print(f"| 50x{depth}, {rate} | {name} | {cells} |")
 
 
 def print_storms(paths: dict[str, str], rounds: int, scale: float) -> None:
@@ -188,6 +193,8 @@ def print_storms(paths: dict[str, str], rounds: int, scale: float) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quoring", default="target/release/quoring")
+    parser.add_argument("--bench", default="target/release/quoring-bench")
+    parser.add_argument("--only-cpu", action="store_true", help="leave out the new connections")
     parser.add_argument("--peers", default="redis-8.8-tls,valkey-9.1-tls")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--scale", type=float, default=1, help="of the length of each run")
@@ -195,8 +202,9 @@ def main() -> None:
     paths = {"quoring": os.path.abspath(options.quoring)}
     paths |= {name: os.path.join(PEERS, name) for name in options.peers.split(",") if name}
     os.sched_setaffinity(0, [1])
-    print_cpu(paths, options.rounds, options.scale)
-    print_storms(paths, options.rounds, options.scale)
+    print_cpu(options.bench, paths, options.rounds, options.scale)
+    if not options.only_cpu:
+        print_storms(paths, options.rounds, options.scale)
 
 
 if __name__ == "__main__":
