@@ -3,6 +3,7 @@
 mod moves;
 mod net;
 mod proofs;
+mod protection;
 
 use replication::link::LINK_BYTES_MAX;
 use replication::link::frame::FrameWriter;
