@@ -28,7 +28,7 @@ planted! {
     removes_anyway RemovesAnyway 1111
     received_unchecked ReceivedUnchecked 196
     emits_unraised EmitsUnraised 12
-    versions_unchecked VersionsUnchecked 90
+    versions_unchecked VersionsUnchecked 238
     checkpoint_unsynced CheckpointUnsynced 0
     handover_undrained HandoverUndrained 346
     expiry_unlogged ExpiryUnlogged 0

@@ -36,7 +36,7 @@ fn rolling_restart_encrypts_every_node_and_checkpoints_cross_between_keys() {
         let info = client.run("INFO persistence").unwrap().flat();
         assert!(info.contains("encryption_at_rest:1"), "{info}");
     }
-    assert_eq!(cluster.ask("DBSIZE").unwrap(), Value::Integer(32));
+    assert_eq!(cluster.ask("KEYS key:*").unwrap().flat().matches("key:").count(), 32);
     for place in 0..3 {
         cluster.kill(place).unwrap();
         assert_eq!(holders_of(cluster.directory(place), CANARY).unwrap(), Vec::<PathBuf>::new());

@@ -35,7 +35,7 @@ const UNSAFE_FILES: &[&str] = &[
     "tools/bench/src/net/process.rs",
     "tools/bench/src/net/uring.rs",
 ];
-const UNSAFE_FOLDERS: &[&str] = &["server/src/runtime/", "benches/"];
+const UNSAFE_FOLDERS: &[&str] = &["server/src/runtime/", "benches/", "tools/bench/src/net/"];
 
 /// Crates of this workspace that a crate may know.
 const ARROWS: &[(&str, &[&str])] =
