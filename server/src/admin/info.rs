@@ -90,7 +90,7 @@ pub(crate) fn info_text(
 ) -> String {
     let texts: Vec<String> = sections
         .iter()
-        .filter(|section| *section != "tls" || context.config.tls.port != 0)
+        .filter(|section| *section != "tls" || context.host.tls_figures().is_some())
         .map(|section| match section.as_str() {
             "server" => info_server(context, store, replication),
             "clients" => info_clients(context, sum) + &pubsub.info_clients(),

@@ -56,6 +56,9 @@ impl Core {
                 false => self.queue_command(connection, spec, args),
             });
         }
+        if outlasts_token(connection, spec) {
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
+        }
         let is_for_own_scripts = (matches!(spec.run, Run::Server(ServerCommand::Script))
             || spec.full_name == "function|kill")
             && self.scripts.obey_at_follower(&mut self.context, spec.name, args);
@@ -417,4 +420,12 @@ impl Core {
             tracing::warn!(node = node.0, clients, "silent: its clients are let go of");
         }
     }
+}
+
+/// A new login would lift the deadline of a token from commands that still wait at the leader.
+fn outlasts_token(connection: &Connection, spec: &CommandSpec) -> bool {
+    use ServerCommand::{Auth, Hello, Reset};
+    connection.login.expires_ns != u64::MAX
+        && matches!(spec.run, Run::Server(Auth | Hello | Reset))
+        && connection.is_tunnel_busy()
 }

@@ -48,7 +48,7 @@ pub trait Host: Send {
         true
     }
 
-    /// `None` without a TLS port.
+    /// `None` without a certificate.
     fn tls_figures(&self) -> Option<TlsFigures> {
         None
     }

@@ -21,7 +21,7 @@ pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
     match spec.run {
         Run::Server(ServerCommand::Auth) => at > 0,
         Run::Server(ServerCommand::Hello) => {
-            (at.saturating_sub(2)..at).any(|before| before >= 2 && args.is(before, "auth"))
+            (at.saturating_sub(2)..at).any(|before| before >= 1 && args.is(before, "auth"))
         }
         Run::Server(ServerCommand::Nodes) => at > 1 && args.is(1, "grow"),
         Run::Server(ServerCommand::Migrate) => {

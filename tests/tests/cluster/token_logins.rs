@@ -36,6 +36,8 @@ fn a_followers_token_holds_across_a_failover_and_ends_at_the_leader_too() {
 
     converse(&mut clients[0], "DEL a => 1");
     let mut blocked = followers.map(|at| log_in_briefly(at, "PING", &["BLPOP", "a", "0"]));
+    // A login behind the command does not lift its deadline. That may have passed already.
+    let _ = blocked[0].send(&["RESET"]);
     blocked.iter_mut().for_each(await_disconnect);
     for address in followers {
         let mut client = Client::connect(address).unwrap();
