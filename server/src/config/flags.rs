@@ -13,6 +13,7 @@ use clap::{Arg, ArgAction, ArgMatches};
 use engine::command::glob;
 
 use crate::limits::MEMBER_ENTRY;
+use crate::machine::toml_fault::toml_fault;
 use crate::runtime::limits::CORES_MAX;
 
 use super::access::USER;
@@ -23,6 +24,7 @@ use super::nearest::nearest;
 use super::redis_conf::{self, is_redis_conf};
 use super::redis_flags::{self, Words};
 use super::settings::{self, PASSWORD, Setting, TOPICS};
+
 use super::{Config, Durability, Told, rewrite};
 
 /// Names and values of settings. A value need not be text.
@@ -252,11 +254,7 @@ fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
 
 /// What a file says.
 fn parse_file(text: &str) -> Result<Named, String> {
-    let table: toml::Table =
-        toml::from_str(text).map_err(|error| match bare_word(text, &error) {
-            Some(word) => format!("{error}a word stands in quotes: \"{word}\""),
-            None => error.to_string(),
-        })?;
+    let table: toml::Table = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
     let mut named = Vec::new();
     for (name, value) in table {
         if name == USER {
@@ -276,14 +274,6 @@ fn parse_file(text: &str) -> Result<Named, String> {
         named.push((name, value));
     }
     Ok(named)
-}
-
-/// A value without quotes, if that is what is wrong.
-fn bare_word<'t>(text: &'t str, error: &toml::de::Error) -> Option<&'t str> {
-    let line = text.get(..error.span()?.start)?.lines().count().max(1);
-    let (_, value) = text.lines().nth(line - 1)?.split_once('=')?;
-    let value = value.trim();
-    value.starts_with(|first: char| first.is_ascii_alphabetic()).then_some(value)
 }
 
 /// A value as a flag has it: a number may be in quotes, a switch true or yes, addresses one text or

@@ -9,6 +9,7 @@ use toml::Spanned;
 use super::Config;
 use super::redis_conf::is_redis_conf;
 use super::settings::{self, Setting};
+use crate::machine::toml_fault::toml_fault;
 
 /// The new text of the file, or why its present one cannot be understood.
 pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
@@ -20,7 +21,7 @@ pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
         );
     }
     let places: BTreeMap<String, Spanned<toml::Value>> =
-        toml::from_str(text).map_err(|e| e.to_string())?;
+        toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
     let default = Config::default();
     let defaults: BTreeMap<&str, Vec<u8>> = settings::all(&default).collect();
     let has_second_name = |name: &str| {
@@ -55,7 +56,7 @@ pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
     }
     text += &added;
     let checked: Result<toml::Table, _> = toml::from_str(&text);
-    checked.map(|_| text).map_err(|e| format!("the new text would be malformed: {e}"))
+    checked.map(|_| text).map_err(|e| format!("the new text would be malformed: {}", e.message()))
 }
 
 /// Second names of a setting are kept where they stand, and not added.

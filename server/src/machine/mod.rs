@@ -15,3 +15,4 @@ pub mod io;
 pub mod keyring;
 pub mod line_rate;
 pub mod tls;
+pub mod toml_fault;

@@ -20,6 +20,7 @@ use super::origin::{Origin, OriginFile, write_whole};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, Token};
 use crate::limits::ELECTION_TIMEOUT_MS;
+use crate::machine::toml_fault::toml_fault;
 
 pub(crate) const FILE: &str = "node.toml";
 /// How a token is replaced, said in the log.
@@ -396,7 +397,7 @@ impl Identity {
     }
 
     fn parse(text: &str) -> Result<Identity, String> {
-        let file: File = toml::from_str(text).map_err(|e| e.to_string())?;
+        let file: File = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
         if file.format > FORMAT {
             return Err(format!(
                 "the directory has format {}, this program knows up to {FORMAT}; start a newer one",

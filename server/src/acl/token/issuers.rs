@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use crate::acl::method::is_name;
 use crate::limits::ISSUERS_MAX;
+use crate::machine::toml_fault::toml_fault;
 
 /// Without `Debug`, so that no log can have its secrets.
 #[derive(Default, Deserialize)]
@@ -58,7 +59,7 @@ impl Issuers {
     /// No error repeats a value: any may be a secret.
     pub fn parse(text: &str) -> Result<Issuers, String> {
         let text = text.trim_start_matches('\u{feff}');
-        let issuers: Issuers = toml::from_str(text).map_err(|error| explain(text, &error))?;
+        let issuers: Issuers = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
         if issuers.jwt.len() > ISSUERS_MAX {
             return Err(format!("it has more than {ISSUERS_MAX} issuers"));
         }
@@ -96,16 +97,6 @@ impl Iam {
             () if self.keys.values().any(|key| key.secret.is_empty()) => "a secret is empty",
             () => return Ok(()),
         })
-    }
-}
-
-fn explain(text: &str, error: &toml::de::Error) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let (line, message) = (1 + before.matches('\n').count(), error.message());
-    // serde quotes the value that it has found, in front of what it has expected.
-    match message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid ")) {
-        Some((_, expected)) => format!("line {line}: expected {expected}"),
-        None => format!("line {line}: {message}"),
     }
 }
 

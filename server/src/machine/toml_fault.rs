@@ -1,0 +1,28 @@
+//! The message for a malformed TOML file. The library's own quotes the line, and so its secret.
+
+pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let number = before.matches('\n').count() + 1;
+    let value = text.lines().nth(number - 1).and_then(|line| line.split_once('='));
+    let is_bare = value.is_some_and(|(_, it)| it.trim().starts_with(char::is_alphabetic));
+    let message = error.message();
+    // serde quotes the value that it has found, in front of what it has expected.
+    match message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid ")) {
+        Some((_, expected)) => format!("line {number}: expected {expected}"),
+        None if is_bare => format!("line {number}: {message}; a word stands in quotes"),
+        None => format!("line {number}: {message}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_lines_are_named_and_not_quoted() {
+        for text in ["port = 1\nrequirepass = hunter2", "port = 1\ncluster-token = \"hunter2"] {
+            let fault = toml_fault(text, &text.parse::<toml::Table>().unwrap_err());
+            assert!(fault.starts_with("line 2: ") && !fault.contains("hunter2"), "{fault}");
+        }
+    }
+}
