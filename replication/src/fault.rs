@@ -245,7 +245,7 @@ impl Fault {
     ];
 
     /// Of one node.
-    pub const ALL: [Fault; 31] = [
+    pub const ALL: [Fault; 32] = [
         Fault::ReplyBeforeSync,
         Fault::ReadUnreleased,
         Fault::DurableOutOfOrder,
@@ -274,6 +274,7 @@ impl Fault {
         Fault::DropsAtEnd,
         Fault::SegmentsUnmissed,
         Fault::LastIdUnresolved,
+        Fault::SaltsRepeated,
         Fault::ScriptHalfSeen,
         Fault::ScriptHalfLogged,
         Fault::ScriptWaitsHolding,

@@ -172,6 +172,8 @@ impl Archiving {
             self.on_rehearsed(context, Err(error));
             return false;
         }
+        // The archive must reach the new checkpoints, and data that rests gets a cut a minute.
+        self.changes = None;
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
         context
             .outputs
