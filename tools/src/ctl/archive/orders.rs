@@ -14,6 +14,8 @@ use crate::ctl::status::{Server, command};
 
 const PAUSE: Duration = Duration::from_millis(200);
 const MARK_PAUSES_MAX: usize = 300;
+/// Between two looks at the store, each of which may ask a key service.
+const BASE_LOOK_PAUSES: usize = 5;
 /// The time in which a store that has failed may come back.
 const MARK_RETRY_PAUSES: usize = 75;
 const NAMES_PER_LISTING: usize = 1000;
@@ -25,8 +27,11 @@ pub fn mark(
     out: &mut impl Write,
 ) -> Result<bool> {
     let find = |catalogue: Catalogue| catalogue.marks.into_iter().find(|mark| mark.0 == name);
-    for _ in 0..MARK_PAUSES_MAX {
-        if !command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base") {
+    for pauses in 1..=MARK_PAUSES_MAX {
+        // A follower learns of a base only at its next look, up to a minute later.
+        let has_base = || location.open().is_ok_and(|(_, catalogue)| catalogue.is_whole());
+        let awaits = command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base");
+        if !awaits || pauses % BASE_LOOK_PAUSES == 0 && has_base() {
             break;
         }
         std::thread::sleep(PAUSE);
