@@ -348,6 +348,15 @@ impl Links {
         true
     }
 
+    /// What waits on the link that a message of this shard would take.
+    pub fn queued_bytes(&mut self, to: NodeId, shard: ShardId) -> usize {
+        let conn = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.place));
+        match conn.and_then(|conn| self.table.get_mut(conn)).map(|it| &it.stage) {
+            Some(Stage::Standing(standing)) => standing.outbox.bytes(),
+            _ => 0,
+        }
+    }
+
     /// Whether a message to that node would find a link.
     pub fn is_linked(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(Peer::is_linked)

@@ -49,7 +49,9 @@ impl Replication {
             return;
         };
 
-        let is_here = |index| checkpoints.has(shard, index);
+        // Clients of a shard that is served have to be told first.
+        let is_served = replica.executes();
+        let is_here = |index| checkpoints.has(shard, index) && !is_served;
         if let Err(error) = replica.group.receive(bytes, is_here) {
             context.stats.group_messages_unknown += 1;
             tracing::error!(
@@ -235,11 +237,14 @@ impl Replication {
         self.tend_catch_up(context, store, checkpoints);
         if !silent {
             // Nobody is served while the leads are apart.
-            if looks || !steady {
+            if (looks || !steady) && !self.is_spread() {
+                self.unspread_groups();
                 self.gather_leads(context, store);
             }
             self.mark_decided(store);
         }
+        self.spread.has_ticked = true;
+        self.drive_spread_stop(context);
         self.drive_members(context, store, looks);
     }
 
@@ -252,6 +257,7 @@ impl Replication {
             Serving::Waits => false,
         };
         let quiet = self.handover.is_idle() && self.replicas.receiving.is_none();
+        let quiet = quiet && !(self.is_spread() && self.has_holds());
         serves && quiet && !self.is_group_silent(context)
     }
 
