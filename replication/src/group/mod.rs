@@ -99,6 +99,8 @@ pub struct Group {
     round_ticks: usize,
     /// Ticks for which an election is hurried, since the link with the leader has ended.
     hurried_ticks: usize,
+    /// Ticks of the leader's silence that were excused since it was heard.
+    excuses: usize,
     /// The patience that it was started with.
     patience_ticks_max: usize,
     /// It stands for election only where no other does.
@@ -173,6 +175,7 @@ impl Group {
             election_timeout: 0,
             round_ticks: 0,
             hurried_ticks: 0,
+            excuses: 0,
             patience_ticks_max: config.patience_ticks,
             reluctant: false,
             told: 0,
@@ -270,6 +273,7 @@ impl Group {
         let result = self.raft.step(message);
         if leads && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
+            self.excuses = 0;
         }
         self.settle();
         match result {

@@ -113,6 +113,11 @@ impl<'a> Inspection<'a> {
         self.0.context.stats.forwarded
     }
 
+    /// Bytes that this core has sent to other nodes.
+    pub fn link_bytes(self) -> u64 {
+        self.0.context.stats.link_bytes_out
+    }
+
     /// Commands that have run on this core.
     pub fn commands(self) -> u64 {
         self.0.context.stats.commands

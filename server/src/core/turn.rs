@@ -106,6 +106,9 @@ impl Machine for Core {
                     self.on_link_received(conn, b"");
                 }
             }
+            Input::SentPart { conn } if self.replication.links.has(conn) => {
+                self.replication.links.on_sent_part(conn);
+            }
             Input::ReceiveEnded { conn, .. } | Input::SendFailed { conn, .. }
                 if self.replication.links.has(conn) =>
             {

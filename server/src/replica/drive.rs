@@ -223,6 +223,7 @@ impl Replication {
                     if replica.group.leader().is_some_and(|leader| !this.links.is_linked(leader)) {
                         replica.group.on_leader_unlinked();
                     }
+                    this.excuse_silence(context, ShardId(shard as u16), replica);
                 }
                 if !silent || removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
@@ -246,6 +247,21 @@ impl Replication {
         self.spread.has_ticked = true;
         self.drive_spread_stop(context);
         self.drive_members(context, store, looks);
+    }
+
+    /// Heartbeats and their answers wait behind a long message. While one is on its way, and for an
+    /// election timeout after that, the other side counts as heard.
+    fn excuse_silence(&mut self, context: &Context, shard: ShardId, replica: &mut Replica) {
+        let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
+        match group.leader() {
+            Some(_) if group.role() == Role::Leader => {
+                group.excuse_voters(|node| self.links.long_traffic(node, shard, within_ns).1);
+            }
+            Some(leader) if self.links.long_traffic(leader, shard, within_ns).0 => {
+                group.excuse_leader()
+            }
+            _ => {}
+        }
     }
 
     /// Whether all is as it should be, and nothing is under way that looks at the time: steps are

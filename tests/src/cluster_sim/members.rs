@@ -37,6 +37,10 @@ impl World {
         if self.joining.is_some() || crowded || self.machines.len() >= MACHINES_MAX {
             return;
         }
+        self.add_machine();
+    }
+
+    pub fn add_machine(&mut self) {
         let number = self.machines.len();
         self.machines.push(Machine::new(
             number,

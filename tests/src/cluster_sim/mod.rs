@@ -19,7 +19,7 @@
 //! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
 //!   [`graph`].
 //! - Of the tests, `transfers`, `takeovers`, `full_disks` and `stops` bring about what seeds seldom
-//!   meet, and `bounds` fills bounds.
+//!   meet, `bounds` fills bounds, and `crowd` has many nodes.
 
 pub mod archives;
 pub mod caches;
@@ -55,6 +55,8 @@ pub mod world;
 
 #[cfg(test)]
 mod bounds;
+#[cfg(test)]
+mod crowd;
 #[cfg(test)]
 mod full_disks;
 #[cfg(test)]

@@ -71,10 +71,15 @@ impl World {
         Some(machine.node()?.core(machine.home_of(shard)).see())
     }
 
+    /// The operator spreads the leaders, and leaves the rest to the balancer.
+    pub fn keep_spread(&mut self) {
+        (self.operator.is_steady, self.operator.wants_together) = (true, false);
+    }
+
     /// The faults have ceased. The shards come to their places, are read there, also after a start
     /// of all nodes, and then come together.
     pub fn end_spread(&mut self) -> Result<(), String> {
-        (self.operator.is_steady, self.operator.wants_together) = (true, false);
+        self.keep_spread();
         for is_again in [false, true] {
             self.run_until(PLACED_NS_MAX, "shards in their places", World::is_placed)?;
             let hold_ns = self.history.leases_hold_ns();
@@ -100,7 +105,7 @@ impl World {
     }
 
     /// Nobody comes or goes, and each shard is as the roster wants it.
-    fn is_placed(&self) -> bool {
+    pub fn is_placed(&self) -> bool {
         let Some(roster) =
             self.roster().filter(|it| it.layout.is_spread() && it.layout.is_balanced)
         else {

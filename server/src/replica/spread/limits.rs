@@ -13,6 +13,12 @@ pub const LEADER_WAIT_NS_MAX: u64 = 1_500_000_000;
 /// long, up to `HANDOVER_DRAIN_NS_MAX`.
 pub const HOLD_NS_MIN: u64 = 30_000_000;
 
+/// A follower's word that it has a shard in memory counts for some ticks.
+pub const READY_NS_MAX: u64 = 500_000_000;
+
+/// A follower with more to apply is not ready to lead: one turn applies so much.
+pub const READY_PENDING_BYTES_MAX: usize = crate::limits::APPLIED_BYTES_PER_TURN_MAX;
+
 /// A leader forgets a goal that the balancer has not repeated for so long.
 pub const GOAL_NS_MAX: u64 = 3 * GOSSIP_NS;
 

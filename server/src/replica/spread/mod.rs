@@ -70,6 +70,8 @@ struct Tenure {
     /// Hand-overs that were given up in a row, and the earliest time for the next.
     failures: u32,
     not_before_ns: u64,
+    /// Followers that have the shard in memory, and until when that is believed.
+    ready: Vec<(NodeId, u64)>,
     /// With the time at which it is forgotten.
     goal: Option<(Goal, u64)>,
     /// The next report, the last entry when its members were first seen, and its time.

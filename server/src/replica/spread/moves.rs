@@ -15,7 +15,6 @@ use replication::ids::{Index, ShardId, Term};
 use super::limits::GOAL_NS_MAX;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
-use crate::limits::HANDOVER_CLOSE_ENTRIES;
 use crate::mesh::members::with_voter;
 use crate::mesh::spread::{Goal, Here, Report};
 use crate::replica::Replication;
@@ -25,6 +24,7 @@ use crate::store::Store;
 
 enum Step {
     Change(Box<Members>),
+    Promote(NodeId),
     HandOver(Vec<NodeId>),
 }
 
@@ -57,8 +57,14 @@ impl Replication {
                 Some(Step::Change(members)) => self.with_replica(shard, |_, replica| {
                     change_members(store, ShardId(shard), replica, &members);
                 }),
+                Some(Step::Promote(node)) if self.is_ready(context, shard, node) => {
+                    self.with_replica(shard, |_, replica| {
+                        let members = with_voter(replica.group.members(), node);
+                        change_members(store, ShardId(shard), replica, &members);
+                    });
+                }
                 Some(Step::HandOver(to)) => self.begin_hold(context, store, shard, &to),
-                None => {}
+                Some(Step::Promote(_)) | None => {}
             }
         }
     }
@@ -66,16 +72,16 @@ impl Replication {
     fn next_step(&self, context: &Context, shard: u16) -> Option<Step> {
         let replica = self.replicas.get(shard)?;
         let (own, members) = (NodeId(context.node.node), replica.group.members());
-        let change = |members| Some(Step::Change(Box::new(members)));
         if shard != 0 && members.roster.layout.revision < self.roster().layout.revision {
-            return change(Members { roster: self.roster().clone(), ..members.clone() });
+            let renewed = Members { roster: self.roster().clone(), ..members.clone() };
+            return Some(Step::Change(Box::new(renewed)));
         }
         let (goal, _) = self.spread.tenures[usize::from(shard)].goal.as_ref()?;
         if goal.revision != members.roster.layout.revision {
             return None;
         }
         if shard != 0 && !goal.is_placed(members, own) {
-            return change(self.next_members(replica, goal, own)?);
+            return self.next_change(replica, goal, own);
         }
         let mut to = self.successors(context, replica);
         to.retain(|node| goal.voters.contains(node));
@@ -86,15 +92,13 @@ impl Replication {
         }
     }
 
-    /// The members one node nearer to the goal, if a step can be taken now.
-    fn next_members(&self, replica: &Replica, goal: &Goal, own: NodeId) -> Option<Members> {
+    /// The step that brings the members one node nearer to the goal.
+    fn next_change(&self, replica: &Replica, goal: &Goal, own: NodeId) -> Option<Step> {
         let mut next = replica.group.members().clone();
         if let Some(place) = next.learners.iter().position(|node| !goal.voters.contains(node)) {
             next.learners.remove(place);
         } else if let Some(&learner) = next.learners.first() {
-            let is_near = self.links.is_linked(learner)
-                && replica.group.is_close(learner, HANDOVER_CLOSE_ENTRIES);
-            return is_near.then(|| with_voter(&next, learner));
+            return Some(Step::Promote(learner));
         } else if let Some(&new) = goal.voters.iter().find(|node| !next.contains(**node)) {
             next.roster.get(new).filter(|known| known.duty != Duty::Leaving)?;
             next.learners.push(new);
@@ -109,7 +113,7 @@ impl Replication {
             }
             next.voters.retain(|node| *node != gone);
         }
-        Some(next)
+        Some(Step::Change(Box::new(next)))
     }
 
     /// A leader says that its group lacks this node. The replica's memory goes, and two checkpoints

@@ -10,7 +10,7 @@ use replication::ids::ShardId;
 
 use crate::context::{COORDINATOR, Context};
 use crate::limits::GOSSIP_NS;
-use crate::mesh::kinds::{GOAL, PUBLISHED};
+use crate::mesh::kinds::{GOAL, PUBLISHED, READY};
 use crate::mesh::message::Message;
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
 use crate::replica::Replication;
@@ -120,6 +120,7 @@ impl Replication {
     ) {
         let is_read = match kind {
             GOAL => Goal::decode(shard.0, body).map(|goal| self.on_goal(context, goal)),
+            READY => body.first().map(|says| self.on_ready(context, (from, shard), *says != 0)),
             PUBLISHED => self.is_spread().then(|| self.spread.published.push(body.to_vec())),
             _ => Status::decode(from, body).filter(|_| context.is_coordinator()).map(
                 |(status, reports)| {

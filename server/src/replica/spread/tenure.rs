@@ -12,11 +12,12 @@ use replication::fault::{Fault, is_planted};
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
-use super::limits::HOLD_NS_MIN;
+use super::limits::{HOLD_NS_MIN, READY_NS_MAX, READY_PENDING_BYTES_MAX};
 use super::{Hold, Tenure};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::limits::{HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX};
+use crate::mesh::kinds::READY;
 use crate::mesh::spread::Here;
 use crate::placement::add_shard;
 use crate::replica::Replication;
@@ -182,9 +183,9 @@ impl Replication {
         shard: u16,
         to: &[NodeId],
     ) {
+        let close: Vec<NodeId> =
+            to.iter().copied().filter(|node| self.is_ready(context, shard, *node)).collect();
         let Some(replica) = self.replicas.get(shard) else { return };
-        let is_close = |node: &&NodeId| replica.group.is_close(**node, HANDOVER_CLOSE_ENTRIES);
-        let close: Vec<NodeId> = to.iter().filter(is_close).copied().collect();
         let (now_ns, tenure) = (context.now.mono_ns, &mut self.spread.tenures[usize::from(shard)]);
         if close.is_empty() || now_ns < tenure.not_before_ns || !replica.group.can_change() {
             return;
@@ -197,6 +198,42 @@ impl Replication {
             add_shard(&mut store.away.recalled, shard);
         }
         self.replicas.stir(shard);
+    }
+
+    /// Whether a member lacks little of the log, and has the shard in memory. A checkpoint that has
+    /// just come may take seconds to be read. Unless that is known, the member is asked.
+    pub(super) fn is_ready(&mut self, context: &Context, shard: u16, node: NodeId) -> bool {
+        let is_close = |replica: &Replica| replica.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
+        if !self.replicas.get(shard).is_some_and(is_close) {
+            return false;
+        }
+        let ready = &mut self.spread.tenures[usize::from(shard)].ready;
+        ready.retain(|(_, until_ns)| context.now.mono_ns < *until_ns);
+        let is_ready = ready.iter().any(|(ready, _)| *ready == node);
+        if !is_ready {
+            self.links.send(node, ShardId(shard), &[0, READY]);
+        }
+        is_ready
+    }
+
+    /// The question of a leader, or the answer of a follower.
+    pub(super) fn on_ready(
+        &mut self,
+        context: &Context,
+        (from, shard): (NodeId, ShardId),
+        is_answer: bool,
+    ) {
+        let Some(replica) = self.replicas.get(shard.0) else { return };
+        let has_memory = replica.standing == Standing::Following
+            && !replica.group.is_vacant()
+            && replica.pending_bytes <= READY_PENDING_BYTES_MAX;
+        if is_answer {
+            let ready = &mut self.spread.tenures[usize::from(shard.0)].ready;
+            ready.retain(|(node, _)| *node != from);
+            ready.push((from, context.now.mono_ns + READY_NS_MAX));
+        } else if has_memory && self.is_spread() && !self.handover.stops() {
+            self.links.send(from, shard, &[1, READY]);
+        }
     }
 
     /// The other voters of a shard that are there and may lead.
