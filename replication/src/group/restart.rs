@@ -262,8 +262,7 @@ impl<P: Deref<Target = [u8]>> Replica<P> {
     }
 
     fn note_members(&mut self, index: Index, members: Members) {
-        // A record of the same entry is from before the data were dropped.
-        if index.0 >= self.base.index + u64::from(self.base.members.is_vacant) {
+        if index.0 >= self.base.index {
             self.members.retain(|(known, _)| *known < index);
             self.members.push((index, members));
         }

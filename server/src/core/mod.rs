@@ -7,7 +7,7 @@
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
 //! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
 //! - [`seen`]: the view of a simulation.
-//! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
+//! - `growth`: a lone server becomes a node.
 //!
 //! The flows of commands are in `dispatch`.
 
@@ -15,7 +15,6 @@ pub mod archive;
 mod growth;
 pub mod lead;
 pub mod seen;
-mod spread;
 pub mod storage;
 pub mod system;
 pub mod turn;
@@ -99,7 +98,7 @@ impl Core {
         let release = release_points(&start);
         let transactions = Transactions::new(start.id, start.node.node, start.incarnation, count);
         Core {
-            replication: Replication::new(replicas_of(&mut start), links_of(&start), count),
+            replication: Replication::new(replicas_of(&mut start), links_of(&start)),
             checkpoints: checkpoints_of(&mut start),
             memory: Memory::new(Account::new(count, cores, start.config.maxmemory_bytes)),
             store: Store::new(

@@ -14,5 +14,4 @@ pub mod news;
 pub mod outbox;
 pub mod question;
 pub mod scripts;
-pub mod spread;
 pub mod system;

@@ -19,7 +19,8 @@ impl Store {
     pub(crate) fn shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
         let mut needed = ShardSet::new();
         if needs_all_shards(spec, args) {
-            return self.all_shards();
+            needed.extend(0..self.shards.count() as u16);
+            return needed;
         }
         if let Some(at) = single_key_at(spec).filter(|at| *at < args.len()) {
             needed.push(self.shards.shard_of(args.at(at)) as u16);
@@ -31,7 +32,7 @@ impl Store {
         if spec.has(SHARD_CURSOR) {
             let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
             let first = scan::shard_of_cursor(cursor, self.shards.count());
-            needed.extend((!self.shards.is_hidden(first)).then_some(first as u16));
+            needed.push(first as u16);
             let further = scan::further_shards(&self.shards, first, args);
             needed.extend(further.map(|shard| shard as u16));
             return needed;
@@ -42,9 +43,8 @@ impl Store {
         needed
     }
 
-    /// Where leaders are spread: those that this node leads.
     pub(crate) fn all_shards(&self) -> ShardSet {
-        (0..self.shards.count() as u16).filter(|it| !self.shards.is_hidden((*it).into())).collect()
+        (0..self.shards.count() as u16).collect()
     }
 
     #[inline]

@@ -18,7 +18,6 @@ mod metrics;
 mod moves;
 mod network;
 mod scripts;
-mod spread;
 mod streams;
 mod timeouts;
 mod tls;

@@ -98,7 +98,7 @@ impl Replication {
     /// been replaced in a group and has not heard of it may lack parts of transactions, and must
     /// not void the others. Says too whether that was asked just now.
     fn see_ready(&mut self, context: &Context, store: &Store) -> (Option<Vec<LogSeen>>, bool) {
-        if self.replicas.period.is_primary() || self.is_spread() || !self.leads_all(store) {
+        if self.replicas.period.is_primary() || !self.leads_all(store) {
             return (None, false);
         }
         if is_planted(Fault::ServesAtOnce) {
@@ -143,11 +143,7 @@ impl Replication {
                 Standing::Aside => replica.group.role() == Role::Leader,
                 _ => false,
             };
-            let is_together = !replica.group.members().roster.layout.is_spread();
-            leads
-                && (all || is_planted(Fault::ServesAtOnce))
-                && replica.group.accepts()
-                && is_together
+            leads && (all || is_planted(Fault::ServesAtOnce)) && replica.group.accepts()
         })
     }
 
@@ -255,7 +251,7 @@ impl Replication {
     ) -> bool {
         let period = self.replicas.period;
         self.replicas.period = period.next();
-        (self.replicas.is_open, self.replicas.resigns) = (false, false);
+        self.replicas.is_open = false;
         if tell {
             context.tell_others(&Word::Ended { period });
         }
@@ -341,7 +337,7 @@ impl Replication {
 }
 
 /// Whether it was appended.
-pub(crate) fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Replica) -> bool {
+fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Replica) -> bool {
     let decided = store.release.point(shard);
     let appended = replica.group.propose(encode_marker(decided)).is_ok();
     if appended {

@@ -158,7 +158,7 @@ impl Replication {
     }
 
     /// A shard's memory goes, in slices; what rests on it ends.
-    pub(crate) fn throw_away(
+    fn throw_away(
         &mut self,
         context: &Context,
         store: &mut Store,
