@@ -9,12 +9,11 @@
 //!
 //! # Layout
 //! this file: the value and its encodings · `bounds` of ranges · `small` the packed form ·
-//! `large` table and tree · `tree` · `item` of the tree · `member` ·
+//! `large` table and tree · `tree` · `member` ·
 //! `gathered` made from members in any order
 
 mod bounds;
 mod gathered;
-mod item;
 mod large;
 mod member;
 mod small;
@@ -304,7 +303,7 @@ impl ZSet {
     fn count_while(&self, mut condition: impl FnMut(f64) -> bool) -> usize {
         match self.repr.get() {
             Form::A(_) => self.iter().take_while(|&(_, score)| condition(score)).count(),
-            Form::B(large) => large.tree().partition(|item| item.score_meets(&mut condition)),
+            Form::B(large) => large.tree().partition(|item| condition(item.score())),
             Form::C(never) => match never {},
         }
     }
