@@ -11,6 +11,10 @@ pub const EFFECT_BUFFER_KEPT_BYTES_MAX: usize = 256 * 1024;
 /// beyond, changing a value in place without moving the key is worth more.
 pub const EMBEDDED_STRING_BYTES_MAX: usize = 192;
 
+/// The same for the packed pairs of a hash. It spares 16 bytes and a cache miss; each change copies
+/// the pairs twice.
+pub const EMBEDDED_HASH_BYTES_MAX: usize = 192;
+
 /// Longest string that OBJECT ENCODING calls `embstr`, as in Redis.
 pub const EMBSTR_BYTES_MAX: usize = 44;
 

@@ -534,6 +534,10 @@ pub const LARGE_COMMAND_ELEMENTS: usize = 10_000;
 /// Most shards: their numbers are 16 bits wide, and a slot belongs to one shard.
 pub const SHARDS_MAX: i64 = 4096;
 
+/// Checkpoints that a split writes side by side. Each has a descriptor and about 1 MiB of buffers.
+/// An old shard is walked once for each such group that has slots of it.
+pub const SPLIT_SHARDS_AT_ONCE: usize = 64;
+
 /// Connections of the metrics port: a few scrapers and probes, several times over.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
 

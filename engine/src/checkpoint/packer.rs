@@ -1,6 +1,8 @@
-//! Keys dealt out to the checkpoints of any number of shards, for a new data directory.
+//! Keys dealt out to the checkpoints of any number of shards, for a new data directory or a split.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ops::Range;
 
 use super::output::Output;
 use super::record::{self, Head, Record};
@@ -17,6 +19,8 @@ use crate::value::walk::Piece;
 /// The caller adds each key once.
 pub struct Packer {
     pub shards: Vec<(Contents, Output)>,
+    /// Keys of other shards are left out.
+    wanted: Range<usize>,
     /// The id of the last value in pieces.
     last_id: u64,
     scratch: Vec<u8>,
@@ -26,7 +30,22 @@ impl Packer {
     /// The blocks of packers with different numbers may go into one checkpoint.
     pub fn new(shard_count: usize, number: u16) -> Packer {
         let shards = (0..shard_count).map(|_| Default::default()).collect();
-        Packer { shards, last_id: u64::from(number) << 40, scratch: Vec::new() }
+        let last_id = u64::from(number) << 40;
+        Packer { shards, wanted: 0..shard_count, last_id, scratch: Vec::new() }
+    }
+
+    /// A packer for [`Packer::stream_shard`] that fills only these shards.
+    pub fn of_range(shard_count: usize, wanted: Range<usize>) -> Packer {
+        Packer { wanted, ..Packer::new(shard_count, 0) }
+    }
+
+    /// The contents of each shard, if these shards were added.
+    pub fn foresee<'s>(shard_count: usize, from: impl Iterator<Item = &'s Shard>) -> Vec<Contents> {
+        let mut packer = Packer::new(shard_count, 0);
+        for (db, entry) in from.flat_map(Shard::entries) {
+            packer.count(Head { db, expires_at_ms: None, key: entry.key() });
+        }
+        packer.shards.into_iter().map(|(contents, _)| contents).collect()
     }
 
     pub fn add_value(&mut self, head: Head<'_>, value: Value, hasher: &Hasher64) {
@@ -47,6 +66,16 @@ impl Packer {
 
     /// All its keys and system records.
     pub fn add_shard(&mut self, shard: &mut Shard) {
+        let Ok(()) = self.stream_shard(shard, |_| Ok::<_, Infallible>(()));
+    }
+
+    /// The same, and `drain` may take the blocks as they come. After its error the shard is still
+    /// in its walk.
+    pub fn stream_shard<E>(
+        &mut self,
+        shard: &mut Shard,
+        mut drain: impl FnMut(&mut Packer) -> Result<(), E>,
+    ) -> Result<(), E> {
         let (limits, mut open, mut progress) =
             (EncodingLimits::default(), BTreeMap::new(), Progress::More);
         shard.effects.clear();
@@ -61,9 +90,11 @@ impl Packer {
                         &mut open,
                     );
                 }
+                drain(self)?;
             }
         }
         assert!(shard.finish_checkpoint(&limits), "a walk of a shard at rest is whole");
+        Ok(())
     }
 
     /// `open`: the new shard and id of each value in pieces, by its id so far.
@@ -77,6 +108,9 @@ impl Packer {
             Record::Piece { id, .. } | Record::End { id } => open[&id],
             Record::System { .. } | Record::Revision(_) => (0, 0),
         };
+        if !self.wanted.contains(&place) {
+            return;
+        }
         self.shards[place].1.put(|out| match record {
             Record::Whole { head, kind, content } => record::put_whole(out, kind, head, content),
             Record::Begin { head, kind, total, .. } => {

@@ -303,7 +303,7 @@ impl Walker {
         let max = CHECKPOINT_WHOLE_BYTES_MAX;
         let mut text = None;
         let (begun, total) = match entry.value_mut() {
-            ValueMut::Integer(_) | ValueMut::Embedded(_) => (false, 0),
+            ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => (false, 0),
             ValueMut::Raw(bytes) => {
                 text = (bytes.len() > max).then(|| TextWalk::new(bytes.len()));
                 (text.is_some(), bytes.len())
@@ -445,7 +445,7 @@ fn find<'a>(
 
 fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {
     match value {
-        ValueMut::Integer(_) | ValueMut::Embedded(_) => None,
+        ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => None,
         ValueMut::Raw(text) => walk.text.as_mut()?.next_piece(text),
         ValueMut::List(list) => list.next_piece(),
         ValueMut::Set(set) => set.next_piece(),
@@ -458,7 +458,8 @@ fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {
 
 fn end_walk(value: ValueMut<'_>, limits: &EncodingLimits) {
     match value {
-        ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::Raw(_) => {}
+        ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => {}
+        ValueMut::Raw(_) => {}
         ValueMut::List(list) => list.end_walk(limits),
         ValueMut::Set(set) => set.end_walk(),
         ValueMut::Hash(hash) => hash.end_walk(),

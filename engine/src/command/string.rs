@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, NAN_OR_INFINITY, OVERFLOW, SYNTAX, wrong_arity};
-use crate::keyspace::Expiry;
 use crate::keyspace::space::{StringRef, string_of};
+use crate::keyspace::{Entry, Expiry, ValueRef};
 use crate::limits::STRING_ELEMENT_BYTES;
 use crate::number::extended::Extended;
 
@@ -317,6 +317,10 @@ pub fn decrby(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn add(call: &mut Call<'_, '_>, by: i64) -> CommandResult {
     let key = call.args.at(1);
+    if let Some(sum) = call.space.add_in_place(key, by) {
+        call.reply.integer(sum);
+        return Ok(());
+    }
     let old = match call.space.string(key)? {
         None => 0,
         Some(StringRef::Integer(integer)) => integer,
@@ -345,14 +349,13 @@ pub fn incrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.array(call.args.len() - 1);
-    call.space.prefetch(call.args.iter_from(1));
-    for key in call.args.iter_from(1) {
-        match call.space.string(key) {
-            Ok(Some(StringRef::Bytes(bytes))) => call.reply.bulk(bytes),
-            Ok(Some(StringRef::Integer(integer))) => call.reply.bulk_integer(integer),
-            Ok(None) | Err(_) => call.reply.null(),
-        }
-    }
+    let reply = &mut call.reply;
+    call.space.read_each(call.args.iter_from(1), |entry| match entry.map(Entry::value) {
+        Some(ValueRef::Embedded(bytes)) => reply.bulk(bytes),
+        Some(ValueRef::Raw(bytes)) => reply.bulk(bytes),
+        Some(ValueRef::Integer(integer)) => reply.bulk_integer(integer),
+        _ => reply.null(),
+    });
     Ok(())
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
             (list.plain_bytes(), &|| list.iter().map(|it| text_bytes(&it)).sum())
         }
         ValueRef::Set(set) => (set.memory_bytes(), &|| set.iter().map(|m| text_bytes(&m)).sum()),
-        ValueRef::Hash(hash) => (hash.memory_bytes(), &|| {
+        ValueRef::Hash(hash) => (hash.plain_bytes(), &|| {
             hash.iter().map(|(field, value)| text_bytes(field) + text_bytes(value)).sum()
         }),
         ValueRef::ZSet(zset) => (zset.memory_bytes(), &|| {
@@ -57,7 +57,7 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
 }
 
 pub(crate) fn parts_of(hash: &ExpiringHash) -> impl Iterator<Item = ValueRef<'_>> {
-    [ValueRef::Hash(hash.fields()), ValueRef::ZSet(hash.deadlines())].into_iter()
+    [ValueRef::Hash(hash.fields().view()), ValueRef::ZSet(hash.deadlines())].into_iter()
 }
 
 /// Entries share their field names in memory, so the size there bounds nothing.

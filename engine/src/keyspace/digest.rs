@@ -65,7 +65,7 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
             sum ^= Digest::of(&[b"zset", member, &score.to_bits().to_le_bytes()]);
         }),
         ValueRef::ExpiringHash(hash) => {
-            sum = digest_of_value(ValueRef::Hash(hash.fields()));
+            sum = digest_of_value(ValueRef::Hash(hash.fields().view()));
             sum ^= digest_of_value(ValueRef::ZSet(hash.deadlines()));
         }
         ValueRef::Stream(stream) => sum = digest_of_stream(stream),

@@ -3,10 +3,11 @@
 //! ```text
 //! header:          kind:u8 access:u24 | expires:bit31 key_len:u31 | [expires_at:i64]
 //! embedded string: header | key | value      (the byte of the kind is the value's length)
+//! embedded hash:   header | key | length:u8 | packed pairs
 //! other kinds:     header | payload | key    (8 bytes: an integer or an owned pointer)
 //! ```
-//! The allocation takes a whole class of the allocator, so that a string can change its length in
-//! place as long as it stays in its class.
+//! The allocation takes a whole class of the allocator, so that an embedded value can change its
+//! length in place as long as it stays in its class.
 #![allow(unsafe_code)]
 // JUSTIFICATION: safe forms cost an extra allocation or 16 more bytes a key (Box<[u8]> is a fat
 // pointer, an enum of values is 16 bytes): measured, 69 bytes an entry of 16 + 16 bytes
@@ -15,14 +16,16 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
-use crate::limits::EMBEDDED_STRING_BYTES_MAX;
+use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
-use crate::table::alloc_size;
-use crate::value::{ExpiringHash, Hash, List, Set, Stream, Text, ZSet};
+use crate::table::{Noted, alloc_size};
+use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 use super::access::AccessClock;
 pub use super::value::{Value, ValueMut, ValueRef};
+
+mod small_hash;
 
 #[repr(C)]
 struct Header {
@@ -35,12 +38,15 @@ struct Header {
 const EXPIRES: u32 = 1 << 31;
 const ALIGN: usize = 8;
 const _: () = assert!(Kind::Embedded as usize == EMBEDDED_STRING_BYTES_MAX);
+const _: () = assert!(EMBEDDED_HASH_BYTES_MAX <= u8::MAX as usize);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
     /// Lower numbers mean this kind too: each is the length of the string.
     Embedded = EMBEDDED_STRING_BYTES_MAX as u8,
+    EmbeddedHash,
+    /// This kind and the following have a payload.
     Integer,
     Raw,
     List,
@@ -60,9 +66,9 @@ pub struct Replaced {
     pub grown: isize,
 }
 
-/// An owned entry: 8 bytes, with a niche for `Option`.
+/// An owned entry: 8 bytes, with a niche for `Option`. The note is the hint of its table.
 #[repr(transparent)]
-pub struct Entry(NonNull<Header>);
+pub struct Entry(Noted);
 
 // SAFETY: an entry owns its allocation alone and what it points to is Send; it moves with its
 // shard.
@@ -71,6 +77,16 @@ unsafe impl Send for Entry {}
 impl crate::table::Entry for Entry {
     fn key(&self) -> &[u8] {
         Entry::key(self)
+    }
+
+    #[inline]
+    fn hint(&self) -> u16 {
+        self.0.note()
+    }
+
+    #[inline]
+    fn set_hint(&mut self, hint: u16) {
+        self.0 = self.0.with_note(hint);
     }
 }
 
@@ -94,8 +110,15 @@ impl Entry {
     }
 
     pub fn new(key: &[u8], value: Value, expires_at_ms: Option<i64>) -> Entry {
+        if let Some(packed) = small_hash::embeddable(value.view()) {
+            let mut entry =
+                Entry::allocate(Kind::EmbeddedHash, key, expires_at_ms, 1 + packed.len());
+            // SAFETY: the allocation was made for so many bytes.
+            unsafe { entry.write_embedded_hash(packed) };
+            return entry;
+        }
         let entry = Entry::allocate(kind_of(&value), key, expires_at_ms, 0);
-        // SAFETY: every kind but Embedded has an 8 byte payload, 8-aligned behind the header.
+        // SAFETY: every kind that `kind_of` gives has an aligned payload of 8 bytes.
         unsafe { write_value(entry.payload(), value) };
         entry
     }
@@ -108,7 +131,7 @@ impl Entry {
     pub fn expires_at_ms(&self) -> Option<i64> {
         let at = self.header().key_len & EXPIRES != 0;
         // SAFETY: the bit says that an i64 follows the header.
-        at.then(|| unsafe { self.0.as_ptr().add(1).cast::<i64>().read() })
+        at.then(|| unsafe { self.start().add(1).cast::<i64>().read() })
     }
 
     /// Sets or clears the expiry. The entry moves in memory when it gains or loses one. Returns
@@ -118,21 +141,19 @@ impl Entry {
             (None, None) => 0,
             (Some(_), Some(at_ms)) => {
                 // SAFETY: the entry has room for an expiry, as it has one.
-                unsafe { self.0.as_ptr().add(1).cast::<i64>().write(at_ms) };
+                unsafe { self.start().add(1).cast::<i64>().write(at_ms) };
                 0
             }
             _ => {
                 let before = self.allocated_bytes();
-                let access = self.access();
-                let mut moved = match self.value() {
+                let moved = match self.value() {
                     ValueRef::Embedded(text) => Entry::text(self.key(), text, at_ms),
                     _ => {
-                        let value = self.take_value();
+                        let value = self.take_value_or_copy();
                         Entry::new(self.key(), value, at_ms)
                     }
                 };
-                moved.set_access(access);
-                *self = moved;
+                self.move_to(moved);
                 self.allocated_bytes() as isize - before as isize
             }
         }
@@ -164,10 +185,11 @@ impl Entry {
             match self.kind() {
                 Kind::Integer => ValueRef::Integer(payload.cast::<i64>().read()),
                 Kind::Embedded => ValueRef::Embedded(self.embedded()),
+                Kind::EmbeddedHash => ValueRef::Hash(HashRef::Embedded(self.embedded_hash())),
                 Kind::Raw => ValueRef::Raw(&*payload.cast()),
                 Kind::List => ValueRef::List(&*payload.cast()),
                 Kind::Set => ValueRef::Set(&*payload.cast()),
-                Kind::Hash => ValueRef::Hash(&*payload.cast()),
+                Kind::Hash => ValueRef::Hash(HashRef::Apart(&*payload.cast())),
                 Kind::ZSet => ValueRef::ZSet(&*payload.cast()),
                 Kind::Stream => ValueRef::Stream(&*payload.cast::<Box<Stream>>()),
                 Kind::ExpiringHash => ValueRef::ExpiringHash(&*payload.cast::<Box<ExpiringHash>>()),
@@ -182,6 +204,7 @@ impl Entry {
             match self.kind() {
                 Kind::Integer => ValueMut::Integer(&mut *payload.cast()),
                 Kind::Embedded => ValueMut::Embedded(self.embedded_mut()),
+                Kind::EmbeddedHash => ValueMut::EmbeddedHash,
                 Kind::Raw => ValueMut::Raw(&mut *payload.cast()),
                 Kind::List => ValueMut::List(&mut *payload.cast()),
                 Kind::Set => ValueMut::Set(&mut *payload.cast()),
@@ -220,21 +243,17 @@ impl Entry {
     /// Takes the value of `fresh`, which has the same key and expiry.
     pub(super) fn replace_by(&mut self, fresh: Entry) -> Replaced {
         let before = self.memory_bytes() as isize;
-        let old = (self.kind() != Kind::Embedded).then(|| self.take_value());
-        let access = self.access();
-        *self = fresh;
-        self.set_access(access);
+        let old = has_payload(self.kind()).then(|| self.take_value());
+        self.move_to(fresh);
         Replaced { old: old.and_then(large), grown: self.memory_bytes() as isize - before }
     }
 
-    /// Replaces the value; an embedded string moves out of the entry first.
+    /// Replaces the value; an embedded one moves out of the entry first.
     pub fn replace_value(&mut self, value: Value) -> Value {
-        if self.kind() == Kind::Embedded {
-            let old = Text::from(self.embedded());
-            let mut moved = Entry::new(self.key(), value, self.expires_at_ms());
-            moved.set_access(self.access());
-            *self = moved;
-            return Value::Raw(old);
+        if !has_payload(self.kind()) {
+            let old = self.take_value_or_copy();
+            self.move_to(Entry::new(self.key(), value, self.expires_at_ms()));
+            return old;
         }
         let old = self.take_value();
         self.put_value(value);
@@ -278,6 +297,37 @@ impl Entry {
         self.layout().size()
     }
 
+    /// Becomes another entry of the same key, and keeps what is noted of the key.
+    fn move_to(&mut self, mut moved: Entry) {
+        debug_assert_eq!(self.key(), moved.key());
+        moved.set_access(self.access());
+        moved.0 = moved.0.with_note(self.0.note());
+        *self = moved;
+    }
+
+    fn try_set_embedded_hash(&mut self, packed: &[u8]) -> bool {
+        assert!(self.kind() == Kind::EmbeddedHash && packed.len() <= EMBEDDED_HASH_BYTES_MAX);
+        let expires = self.expires_at_ms().is_some();
+        let size = embedded_size(expires, self.key_len(), 1 + packed.len());
+        let fits = size == self.allocated_bytes();
+        if fits {
+            // SAFETY: the same class holds both lengths.
+            unsafe { self.write_embedded_hash(packed) };
+        }
+        fits
+    }
+
+    /// # Safety
+    /// The kind is `EmbeddedHash`, and the allocation has the class for this length, below 256.
+    unsafe fn write_embedded_hash(&mut self, packed: &[u8]) {
+        // SAFETY: by the caller's promise there is room behind the key for length and bytes.
+        unsafe {
+            let length = self.payload().add(self.key_len());
+            length.write(packed.len() as u8);
+            length.add(1).copy_from_nonoverlapping(packed.as_ptr(), packed.len());
+        }
+    }
+
     fn try_set_embedded(&mut self, value: &[u8]) -> bool {
         let old_len = self.embedded().len();
         let expires = self.expires_at_ms().is_some();
@@ -306,20 +356,24 @@ impl Entry {
             if let Some(at_ms) = expires_at_ms {
                 pointer.as_ptr().add(1).cast::<i64>().write(at_ms);
             }
-            let entry = Entry(pointer);
+            let entry = Entry(Noted::new(pointer.cast()));
             entry.key_start().copy_from_nonoverlapping(key.as_ptr(), key.len());
             entry
         }
     }
 
+    fn start(&self) -> *mut Header {
+        self.0.as_ptr().cast()
+    }
+
     fn header(&self) -> &Header {
         // SAFETY: the pointer is to a live allocation that begins with a header.
-        unsafe { self.0.as_ref() }
+        unsafe { &*self.start() }
     }
 
     fn header_mut(&mut self) -> &mut Header {
         // SAFETY: as in `header`, borrowed mutably.
-        unsafe { self.0.as_mut() }
+        unsafe { &mut *self.start() }
     }
 
     fn kind(&self) -> Kind {
@@ -338,7 +392,7 @@ impl Entry {
     fn payload(&self) -> *mut u8 {
         let offset = payload_offset(self.header().key_len & EXPIRES != 0);
         // SAFETY: the payload begins inside the allocation.
-        unsafe { self.0.as_ptr().cast::<u8>().add(offset) }
+        unsafe { self.0.as_ptr().add(offset) }
     }
 
     fn key_start(&self) -> *mut u8 {
@@ -360,22 +414,36 @@ impl Entry {
         unsafe { std::slice::from_raw_parts_mut(self.payload().add(self.key_len()), len) }
     }
 
+    fn embedded_hash(&self) -> &[u8] {
+        assert!(self.kind() == Kind::EmbeddedHash);
+        // SAFETY: in this kind a length and so many bytes follow the key.
+        unsafe {
+            let length = self.payload().add(self.key_len());
+            std::slice::from_raw_parts(length.add(1), length.read().into())
+        }
+    }
+
     fn layout(&self) -> Layout {
-        let embedded = if self.kind() == Kind::Embedded { self.embedded().len() } else { 0 };
+        let embedded = match self.kind() {
+            Kind::Embedded => self.embedded().len(),
+            Kind::EmbeddedHash => 1 + self.embedded_hash().len(),
+            _ => 0,
+        };
         let expires = self.header().key_len & EXPIRES != 0;
         entry_layout(self.kind(), expires, self.key_len(), embedded)
     }
 
     /// Moves an unembedded value out and leaves integer 0, so that dropping the entry is harmless.
     fn take_value(&mut self) -> Value {
-        debug_assert_ne!(self.kind(), Kind::Embedded);
+        debug_assert!(has_payload(self.kind()));
         let payload = self.payload();
         let kind = self.kind();
         self.set_kind_byte(Kind::Integer as u8);
         // SAFETY: the payload is moved out once: the kind no longer says that it is owned here.
         unsafe {
             match kind {
-                Kind::Integer | Kind::Embedded => Value::Integer(payload.cast::<i64>().read()),
+                Kind::Embedded | Kind::EmbeddedHash => unreachable!("it has no payload"),
+                Kind::Integer => Value::Integer(payload.cast::<i64>().read()),
                 Kind::Raw => Value::Raw(payload.cast::<Text>().read()),
                 Kind::List => Value::List(payload.cast::<List>().read()),
                 Kind::Set => Value::Set(payload.cast::<Set>().read()),
@@ -390,16 +458,13 @@ impl Entry {
     }
 
     fn take_value_or_copy(&mut self) -> Value {
-        if self.kind() == Kind::Embedded {
-            return Value::Raw(Text::from(self.embedded()));
-        }
-        self.take_value()
+        if has_payload(self.kind()) { self.take_value() } else { self.value().to_value() }
     }
 
     fn put_value(&mut self, value: Value) {
         debug_assert_eq!(self.kind(), Kind::Integer);
         self.set_kind_byte(kind_of(&value) as u8);
-        // SAFETY: every kind but Embedded, which `kind_of` never gives, has this payload.
+        // SAFETY: every kind that `kind_of` gives has this payload.
         unsafe { write_value(self.payload(), value) };
     }
 
@@ -412,12 +477,12 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         let layout = self.layout();
-        if self.kind() != Kind::Embedded {
+        if has_payload(self.kind()) {
             drop(self.take_value());
         }
         // SAFETY: allocated with the layout that kind class, expiry and lengths give; taking the
         // value changed the kind only among those with the same payload size.
-        unsafe { dealloc(self.0.as_ptr().cast(), layout) };
+        unsafe { dealloc(self.0.as_ptr(), layout) };
     }
 }
 
@@ -464,8 +529,12 @@ const fn payload_offset(expires: bool) -> usize {
     size_of::<Header>() + if expires { size_of::<i64>() } else { 0 }
 }
 
+const fn has_payload(kind: Kind) -> bool {
+    kind as u8 >= Kind::Integer as u8
+}
+
 const fn payload_size(kind: Kind) -> usize {
-    if matches!(kind, Kind::Embedded) { 0 } else { size_of::<u64>() }
+    if has_payload(kind) { size_of::<u64>() } else { 0 }
 }
 
 fn entry_size(kind: Kind, expires: bool, key_len: usize, embedded: usize) -> usize {

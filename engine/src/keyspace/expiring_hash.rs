@@ -88,9 +88,11 @@ impl Space<'_> {
         shard.before_change(db, hash, key);
         let Some(entry) = shard.table(db).get_mut(hash, key) else { return };
         let before = entry.memory_bytes() as isize;
-        let ValueMut::Hash(fields) = entry.value_mut() else { return };
-        let expiring = Box::new(ExpiringHash::new(std::mem::take(fields)));
-        entry.replace_value(Value::ExpiringHash(expiring));
+        let ValueRef::Hash(_) = entry.value() else { return };
+        let Value::Hash(fields) = entry.replace_value(Value::Integer(0)) else {
+            unreachable!("it was a hash")
+        };
+        entry.replace_value(Value::ExpiringHash(Box::new(ExpiringHash::new(fields))));
         let grown = entry.memory_bytes() as isize - before;
         shard.entry_grew(db, grown);
     }

@@ -8,6 +8,8 @@ use super::undo_log::Part;
 use super::update::{Collection, Update};
 
 impl Collection for Hash {
+    const MAY_BE_EMBEDDED: bool = true;
+
     fn empty() -> Value {
         Value::Hash(Hash::new())
     }

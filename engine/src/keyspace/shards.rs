@@ -1,16 +1,14 @@
 //! The shards that a core holds at this moment: its own, or those of a gathering.
 
-use smallvec::SmallVec;
-
 use crate::args::Args;
 use crate::hash::Hasher64;
 use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 use crate::shared::SharedBytes;
 use crate::slot::{shard_of_slot, slot_of};
 
-use super::entry::{Entry, ValueRef};
+use super::entry::ValueRef;
 use super::shard::Shard;
-use crate::table::Table;
+use crate::table::prefetch_lookups;
 
 /// Where a key belongs: the same on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,19 +158,11 @@ impl Shards {
 
     /// As [`Shards::prefetch`], for keys of several databases.
     pub fn prefetch_each(&self, keys: impl Iterator<Item = (u16, KeyPlace)>) {
-        let mut places: SmallVec<[(&Table<Entry>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();
-        for (db, KeyPlace { shard, hash }) in keys.take(PREFETCHED_KEYS_MAX) {
-            if let Some(shard) = self.get(usize::from(shard)) {
-                let table = &shard.database(db).table;
-                // The shards are of about one size. Few keys are in the cache anyway.
-                if table.len() * self.count() >= PREFETCHED_TABLE_LEN_MIN {
-                    table.prefetch_segment(hash);
-                    places.push((table, hash));
-                }
-            }
-        }
-        places.iter().for_each(|(table, hash)| table.prefetch_chunk(*hash));
-        places.iter().for_each(|(table, hash)| table.prefetch_entry(*hash));
+        prefetch_lookups(keys.take(PREFETCHED_KEYS_MAX).filter_map(|(db, place)| {
+            let table = &self.get(usize::from(place.shard))?.database(db).table;
+            // The shards are of about one size. Few keys are in the cache anyway.
+            (table.len() * self.count() >= PREFETCHED_TABLE_LEN_MIN).then_some((table, place.hash))
+        }));
     }
 
     /// For commands that follow each other on one key: see [`ValueRef::prefetch_members`].
@@ -190,7 +180,11 @@ impl Shards {
     /// The shard of a key. Dispatch runs a command only where its shards are held.
     #[inline]
     pub(crate) fn of_key(&mut self, key: &[u8]) -> (&mut Shard, u64) {
-        let KeyPlace { shard, hash } = self.locate(key);
+        self.at(self.locate(key))
+    }
+
+    #[inline]
+    pub(super) fn at(&mut self, KeyPlace { shard, hash }: KeyPlace) -> (&mut Shard, u64) {
         let held = self.places[usize::from(shard)].as_deref_mut();
         (held.expect("a command runs where its shards are held"), hash)
     }

@@ -3,14 +3,17 @@
 
 use std::ops::{Deref, Range};
 
+use smallvec::SmallVec;
+
 use crate::error::{CommandError, WRONG_TYPE};
+use crate::limits::PREFETCHED_KEYS_MAX;
 use crate::settings::Settings;
 use crate::value::{List, LiveFields, Set, Stream, ZSet};
 
 use super::access::AccessClock;
 use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
-use super::shards::Shards;
+use super::shards::{KeyPlace, Shards};
 
 /// A view of the keyspace for the length of one command.
 pub struct Space<'a> {
@@ -118,8 +121,13 @@ impl<'a> Space<'a> {
     /// The shard of a key with the key's time checked: what is found there is alive.
     #[inline(always)]
     pub(crate) fn shard_of(&mut self, key: &[u8]) -> (&mut Shard, u64) {
+        self.shard_at(key, self.shards.locate(key))
+    }
+
+    #[inline(always)]
+    fn shard_at(&mut self, key: &[u8], place: KeyPlace) -> (&mut Shard, u64) {
         let (db, now_ms, keeps_expired) = (self.db, self.now_ms, self.keeps_expired);
-        let (shard, hash) = self.shards.of_key(key);
+        let (shard, hash) = self.shards.at(place);
         if !keeps_expired {
             shard.expire_if_due(db, hash, key, now_ms);
         }
@@ -167,9 +175,33 @@ impl<'a> Space<'a> {
 
     /// The entry of a key for a command that reads its value.
     pub fn read(&mut self, key: &[u8]) -> Option<&Entry> {
+        self.read_at(key, self.shards.locate(key))
+    }
+
+    /// [`Space::read`] for each of some keys, in their order. Their cache misses overlap.
+    pub fn read_each<'k>(
+        &mut self,
+        mut keys: impl Iterator<Item = &'k [u8]>,
+        mut visit: impl FnMut(Option<&Entry>),
+    ) {
+        let mut group: SmallVec<[(&[u8], KeyPlace); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+        loop {
+            let next = keys.by_ref().take(PREFETCHED_KEYS_MAX);
+            group.extend(next.map(|key| (key, self.shards.locate(key))));
+            self.shards.prefetch(self.db, group.iter().map(|(_, place)| *place));
+            group.iter().for_each(|(key, place)| visit(self.read_at(key, *place)));
+            if group.len() < PREFETCHED_KEYS_MAX {
+                return;
+            }
+            group.clear();
+        }
+    }
+
+    #[inline(always)]
+    fn read_at(&mut self, key: &[u8], place: KeyPlace) -> Option<&Entry> {
         let (db, clock, notes_access) = (self.db, self.access_clock, self.notes_access);
         let hidden_ms = self.hidden_ms();
-        let (shard, hash) = self.shard_of(key);
+        let (shard, hash) = self.shard_at(key, place);
         shard.observe(hash);
         let Shard { databases, stats, dice, .. } = shard;
         let entry = databases[usize::from(db)].table.get_mut(hash, key);

@@ -6,7 +6,7 @@ use crate::limits::UNLOGGED_STRING_BYTES_MIN;
 use crate::number::parse_i64;
 use crate::shared::SharedBytes;
 
-use super::entry::{Entry, Replaced, Value, ValueRef};
+use super::entry::{Entry, Replaced, Value, ValueMut, ValueRef};
 use super::shard::Shard;
 use super::space::{Space, StringBytes, StringRef, string_of};
 
@@ -119,6 +119,45 @@ impl Space<'_> {
             };
         }
         shard.key_changed(db, hash, key);
+    }
+
+    /// Adds to an integer, or to 0 under an absent key. It leaves the traces of [`Space::string`]
+    /// and [`Space::set_string`], and looks the key up once. `None` where that does not do, and
+    /// nothing has changed: for other values, an overflow, and in a checkpoint or a job.
+    pub fn add_in_place(&mut self, key: &[u8], by: i64) -> Option<i64> {
+        let (db, clock) = (self.db(), self.access_clock());
+        let (notes_access, keeps_expired) = (self.notes_access, self.keeps_expired);
+        let (shard, hash) = self.shard_of(key);
+        if shard.walker.is_some() || shard.undo.is_on || keeps_expired {
+            return None;
+        }
+        shard.observe(hash);
+        let sum = match shard.databases[usize::from(db)].table.get_mut(hash, key) {
+            Some(entry) => {
+                let ValueMut::Integer(integer) = entry.value_mut() else { return None };
+                let sum = integer.checked_add(by)?;
+                *integer = sum;
+                shard.stats.hits += 1;
+                if notes_access {
+                    entry.note_use(clock, &mut shard.dice);
+                }
+                entry.note_use(clock, &mut shard.dice);
+                sum
+            }
+            None => {
+                shard.stats.misses += 1;
+                let mut entry = Entry::new(key, Value::Integer(by), None);
+                entry.set_access(clock.fresh());
+                shard.insert_entry(db, hash, entry);
+                by
+            }
+        };
+        if !shard.effects.muted() {
+            let effect = shard.effects.begin(Kind::SetStringKeep, db, key);
+            effect.bytes(itoa::Buffer::new().format(sum).as_bytes());
+        }
+        shard.key_changed(db, hash, key);
+        Some(sum)
     }
 
     /// Appends to the string, creating it where absent. Returns its new length.

@@ -26,6 +26,8 @@ pub trait Collection: Sized {
     const WATCHED_WHOLE: bool = true;
     /// Whether an update counts as an access for eviction.
     const NOTES_ACCESS: bool = true;
+    /// Whether a small one lies in the allocation of its key.
+    const MAY_BE_EMBEDDED: bool = false;
 
     fn empty() -> Value;
     fn of(value: ValueMut<'_>) -> Option<&mut Self>;
@@ -153,8 +155,8 @@ impl Space<'_> {
         if known && V::NOTES_ACCESS {
             found.note_use(clock, &mut shard.dice);
         }
-        let value = V::of(found.value_mut()).ok_or(WRONG_TYPE)?;
-        let before = value.memory_bytes() as isize;
+        let mut copy = if V::MAY_BE_EMBEDDED { found.copy_embedded_hash() } else { None };
+        let (value, before) = open::<V>(found, &mut copy).ok_or(WRONG_TYPE)?;
         let saved = if saves_parts { shard.undo.begin_parts(db, key) } else { None };
         let mut update = Update {
             value,
@@ -172,10 +174,9 @@ impl Space<'_> {
         let result = change(&mut update);
         let Update { changes, touched, may_serve, .. } = update;
         let (empty, after) = (update.value.is_empty(), update.value.memory_bytes() as isize);
-        if let at_ms @ Some(_) = update.value.part_deadline_ms() {
-            shard.start_timer(db, key, at_ms);
-        }
-        shard.entry_grew(db, after - before);
+        let at_ms = update.value.part_deadline_ms();
+        let moved = if V::MAY_BE_EMBEDDED { found.store_hash(copy) } else { 0 };
+        account(shard, db, key, after - before + moved, at_ms);
         if empty && let Some(entry) = shard.remove_entry(db, hash, key) {
             shard.discard_entry(db, entry);
         }
@@ -210,4 +211,27 @@ fn prepare<V: Collection>(
     }
     shard.before_change(db, hash, key);
     shard.must_save_part(db, hash, key)
+}
+
+/// The collection to change, and what is counted for it beside its entry: nothing for a copy.
+#[inline(always)]
+fn open<'v, V: Collection>(
+    entry: &'v mut Entry,
+    copy: &'v mut Option<Value>,
+) -> Option<(&'v mut V, isize)> {
+    if let Some(copy) = copy {
+        return Some((V::of(copy.as_mut())?, 0));
+    }
+    let value = V::of(entry.value_mut())?;
+    let bytes = value.memory_bytes() as isize;
+    Some((value, bytes))
+}
+
+/// Notes the growth of a collection, and the earliest deadline of its parts.
+#[inline(always)]
+fn account(shard: &mut Shard, db: u16, key: &[u8], grown: isize, at_ms: Option<i64>) {
+    if at_ms.is_some() {
+        shard.start_timer(db, key, at_ms);
+    }
+    shard.entry_grew(db, grown);
 }

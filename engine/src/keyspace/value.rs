@@ -1,7 +1,7 @@
 //! A value of any type: owned, borrowed, and borrowed for a change.
 
 use crate::args::Args;
-use crate::value::{ExpiringHash, Hash, List, Set, Stream, Text, ZSet};
+use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 /// A value on its way into or out of an entry.
 pub enum Value {
@@ -24,7 +24,7 @@ pub enum ValueRef<'a> {
     Raw(&'a Text),
     List(&'a List),
     Set(&'a Set),
-    Hash(&'a Hash),
+    Hash(HashRef<'a>),
     ZSet(&'a ZSet),
     Stream(&'a Stream),
     ExpiringHash(&'a ExpiringHash),
@@ -33,7 +33,11 @@ pub enum ValueRef<'a> {
 impl ValueRef<'_> {
     /// The measure of the work to write or copy it: its memory without compression.
     pub fn plain_bytes(self) -> usize {
-        if let ValueRef::List(list) = self { list.plain_bytes() } else { self.memory_bytes() }
+        match self {
+            ValueRef::List(list) => list.plain_bytes(),
+            ValueRef::Hash(hash) => hash.plain_bytes(),
+            _ => self.memory_bytes(),
+        }
     }
 
     /// Its members, fields or entries. A string counts by its length.
@@ -87,7 +91,7 @@ impl ValueRef<'_> {
             ValueRef::Raw(bytes) => Value::Raw(bytes.clone()),
             ValueRef::List(list) => Value::List(list.clone()),
             ValueRef::Set(set) => Value::Set(set.clone()),
-            ValueRef::Hash(hash) => Value::Hash(hash.clone()),
+            ValueRef::Hash(hash) => Value::Hash(hash.to_hash()),
             ValueRef::ZSet(zset) => Value::ZSet(zset.clone()),
             ValueRef::Stream(stream) => Value::Stream(Box::new(stream.clone())),
             ValueRef::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash.clone())),
@@ -102,7 +106,7 @@ impl Value {
             Value::Raw(bytes) => ValueRef::Raw(bytes),
             Value::List(list) => ValueRef::List(list),
             Value::Set(set) => ValueRef::Set(set),
-            Value::Hash(hash) => ValueRef::Hash(hash),
+            Value::Hash(hash) => ValueRef::Hash(hash.view()),
             Value::ZSet(zset) => ValueRef::ZSet(zset),
             Value::Stream(stream) => ValueRef::Stream(stream),
             Value::ExpiringHash(hash) => ValueRef::ExpiringHash(hash),
@@ -122,6 +126,8 @@ pub enum ValueMut<'a> {
     List(&'a mut List),
     Set(&'a mut Set),
     Hash(&'a mut Hash),
+    /// Changes only by way of a copy.
+    EmbeddedHash,
     ZSet(&'a mut ZSet),
     Stream(&'a mut Stream),
     ExpiringHash(&'a mut ExpiringHash),

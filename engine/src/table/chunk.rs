@@ -51,6 +51,12 @@ impl<E> Chunk<E> {
         self.ctrl >> OVERFLOW_SHIFT != 0
     }
 
+    /// Whether the lookup of an absent key or its insertion goes on to the next chunk.
+    #[inline]
+    pub(super) fn is_passed(&self) -> bool {
+        self.overflowed() | self.empty_slot().is_none()
+    }
+
     #[inline]
     pub(super) fn overflow_up(&mut self) {
         if self.ctrl >> OVERFLOW_SHIFT != OVERFLOW_STUCK {
@@ -94,10 +100,10 @@ impl<E> Chunk<E> {
         self.slots.iter().flatten()
     }
 
-    /// Empties the chunk.
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = E> {
-        self.ctrl = 0;
-        self.slots.iter_mut().filter_map(Option::take)
+    /// Empties the chunk. Each entry comes with its tag.
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = (u8, E)> {
+        let tags = std::mem::take(&mut self.ctrl).to_le_bytes();
+        self.slots.iter_mut().zip(tags).filter_map(|(slot, tag)| Some((tag, slot.take()?)))
     }
 }
 

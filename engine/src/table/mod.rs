@@ -18,11 +18,14 @@
 //! # Layout
 //! `chunk` one cache line · `segment` chunks of one prefix · `slab` where segments are kept ·
 //! `entry` find-or-vacant · `scan` cursors, views, random choice · `walk` of the table as it was ·
+//! `hint` hash bits that spare a lookup of the key · `noted` pointers that carry them ·
 //! `prefetch` · `memory`
 
 mod chunk;
 mod entry;
+mod hint;
 mod memory;
+mod noted;
 mod prefetch;
 mod scan;
 mod segment;
@@ -33,6 +36,7 @@ mod walk;
 
 pub use entry::{Occupied, Probe, Vacant};
 pub use memory::alloc_size;
+pub(crate) use noted::Noted;
 pub use scan::SegmentView;
 
 use smallvec::SmallVec;
@@ -47,6 +51,14 @@ use slab::Slab;
 /// that knows its key. The key must not change while the entry is in a table.
 pub trait Entry {
     fn key(&self) -> &[u8];
+
+    /// What [`Entry::set_hint`] was last given, or 0. It must not touch the entry's memory.
+    fn hint(&self) -> u16 {
+        0
+    }
+
+    /// Keeps some bits of the key's hash in the pointer, if that has room.
+    fn set_hint(&mut self, _hint: u16) {}
 }
 
 /// Bits of a scan cursor: Redis clients and the cluster's cursors leave the top 16 free.
@@ -229,10 +241,10 @@ impl<E: Entry> Table<E> {
     }
 
     /// Asks for the segment where a lookup of this hash begins. A batch of lookups asks for all
-    /// its segments, then for all its chunks, then for all its entries.
+    /// its segments, then for all its chunks.
     #[inline]
     pub fn prefetch_segment(&self, hash: u64) {
-        self.segments.prefetch(self.index(hash));
+        prefetch::prefetch_ends(self.segment(hash));
     }
 
     /// Asks for the home chunk, once `prefetch_segment` has had time to bring its segment.
@@ -241,22 +253,11 @@ impl<E: Entry> Table<E> {
         self.segment(hash).prefetch_chunk(hash);
     }
 
-    /// Asks for the entry, once `prefetch_chunk` has had time to bring its chunk.
-    #[inline]
-    pub fn prefetch_entry(&self, hash: u64) {
-        self.segment(hash).prefetch_entry(hash);
-    }
-
-    /// All three steps for some keys, if the table is too large for the processor's caches.
+    /// As [`prefetch_lookups`], if the table is too large for the processor's caches.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        if self.len < PREFETCHED_TABLE_LEN_MIN {
-            return;
+        if self.len >= PREFETCHED_TABLE_LEN_MIN {
+            prefetch_lookups(keys.take(PREFETCHED_KEYS_MAX).map(|key| (self, self.hash(key))));
         }
-        let hashes: SmallVec<[u64; PREFETCHED_KEYS_MAX]> =
-            keys.take(PREFETCHED_KEYS_MAX).map(|key| self.hash(key)).collect();
-        hashes.iter().for_each(|hash| self.prefetch_segment(*hash));
-        hashes.iter().for_each(|hash| self.prefetch_chunk(*hash));
-        hashes.iter().for_each(|hash| self.prefetch_entry(*hash));
     }
 
     /// Notes that an entry of this hash expires at `at_ms`: the segment's deadline is never later
@@ -406,4 +407,25 @@ impl<E: Entry> Table<E> {
         self.depth -= 1;
         self.deepest = self.segments.iter().filter(|segment| segment.depth == self.depth).count();
     }
+}
+
+/// Asks for all that looking up these hashes will touch, so that the cache misses overlap. Each
+/// round reads what the round before has asked for.
+#[inline]
+pub fn prefetch_lookups<'t, E: Entry + 't>(lookups: impl Iterator<Item = (&'t Table<E>, u64)>) {
+    let mut open: SmallVec<[(&Segment<E>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+    open.extend(lookups.map(|(table, hash)| (table.segment(hash), hash)).inspect(
+        |(segment, _)| {
+            prefetch::prefetch_ends(*segment);
+        },
+    ));
+    let open = open.as_mut_slice();
+    open.iter().for_each(|(segment, hash)| segment.prefetch_chunk(*hash));
+    let mut displaced = 0;
+    for at in 0..open.len() {
+        let (segment, hash) = open[at];
+        open[displaced] = (segment, hash);
+        displaced += usize::from(segment.prefetch_entry(hash));
+    }
+    open[..displaced].iter().for_each(|(segment, hash)| segment.prefetch_displaced(*hash));
 }

@@ -3,6 +3,8 @@
 //! A prefetch never faults and never changes what a program computes.
 #![allow(unsafe_code)]
 
+use super::noted::ADDRESS_MASK;
+
 /// Brings the line of `target` into the nearest cache.
 #[inline]
 pub(super) fn prefetch_line<T>(target: *const T) {
@@ -18,8 +20,15 @@ pub(super) fn prefetch_line<T>(target: *const T) {
     let _ = target;
 }
 
+/// Brings an item that lies in two lines at most.
+#[inline]
+pub(super) fn prefetch_ends<T>(item: *const T) {
+    prefetch_line(item);
+    prefetch_line(item.cast::<u8>().wrapping_add(size_of::<T>() - 1));
+}
+
 /// Brings the first line of what an entry points to, without touching it. Entries are pointers of
-/// eight bytes, perhaps with a tag in the low three bits.
+/// eight bytes, perhaps with a tag in the low three bits or a note in the top ones.
 #[inline]
 pub(super) fn prefetch_entry_target<E>(entry: &E) {
     prefetch_line(target_of(entry));
@@ -51,5 +60,5 @@ fn target_of<E>(entry: &E) -> *const u8 {
     // its bytes are initialised and valid as a pointer. The pointer is only a hint's operand.
     // JUSTIFICATION: asking the entry for its address would be one more duty of every entry type.
     let address = unsafe { std::mem::transmute_copy::<E, *const u8>(entry) };
-    address.map_addr(|address| address & !7)
+    address.map_addr(|address| address & ADDRESS_MASK & !7)
 }

@@ -10,7 +10,7 @@
 use super::chunk::{Chunk, SLOTS, tag_of};
 use super::prefetch::{prefetch_entry_target, prefetch_entry_whole, prefetch_line};
 use super::walk::Marks;
-use super::{CURSOR_BITS, Entry, NO_DEADLINE, alloc_size};
+use super::{CURSOR_BITS, Entry, NO_DEADLINE, alloc_size, hint};
 use crate::hash::Hasher64;
 
 /// Chunk counts a segment goes through. All are block sizes of the allocator; three to a doubling
@@ -25,6 +25,9 @@ const MERGE_LEN_MAX: usize = 320;
 
 /// How far ahead of the work a rebuild asks for entries, in chunks.
 const REBUILD_AHEAD: usize = 2;
+
+/// Chunks behind a full home chunk that are asked for. Most lookups end within them.
+const OVERFLOW_AHEAD: usize = 3;
 
 pub(super) struct Segment<E> {
     pub(super) chunks: Box<[Chunk<E>]>,
@@ -166,7 +169,14 @@ impl<E: Entry> Segment<E> {
 
     /// Adds an entry; the caller has seen to the room.
     #[inline]
-    pub(super) fn place(&mut self, hash: u64, entry: E) -> Place {
+    pub(super) fn place(&mut self, hash: u64, mut entry: E) -> Place {
+        entry.set_hint(hint::of(hash, self.depth));
+        self.put(hash, entry)
+    }
+
+    /// The hash must be right in its tag and in the bits that decide its home.
+    #[inline]
+    fn put(&mut self, hash: u64, entry: E) -> Place {
         let mut chunk = self.home(hash);
         loop {
             if let Some(slot) = self.chunks[chunk].empty_slot() {
@@ -207,7 +217,7 @@ impl<E: Entry> Segment<E> {
     /// Takes every entry out.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = E> {
         self.len = 0;
-        self.chunks.iter_mut().flat_map(Chunk::drain)
+        self.chunks.iter_mut().flat_map(Chunk::drain).map(|(_, entry)| entry)
     }
 
     /// Visits the entries from a chunk on, round the end, until `visit` says enough.
@@ -263,11 +273,31 @@ impl<E: Entry> Segment<E> {
         }
     }
 
+    /// Asks for the entry in its home chunk. Where the way leads on, it asks for the next chunks
+    /// instead, and returns true.
     #[inline]
-    pub(super) fn prefetch_entry(&self, hash: u64) {
-        let Some(chunk) = self.chunks.get(self.home(hash)) else { return };
-        for slot in chunk.matches(tag_of(hash)) {
-            chunk.get(slot).into_iter().for_each(prefetch_entry_whole);
+    pub(super) fn prefetch_entry(&self, hash: u64) -> bool {
+        let mut at = self.home(hash);
+        let Some(chunk) = self.chunks.get(at) else { return false };
+        if prefetch_match(chunk, hash) || !chunk.is_passed() {
+            return false;
+        }
+        for _ in 0..OVERFLOW_AHEAD {
+            at = self.after(at);
+            prefetch_line(&self.chunks[at]);
+        }
+        true
+    }
+
+    /// Asks for the entry behind its home chunk.
+    #[inline]
+    pub(super) fn prefetch_displaced(&self, hash: u64) {
+        let mut at = self.home(hash);
+        for _ in 1..self.chunks.len() {
+            at = self.after(at);
+            if prefetch_match(&self.chunks[at], hash) || !self.chunks[at].is_passed() {
+                return;
+            }
         }
     }
 
@@ -297,26 +327,21 @@ impl<E: Entry> Segment<E> {
     }
 
     /// Takes in the other half; afterwards the prefix is one bit shorter.
-    pub(super) fn merge(&mut self, buddy: Self, hasher: &Hasher64) {
+    pub(super) fn merge(&mut self, mut buddy: Self, hasher: &Hasher64) {
         assert_eq!(self.depth, buddy.depth);
-        let len = self.len() + buddy.len();
+        let mut entries = self.take_hashed(hasher);
+        entries.append(&mut buddy.take_hashed(hasher));
         self.deadline_ms = self.deadline_ms.min(buddy.deadline_ms);
         self.prefix = self.prefix.min(buddy.prefix);
         self.depth -= 1;
-        let mut old = std::mem::replace(&mut self.chunks, new_chunks(chunks_for(len * 9 / 8)));
-        let mut other = buddy.chunks;
-        self.len = 0;
-        for (hash, entry) in hashed(&mut old, hasher).into_iter().chain(hashed(&mut other, hasher))
-        {
-            self.place(hash, entry);
-        }
+        self.fill(chunks_for(entries.len() * 9 / 8), entries, hasher);
     }
 
     /// Keeps the lower half and returns the upper. Both have room for one more.
     pub(super) fn split(&mut self, hasher: &Hasher64) -> Self {
+        let mut entries = self.take_hashed(hasher);
         self.depth += 1;
         let bit = 1_u64 << (64 - u32::from(self.depth));
-        let entries = hashed(&mut self.chunks, hasher);
         let upper_len = entries.iter().filter(|(hash, _)| hash & bit != 0).count();
         let lower_len = entries.len() - upper_len;
         let mut upper = Self {
@@ -329,19 +354,51 @@ impl<E: Entry> Segment<E> {
             walked: self.walked,
         };
         self.chunks = new_chunks(chunks_for(lower_len + 1));
-        self.len = 0;
+        let home = |hash| if hash & bit != 0 { upper.home(hash) } else { self.home(hash) };
+        complete_hashes(&mut entries, self.depth, hasher, home);
         for (hash, entry) in entries {
             let half = if hash & bit != 0 { &mut upper } else { &mut *self };
-            half.place(hash, entry);
+            half.put(hash, entry);
         }
         upper
     }
 
     fn rebuild(&mut self, chunks: usize, hasher: &Hasher64) {
-        let mut old = std::mem::replace(&mut self.chunks, new_chunks(chunks));
+        let entries = self.take_hashed(hasher);
+        self.fill(chunks, entries, hasher);
+    }
+
+    /// Takes the entries out, each with its hash. Where the hint tells the top bits, at least one
+    /// behind the prefix, the hash has only those and the tag.
+    fn take_hashed(&mut self, hasher: &Hasher64) -> Vec<(u64, E)> {
+        let (prefix, depth) = (self.prefix, self.depth);
+        let top_bits = |entry: &E| hint::top_bits(entry.hint(), prefix, depth);
+        // The entries lie anywhere in memory, so they are asked for ahead of their turn.
+        let prefetch = |chunk: &Chunk<E>| {
+            chunk.iter().filter(|entry| top_bits(entry).is_none()).for_each(prefetch_entry_target);
+        };
+        let mut entries = Vec::with_capacity(self.len());
+        self.chunks.iter().take(REBUILD_AHEAD).for_each(prefetch);
+        for index in 0..self.chunks.len() {
+            self.chunks.get(index + REBUILD_AHEAD).into_iter().for_each(prefetch);
+            for (tag, mut entry) in self.chunks[index].drain() {
+                let hash = match top_bits(&entry) {
+                    Some(top) => top | u64::from(tag),
+                    None => hash_anew(&mut entry, depth, hasher),
+                };
+                entries.push((hash, entry));
+            }
+        }
         self.len = 0;
-        for (hash, entry) in hashed(&mut old, hasher) {
-            self.place(hash, entry);
+        entries
+    }
+
+    /// Puts what `take_hashed` has given into so many new chunks.
+    fn fill(&mut self, chunks: usize, mut entries: Vec<(u64, E)>, hasher: &Hasher64) {
+        self.chunks = new_chunks(chunks);
+        complete_hashes(&mut entries, self.depth, hasher, |hash| self.home(hash));
+        for (hash, entry) in entries {
+            self.put(hash, entry);
         }
     }
 
@@ -351,18 +408,39 @@ impl<E: Entry> Segment<E> {
     }
 }
 
-/// Takes the entries out, each with its hash. The entries lie anywhere in memory, so they are
-/// asked for ahead of their turn.
-fn hashed<E: Entry>(chunks: &mut [Chunk<E>], hasher: &Hasher64) -> Vec<(u64, E)> {
-    let mut entries = Vec::with_capacity(chunks.len() * SLOTS);
-    for chunk in chunks.iter().take(REBUILD_AHEAD) {
-        chunk.iter().for_each(prefetch_entry_target);
-    }
-    for index in 0..chunks.len() {
-        if let Some(chunk) = chunks.get(index + REBUILD_AHEAD) {
-            chunk.iter().for_each(prefetch_entry_target);
+/// Asks for the entries with the tag of this hash. Returns whether there are any.
+#[inline]
+fn prefetch_match<E>(chunk: &Chunk<E>, hash: u64) -> bool {
+    let mut matches = chunk.matches(tag_of(hash));
+    matches.filter_map(|slot| chunk.get(slot)).for_each(prefetch_entry_whole);
+    matches.next().is_some()
+}
+
+/// Hashes the keys of those entries whose hint leaves a choice of homes.
+fn complete_hashes<E: Entry>(
+    entries: &mut [(u64, E)],
+    depth: u8,
+    hasher: &Hasher64,
+    home: impl Fn(u64) -> usize,
+) {
+    let mut undecided = Vec::new();
+    for (hash, entry) in entries.iter_mut().filter(|(_, entry)| entry.hint() != 0) {
+        let unknown = hint::unknown_bits(entry.hint());
+        if home(*hash & !unknown) == home(*hash | unknown) {
+            debug_assert_eq!(home(*hash), home(hasher.hash(entry.key())));
+        } else {
+            prefetch_entry_target(entry);
+            undecided.push((hash, entry));
         }
-        entries.extend(chunks[index].drain().map(|entry| (hasher.hash(entry.key()), entry)));
     }
-    entries
+    for (hash, entry) in undecided {
+        *hash = hash_anew(entry, depth, hasher);
+    }
+}
+
+#[inline]
+fn hash_anew<E: Entry>(entry: &mut E, depth: u8, hasher: &Hasher64) -> u64 {
+    let hash = hasher.hash(entry.key());
+    entry.set_hint(hint::of(hash, depth));
+    hash
 }

@@ -525,3 +525,30 @@ fn speed() {
     let miss = start.elapsed().as_nanos() as u64 / count;
     println!("insert {insert} ns (worst {worst:?}), get {get} ns, miss {miss} ns");
 }
+
+/// Entries that keep hints move by them, through splits and through merges back to one segment.
+#[test]
+fn hinted_entries_are_found_after_growth_and_shrinking() {
+    use crate::keyspace::{Entry, Value};
+    let (mut table, mut rng) = (Table::new(hasher()), crate::rng::Rng::new(5));
+    let mut model: Vec<[u8; 8]> = Vec::new();
+    for len in [60_000, 300, 30_000, 9_000, 40_000, 0] {
+        while model.len() < len {
+            let key = rng.next_u64().to_le_bytes();
+            table.insert(table.hash(&key), Entry::new(&key, Value::Integer(0), None));
+            model.push(key);
+            if rng.below(50) == 0 {
+                // An entry that comes by assignment has no hint.
+                table.replace(table.hash(&key), Entry::new(&key, Value::Integer(1), None));
+            }
+        }
+        while model.len() > len {
+            let key = model.swap_remove(rng.below(model.len() as u64) as usize);
+            assert!(table.remove(table.hash(&key), &key).is_some());
+        }
+        check(&table);
+        model.chunks(20).for_each(|keys| table.prefetch(keys.iter().map(|key| &key[..])));
+        assert_eq!(table.len(), model.len());
+        assert!(model.iter().all(|key| table.get(table.hash(key), key).is_some()));
+    }
+}

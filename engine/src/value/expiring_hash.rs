@@ -14,7 +14,7 @@ use crate::table::alloc_size;
 
 use super::limits::EncodingLimits;
 use super::walk::Piece;
-use super::{Hash, ZSet, pick};
+use super::{Hash, HashRef, ZSet, pick};
 
 /// The latest deadline that Redis stores. A double holds it exactly.
 pub const DEADLINE_MS_MAX: i64 = (1 << 48) - 1;
@@ -58,7 +58,7 @@ impl ExpiringHash {
     pub fn live(&self, now_ms: i64) -> LiveFields<'_> {
         let hides = self.earliest().is_some_and(|(_, at_ms)| at_ms < now_ms);
         let hidden_before_ms = hides.then_some(now_ms);
-        LiveFields { fields: &self.fields, expiring: Some(self), hidden_before_ms }
+        LiveFields { fields: self.fields.view(), expiring: Some(self), hidden_before_ms }
     }
 
     /// OBJECT ENCODING's word.
@@ -182,7 +182,7 @@ impl Clone for ExpiringHash {
 /// A hash of either type as reads see it: without the fields whose time is over.
 #[derive(Clone, Copy)]
 pub struct LiveFields<'a> {
-    fields: &'a Hash,
+    fields: HashRef<'a>,
     expiring: Option<&'a ExpiringHash>,
     /// `None` where no field is hidden.
     hidden_before_ms: Option<i64>,
@@ -190,8 +190,8 @@ pub struct LiveFields<'a> {
 
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
-impl<'a> From<&'a Hash> for LiveFields<'a> {
-    fn from(fields: &'a Hash) -> Self {
+impl<'a> From<HashRef<'a>> for LiveFields<'a> {
+    fn from(fields: HashRef<'a>) -> Self {
         LiveFields { fields, expiring: None, hidden_before_ms: None }
     }
 }
@@ -221,7 +221,7 @@ impl<'a> LiveFields<'a> {
         self.fields.iter().filter(move |(field, _)| self.shows(field))
     }
 
-    /// As [`Hash::scan`].
+    /// As [`HashRef::scan`].
     pub fn scan(self, cursor: u64, at_least: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.fields.scan(cursor, at_least, |field, value| {
             if self.shows(field) {

@@ -4,15 +4,16 @@
 
 use super::compact::{Compact, Form, Never};
 use super::limits::EncodingLimits;
-use super::pick;
 use super::thin::{ThinBox, ThinBytes};
 use super::walk::{Piece, TableWalk};
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Entry, Probe, Table};
 use small::{Pairs, length_of};
+pub use view::HashRef;
 
 mod small;
+mod view;
 
 type Repr = Compact<ThinBytes, ThinBox<Large>, Never>;
 
@@ -123,13 +124,6 @@ impl Entry for Pair {
 }
 
 impl Hash {
-    /// Asks the processor for what looking these up will touch.
-    pub fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
-        if let Form::B(large) = self.repr.get() {
-            large.table.prefetch(members);
-        }
-    }
-
     /// An empty hash; the keyspace keeps none that stays so.
     pub fn new() -> Self {
         Self { repr: Repr::new(Form::A(ThinBytes::new())) }
@@ -145,33 +139,25 @@ impl Hash {
         Self { repr: Repr::new(Form::B(ThinBox::new(large))) }
     }
 
+    #[inline]
+    pub fn view(&self) -> HashRef<'_> {
+        HashRef::Apart(self)
+    }
+
     pub fn len(&self) -> usize {
-        match self.repr.get() {
-            Form::A(packed) => Pairs(packed).len(),
-            Form::B(large) => large.table.len(),
-            Form::C(never) => match never {},
-        }
+        self.view().len()
     }
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// OBJECT ENCODING's word.
     pub fn encoding(&self) -> &'static str {
-        match self.repr.get() {
-            Form::A(_) => "listpack",
-            Form::B(_) => "hashtable",
-            Form::C(never) => match never {},
-        }
+        self.view().encoding()
     }
 
     pub fn get(&self, field: &[u8]) -> Option<&[u8]> {
-        match self.repr.get() {
-            Form::A(packed) => Pairs(packed).get(field),
-            Form::B(large) => large.table.get(large.table.hash(field), field).map(Pair::value),
-            Form::C(never) => match never {},
-        }
+        self.view().get(field)
     }
 
     pub fn contains(&self, field: &[u8]) -> bool {
@@ -222,38 +208,8 @@ impl Hash {
         }
     }
 
-    /// Fields and values: in order of insertion while packed, in no order then.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let (packed, table) = match self.repr.get() {
-            Form::A(packed) => (Some(Pairs(packed).iter()), None),
-            Form::B(large) => (None, Some(large.table.iter().map(Pair::parts))),
-            Form::C(never) => match never {},
-        };
-        packed.into_iter().flatten().chain(table.into_iter().flatten())
-    }
-
-    /// HSCAN: visits some pairs from a cursor on and returns the next, 0 at the end. The packed
-    /// form is visited whole.
-    pub fn scan(&self, cursor: u64, at_least: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
-        match self.repr.get() {
-            Form::A(packed) => {
-                Pairs(packed).iter().for_each(|(field, value)| visit(field, value));
-                0
-            }
-            Form::B(large) => {
-                large.table.scan(cursor, at_least, |pair| visit(pair.field(), pair.value()))
-            }
-            Form::C(never) => match never {},
-        }
-    }
-
-    /// A field and its value, chosen by random bits.
-    pub fn random(&self, random: u64) -> Option<(&[u8], &[u8])> {
-        match self.repr.get() {
-            Form::A(packed) => Pairs(packed).iter().nth(pick(random, Pairs(packed).len())),
-            Form::B(large) => large.table.random(random).map(Pair::parts),
-            Form::C(never) => match never {},
-        }
+        self.view().iter()
     }
 
     /// What the hash's allocations take.

@@ -24,7 +24,7 @@ pub mod zset;
 
 pub use crate::table::alloc_size;
 pub use expiring_hash::{ExpiringHash, LiveFields};
-pub use hash::Hash;
+pub use hash::{Hash, HashRef};
 pub use list::List;
 pub use set::Set;
 pub use stream::Stream;

@@ -131,12 +131,18 @@ impl Base {
 impl Catalogue {
     /// The newest one. `None` for an empty archive.
     pub fn fetch(store: &dyn ObjectStore) -> Result<Option<Catalogue>> {
+        let newest = Catalogue::newest_number(store)?;
+        newest.map(|number| Catalogue::fetch_newest(store, number)).transpose()
+    }
+
+    /// The number of the newest log object. No object is read.
+    pub fn newest_number(store: &dyn ObjectStore) -> Result<Option<u64>> {
         let mut after = String::new();
         // File managers and other programs leave names of their own.
         while let Some(name) = store.list(LOG_PREFIX, &after, 1)?.pop().filter(|name| *name > after)
         {
             match log_number(&name) {
-                Some(number) => return Catalogue::fetch_newest(store, number).map(Some),
+                Some(number) => return Ok(Some(number)),
                 None => after = name,
             }
         }

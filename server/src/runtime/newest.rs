@@ -13,7 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-const DIRECTORY_PREFIX: &str = "newest-";
+pub const DIRECTORY_PREFIX: &str = "newest-";
 const CORE_PREFIX: &str = "core-";
 const END_PREFIX: &str = "end-";
 const ENDS_PREFIX: &str = "ends-";

@@ -6,6 +6,7 @@
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores. `tls`: certificates, and the layers around each core. `banner`: the last lines.
 //! - `encryption`: core dumps, swap, and the rotation of keys.
+//! - `split`: a start with another number of shards.
 //! - `access`: the issuers of tokens, and the audit log.
 
 mod access;
@@ -19,6 +20,7 @@ pub mod joining;
 pub mod own_address;
 pub mod reception;
 pub mod space;
+mod split;
 pub mod starts;
 pub mod talks;
 mod tls;
@@ -44,7 +46,7 @@ use crate::endpoint::Endpoint;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
 use crate::machine::host::Host;
 use crate::runtime::config::LogSync;
-use crate::runtime::disk::{DataLock, list_segments, remove_file};
+use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
 use crate::runtime::signals::Signals;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
@@ -52,10 +54,12 @@ use crate::storage::acquaintances::Noted;
 use crate::storage::catalogue::Files;
 use crate::storage::error::StartError;
 use crate::storage::identity::{self, Identity, random_seeds};
+use crate::storage::new_directory::parent_of;
 use crate::storage::newest::{Newest, next_incarnation};
 use crate::storage::recovery::{self, Recovered};
 use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
+use crate::storage::split::disk::RealDisk;
 use crate::storage::{checkpoint_files, keys, origin};
 use access::AccessStart;
 use banner::Banner;
@@ -137,7 +141,8 @@ fn open_directory(
     tls: &TlsStart,
 ) -> Result<Opened, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
-    config.archive.policy.parent = crate::storage::new_directory::parent_of(&config.dir)?;
+    crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
+    config.archive.policy.parent = parent_of(&config.dir)?;
     // Whoever had the directory before is no more.
     let alone_since = Instant::now();
     let mut reception = Reception::open(config, tls.acceptor.clone())?;
@@ -170,6 +175,12 @@ fn adopt_copy(lock: &mut DataLock, directory: &Path, tails: &[Tail]) -> Result<(
     if !lock.is_copy() {
         return Ok(());
     }
+    warn_of_torn_copy(tails);
+    lock.adopt().map_err(|e| format!("cannot write LOCK of {}: {e}", directory.display()))?;
+    Ok(())
+}
+
+fn warn_of_torn_copy(tails: &[Tail]) {
     if may_be_torn(tails) {
         tracing::warn!(
             "the directory is a copy, and its server had not been stopped: if that ran while it \
@@ -177,8 +188,6 @@ fn adopt_copy(lock: &mut DataLock, directory: &Path, tails: &[Tail]) -> Result<(
              others that are there"
         );
     }
-    lock.adopt().map_err(|e| format!("cannot write LOCK of {}: {e}", directory.display()))?;
-    Ok(())
 }
 
 fn count_keys(shard: &Shard) -> usize {
@@ -324,16 +333,8 @@ impl Prepared {
             identity.note_addresses(&config.dir, told)?;
         }
         origin::keep_secret(&config.dir)?;
-        if let Some(asked) = config.shards.filter(|asked| *asked != identity.shards) {
-            return Err(format!(
-                "{} was created with {} shards, which cannot be changed to {asked}; leave out \
-                 --shards, or name another --dir",
-                config.dir.display(),
-                identity.shards
-            )
-            .into());
-        }
-        config.shards = Some(identity.shards);
+        let shard_count = split::settle_count(config, &identity)?;
+        config.shards = Some(shard_count);
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
         encryption::unlock_directory(config, &mut identity)?;
         identity.warn_of_flags(config);
@@ -353,6 +354,15 @@ impl Prepared {
         let seeds = Cluster::hash_seeds(identity.cluster);
         let (settings, hasher) = (config.engine_settings(), Hasher64::new(seeds));
         let mut recovered = recovery::recover_directory(&config.dir, &identity, &settings, hasher)?;
+        if shard_count != identity.shards {
+            // The old logs go, so what they tell is said now.
+            warn_of_torn_ends(&recovered.tails);
+            if is_copied(&config.dir) {
+                warn_of_torn_copy(&recovered.tails);
+            }
+            (identity, recovered) = split::run(config, &identity, recovered, shard_count)?;
+            config.archive.policy.parent = parent_of(&config.dir)?;
+        }
         let retired = retire_logs(config, &mut recovered);
         make_first_segments(config, &identity, &mut recovered.tails)?;
         let covered: Vec<_> = recovered.files.iter().map(Files::newest).collect();

@@ -24,6 +24,8 @@ use crate::limits::ELECTION_TIMEOUT_MS;
 use file::{directory_of, hex};
 
 pub(crate) const FILE: &str = "node.toml";
+/// The text of that file while a split replaces the others. No program takes it for an identity.
+pub(super) const SPLIT_MARK: &str = "# The shards are being split. A start completes it.\n";
 /// How a token is replaced, said in the log.
 const REPLACE: &str = "stop one node after the other, say `quoring-ctl token DIR` there, and start \
                        it again";

@@ -8,6 +8,7 @@
 //!   there.
 //! - [`rebuild`], [`rebuild_files`]: one shard, while the server runs.
 //! - [`repair`], [`alone`]: changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
+//! - [`split`]: more shards for a lone server, at a start.
 //! - [`issuers`]: the keys of tokens. [`audit_log`]: its file.
 
 pub mod acquaintances;
@@ -34,3 +35,4 @@ pub mod recovery;
 pub mod repair;
 pub mod replay;
 pub mod segments;
+pub mod split;

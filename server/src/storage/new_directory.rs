@@ -22,7 +22,7 @@ use crate::limits::SEGMENT_BYTES_LEAST;
 use crate::runtime::disk::DataLock;
 
 /// One line about the source of the data, which their next archive repeats.
-const PARENT_FILE: &str = "restored-from";
+pub(super) const PARENT_FILE: &str = "restored-from";
 
 /// A folder that is there until the directory is whole.
 const UNFINISHED: &str = "unfinished";

@@ -30,6 +30,7 @@ mod rights;
 mod s3;
 mod scripts;
 mod sessions;
+mod splits;
 mod starts;
 mod strangers;
 mod streams;

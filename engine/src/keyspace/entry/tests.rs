@@ -70,3 +70,55 @@ fn strings_of_every_length_around_the_embedded_ones_keep_their_kind() {
         assert_eq!(is_embedded, len <= EMBEDDED_STRING_BYTES_MAX);
     }
 }
+
+/// Hashes change around the largest embedded size, beside a list of pairs.
+#[test]
+fn hashes_keep_their_pairs_and_their_account_in_both_places() {
+    let limits = crate::value::limits::EncodingLimits::default();
+    let (hasher, mut rng) = (crate::hash::Hasher64::new([1, 2, 3, 4]), Rng::new(9));
+    for round in 0..200 {
+        let key = vec![b'k'; rng.below(40) as usize];
+        let mut entry = Entry::new(&key, Value::Hash(Hash::new()), None);
+        entry.set_access(round);
+        let (mut model, mut bytes) = (Vec::<([u8; 1], Vec<u8>)>::new(), entry.memory_bytes());
+        for _ in 0..60 {
+            let (field, value) = ([rng.below(9) as u8], vec![b'v'; rng.below(64) as usize]);
+            let mut copy = entry.copy_embedded_hash();
+            let before = entry.value().memory_bytes() as isize;
+            let held = copy.as_mut().map_or_else(|| entry.value_mut(), Value::as_mut);
+            let ValueMut::Hash(hash) = held else { panic!("no hash") };
+            if rng.below(3) == 0 {
+                hash.delete(&field);
+                model.retain(|pair| pair.0 != field);
+            } else {
+                hash.set(&field, &value, &limits, &hasher);
+                match model.iter_mut().find(|pair| pair.0 == field) {
+                    Some(pair) => pair.1 = value,
+                    None => model.push((field, value)),
+                }
+            }
+            let changed = hash.memory_bytes() as isize - before;
+            let at_ms = (rng.below(4) == 0).then_some(7);
+            let grown = changed + entry.store_hash(copy) + entry.set_expires_at_ms(at_ms);
+            bytes = bytes.wrapping_add_signed(grown);
+            assert_eq!((entry.key(), entry.access()), (&key[..], round));
+            assert_eq!((entry.expires_at_ms(), entry.memory_bytes()), (at_ms, bytes));
+            let ValueRef::Hash(hash) = entry.value() else { panic!("no hash") };
+            assert!(hash.iter().eq(model.iter().map(|(field, value)| (&field[..], &value[..]))));
+            let packed_bytes = 2 + model.iter().map(|pair| 3 + pair.1.len()).sum::<usize>();
+            assert_eq!(hash.memory_bytes() == 0, packed_bytes <= EMBEDDED_HASH_BYTES_MAX);
+            assert!(packed_bytes <= hash.plain_bytes());
+        }
+    }
+}
+
+#[test]
+fn hash_of_five_fields_costs_one_allocation() {
+    let mut fixture = crate::command::testing::Fixture::new(1);
+    for field in ["name", "mail", "city", "plan", "seen"] {
+        fixture.run(&format!("HSET user:0000000042 {field} 12345678"));
+    }
+    // Header, key, length, count, and ten items with a length each; then the table's share.
+    let bytes = 8 + 15 + 1 + 2 + 5 * (5 + 9) + 11;
+    assert_eq!(fixture.run("MEMORY USAGE user:0000000042"), format!(":{bytes}\r\n"));
+}

@@ -22,7 +22,8 @@ fn scanned(hash: &Hash) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut all = Vec::new();
     let mut cursor = 0;
     loop {
-        cursor = hash.scan(cursor, 3, |field, value| all.push((field.to_vec(), value.to_vec())));
+        cursor =
+            hash.view().scan(cursor, 3, |field, value| all.push((field.to_vec(), value.to_vec())));
         if cursor == 0 {
             all.sort();
             return all;
@@ -63,7 +64,8 @@ proptest! {
         listed.sort();
         prop_assert_eq!(&listed, &expected);
         prop_assert_eq!(&scanned(&hash), &expected);
-        let chosen = hash.random(random).map(|(field, value)| (field.to_vec(), value.to_vec()));
+        let chosen = hash.view().random(random);
+        let chosen = chosen.map(|(field, value)| (field.to_vec(), value.to_vec()));
         prop_assert_eq!(chosen.is_some(), !model.is_empty());
         prop_assert!(chosen.is_none_or(|(field, value)| model[&field] == value));
         let copy = hash.clone();

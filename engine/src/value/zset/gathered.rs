@@ -7,9 +7,9 @@ use crate::value::compact::Form;
 use crate::value::limits::EncodingLimits;
 use crate::value::thin::ThinBox;
 
+use super::item::Item;
 use super::large::Large;
 use super::member::Member;
-use super::tree::Item;
 use super::{Repr, ZSet};
 
 pub struct Gathered {

@@ -1,8 +1,9 @@
 //! The large form: a table from member to score, and a tree in the order of both.
 
 use super::super::walk::{Piece, TableWalk};
+use super::item::Item;
 use super::member::Member;
-use super::tree::{Item, Tree};
+use super::tree::Tree;
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Probe, Table};
@@ -33,7 +34,7 @@ impl Large {
         mut items: Vec<Item>,
         member_bytes: usize,
     ) -> Self {
-        items.sort_unstable_by(|a, b| a.compare(b.score(), b.bytes()));
+        items.sort_unstable_by(Item::compare_to);
         Self { table, tree: Tree::of_sorted(items), member_bytes, walk: None }
     }
 

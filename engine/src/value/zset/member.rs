@@ -15,7 +15,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 use super::super::alloc_size;
-use crate::table::Entry;
+use crate::table::{Entry, Noted};
 
 const WORD_AT: usize = size_of::<f64>();
 const BYTES_AT: usize = WORD_AT + size_of::<u32>();
@@ -23,12 +23,14 @@ const LEN_BITS: u32 = 30;
 const LEN_MASK: u32 = (1 << LEN_BITS) - 1;
 const HANDLES_MAX: u32 = u32::MAX >> LEN_BITS;
 
-/// A handle to a member.
+/// A handle to a member. Its holder may keep a note of 16 bits in it. Its low alignment lets an
+/// item of the tree take twelve bytes.
 ///
 /// Invariant: `block` was allocated with `layout(len)`, is initialised whole, and lives while its
 /// count, which is the number of handles, is not 0.
+#[repr(C, packed(4))]
 pub(super) struct Member {
-    block: NonNull<u8>,
+    block: Noted,
 }
 
 // SAFETY: all handles to a block are in one sorted set, which moves between threads as a whole;
@@ -48,7 +50,7 @@ impl Member {
             block.cast::<f64>().write(score);
             block.add(WORD_AT).cast::<u32>().write(bytes.len() as u32);
             block.add(BYTES_AT).copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len());
-            let member = Self { block };
+            let member = Self { block: Noted::new(block) };
             member.set_handles(1);
             member
         }
@@ -57,13 +59,13 @@ impl Member {
     #[inline]
     pub(super) fn score(&self) -> f64 {
         // SAFETY: the block begins with the score (invariant).
-        unsafe { self.block.cast::<f64>().read() }
+        unsafe { self.block.as_ptr().cast::<f64>().read() }
     }
 
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         // SAFETY: so many bytes are there (invariant), and they are never written again.
-        unsafe { std::slice::from_raw_parts(self.block.add(BYTES_AT).as_ptr(), self.len()) }
+        unsafe { std::slice::from_raw_parts(self.block.as_ptr().add(BYTES_AT), self.len()) }
     }
 
     /// Changes the score of this handle's member. Other handles, if there are any, keep the old
@@ -71,10 +73,21 @@ impl Member {
     pub(super) fn set_score(&mut self, score: f64) {
         if self.handles() == 1 {
             // SAFETY: the block begins with the score, and no one else has a handle.
-            unsafe { self.block.cast::<f64>().write(score) };
+            unsafe { self.block.as_ptr().cast::<f64>().write(score) };
         } else {
             *self = Self::new(score, self.bytes());
         }
+    }
+
+    /// 0 in a new handle.
+    #[inline]
+    pub(super) fn note(&self) -> u16 {
+        self.block.note()
+    }
+
+    #[inline]
+    pub(super) fn set_note(&mut self, note: u16) {
+        self.block = self.block.with_note(note);
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -92,14 +105,14 @@ impl Member {
     #[inline]
     fn word(&self) -> u32 {
         // SAFETY: the word lies behind the score (invariant), aligned to 4.
-        unsafe { self.block.add(WORD_AT).cast::<u32>().read() }
+        unsafe { self.block.as_ptr().add(WORD_AT).cast::<u32>().read() }
     }
 
     fn set_handles(&self, handles: u32) {
         let word = handles << LEN_BITS | self.word() & LEN_MASK;
         // SAFETY: the word lies behind the score, aligned to 4; no reference to it is ever made,
         // and all handles are on one thread.
-        unsafe { self.block.add(WORD_AT).cast::<u32>().write(word) };
+        unsafe { self.block.as_ptr().add(WORD_AT).cast::<u32>().write(word) };
     }
 
     fn layout(len: usize) -> Layout {
@@ -113,7 +126,7 @@ impl Clone for Member {
         let handles = self.handles();
         assert!(handles < HANDLES_MAX, "table, leaf and one separator hold a member");
         self.set_handles(handles + 1);
-        Self { block: self.block }
+        Self { block: self.block.with_note(0) }
     }
 }
 
@@ -133,6 +146,16 @@ impl Entry for Member {
     #[inline]
     fn key(&self) -> &[u8] {
         self.bytes()
+    }
+
+    #[inline]
+    fn hint(&self) -> u16 {
+        self.note()
+    }
+
+    #[inline]
+    fn set_hint(&mut self, hint: u16) {
+        self.set_note(hint);
     }
 }
 

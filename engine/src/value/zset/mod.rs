@@ -9,11 +9,12 @@
 //!
 //! # Layout
 //! this file: the value and its encodings · `bounds` of ranges · `small` the packed form ·
-//! `large` table and tree · `tree` · `member` ·
+//! `large` table and tree · `tree` · `item` of the tree · `member` ·
 //! `gathered` made from members in any order
 
 mod bounds;
 mod gathered;
+mod item;
 mod large;
 mod member;
 mod small;
@@ -303,7 +304,7 @@ impl ZSet {
     fn count_while(&self, mut condition: impl FnMut(f64) -> bool) -> usize {
         match self.repr.get() {
             Form::A(_) => self.iter().take_while(|&(_, score)| condition(score)).count(),
-            Form::B(large) => large.tree().partition(|item| condition(item.score())),
+            Form::B(large) => large.tree().partition(|item| item.score_meets(&mut condition)),
             Form::C(never) => match never {},
         }
     }

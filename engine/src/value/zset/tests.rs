@@ -237,7 +237,7 @@ fn ascending_and_descending_insertion_keep_the_leaves_full() {
         }
         check(&set);
         let each = set.memory_bytes() as f64 / 20_000.0;
-        assert!(each < 32.0 + 13.0 + 18.5, "{each}");
+        assert!(each < 32.0 + 13.0 + 14.0, "{each}");
     }
 }
 
@@ -253,7 +253,7 @@ fn sizes() {
     }
     let each = set.memory_bytes() as f64 / f64::from(count);
     println!("sorted set member of 17 bytes: {each:.1}");
-    assert!(each <= 70.0, "{each}");
+    assert!(each <= 60.0, "{each}");
     let mut slices = 1;
     while !set.drain_slice(1000) {
         slices += 1;
@@ -264,7 +264,7 @@ fn sizes() {
 #[test]
 fn gathered_members_make_a_sound_set() {
     let limits = EncodingLimits::default();
-    for count in [0, 1, 64, 65, 128, 129, 64 * 63, 64 * 63 + 1, 64 * 63 * 2 + 7, 60_000] {
+    for count in [0, 1, 85, 86, 128, 129, 85 * 63, 85 * 63 + 1, 85 * 63 * 2 + 7, 60_000] {
         let mut gathered = Gathered::with_room(count, &hasher());
         let mut usual = ZSet::new();
         for n in 0..count as u64 {

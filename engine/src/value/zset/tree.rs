@@ -11,23 +11,18 @@
 use std::cmp::Ordering;
 
 use super::super::alloc_size;
+use super::item::Item;
 use super::member::Member;
 use crate::table::prefetch_slice;
 
-/// Items of a leaf: 64 of 16 bytes make a block of 1 KiB.
-const LEAF_MAX: usize = 64;
-/// A leaf's block grows by so many items. Each of its sizes is a class of the allocator.
+/// Items of a leaf: 85 of 12 bytes fill a block of 1 KiB.
+const LEAF_MAX: usize = 85;
+/// A leaf's block grows by so many items, and by what else its class of the allocator holds.
 const LEAF_STEP: usize = 8;
 /// Children of an inner node: with one too many, before it splits, 64.
 const INNER_MAX: usize = 63;
 
 const INNER_BYTES: usize = alloc_size((INNER_MAX + 1) * size_of::<Child>());
-
-/// A member with its score beside it, so that a search does not have to follow the pointer.
-pub(super) struct Item {
-    score: f64,
-    member: Member,
-}
 
 enum Node {
     Leaf(Vec<Item>),
@@ -49,8 +44,8 @@ pub(super) struct Tree {
 /// The account of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Shape {
-    /// The capacity of all leaves, in items.
-    places: usize,
+    /// The blocks of all leaves.
+    leaf_bytes: usize,
     inners: usize,
 }
 
@@ -64,36 +59,6 @@ pub(super) struct Range<'a> {
     back: &'a [Item],
 }
 
-impl Item {
-    pub(super) fn new(member: Member) -> Self {
-        Self { score: member.score(), member }
-    }
-
-    fn copy(&self) -> Self {
-        Self { score: self.score, member: self.member.clone() }
-    }
-
-    #[inline]
-    pub(super) fn score(&self) -> f64 {
-        self.score
-    }
-
-    #[inline]
-    pub(super) fn bytes(&self) -> &[u8] {
-        self.member.bytes()
-    }
-
-    /// How it stands to a score and bytes.
-    #[inline]
-    pub(super) fn compare(&self, score: f64, bytes: &[u8]) -> Ordering {
-        match self.score.partial_cmp(&score) {
-            Some(Ordering::Equal) => self.bytes().cmp(bytes),
-            Some(order) => order,
-            None => unreachable!("a score is never NaN"),
-        }
-    }
-}
-
 impl Tree {
     pub(super) fn new() -> Self {
         Self { root: Node::Leaf(Vec::new()), len: 0, shape: Shape::default() }
@@ -104,7 +69,7 @@ impl Tree {
         let len = items.len();
         let mut shape = Shape::default();
         let mut level = grouped(items, LEAF_MAX, LEAF_MAX, |leaf| {
-            shape.places += leaf.capacity();
+            shape.leaf_bytes += block_bytes(leaf.capacity());
             Child { low: Some(leaf[0].copy()), count: leaf.len(), node: Node::Leaf(leaf) }
         });
         while level.len() > 1 {
@@ -122,12 +87,12 @@ impl Tree {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.shape.places * size_of::<Item>() + self.shape.inners * INNER_BYTES
+        self.shape.leaf_bytes + self.shape.inners * INNER_BYTES
     }
 
     /// The number of items that come before the first for which `is_before` is false; it must be
-    /// true for a first part of the order and false for the rest. An item's bytes cost a cache
-    /// line: ask for them only where its score does not decide.
+    /// true for a first part of the order and false for the rest. An item's bytes and its exact
+    /// score cost a cache line.
     pub(super) fn partition(&self, mut is_before: impl FnMut(&Item) -> bool) -> usize {
         let mut rank = 0;
         let mut node = &self.root;
@@ -253,12 +218,18 @@ fn child_of_rank(children: &[Child], rank: &mut usize) -> usize {
     unreachable!("the counts make up the rank's node")
 }
 
+/// What the block of a leaf with room for so many items takes.
+fn block_bytes(capacity: usize) -> usize {
+    alloc_size(capacity * size_of::<Item>())
+}
+
 impl Shape {
     /// Moves the items into the least block with room for `len`. The allocator would shrink a block
     /// in place, and keep all of it.
     fn fit(&mut self, items: &mut Vec<Item>, len: usize) {
-        let mut moved = Vec::with_capacity(len.next_multiple_of(LEAF_STEP));
-        self.places = self.places + moved.capacity() - items.capacity();
+        let bytes = block_bytes(len.next_multiple_of(LEAF_STEP).min(LEAF_MAX));
+        let mut moved = Vec::with_capacity(bytes / size_of::<Item>());
+        self.leaf_bytes = self.leaf_bytes + bytes - block_bytes(items.capacity());
         moved.append(items);
         *items = moved;
     }
@@ -271,7 +242,7 @@ impl Shape {
 
     fn forget(&mut self, node: &Node) {
         match node {
-            Node::Leaf(items) => self.places -= items.capacity(),
+            Node::Leaf(items) => self.leaf_bytes -= block_bytes(items.capacity()),
             Node::Inner(_) => self.inners -= 1,
         }
     }
@@ -306,9 +277,7 @@ impl Node {
         match self {
             Node::Leaf(items) => insert_into_leaf(items, item, shape),
             Node::Inner(children) => {
-                let index = child_for(children, &mut |low| {
-                    low.compare(item.score, item.bytes()) != Ordering::Greater
-                });
+                let index = child_for(children, &mut |low| low.compare_to(&item).is_le());
                 let child = &mut children[index];
                 child.count += 1;
                 let (low, node) = child.node.insert(item, shape)?;
@@ -357,9 +326,8 @@ impl Node {
 /// A full leaf that grows at an end keeps what it has and gives the new item a leaf of its own, so
 /// that ascending and descending insertion leave full leaves behind; otherwise it splits in half.
 fn insert_into_leaf(items: &mut Vec<Item>, item: Item, shape: &mut Shape) -> Option<(Item, Node)> {
-    let bytes = item.member.bytes();
     prefetch_slice(items);
-    let at = items.partition_point(|other| other.compare(item.score, bytes) == Ordering::Less);
+    let at = items.partition_point(|other| other.compare_to(&item).is_lt());
     if items.len() < LEAF_MAX {
         shape.make_room(items, 1);
         items.insert(at, item);
@@ -507,13 +475,12 @@ fn check_node(
     match node {
         Node::Leaf(items) => {
             assert!(items.capacity() <= LEAF_MAX);
-            assert_eq!(alloc_size(size_of::<Item>() * items.capacity()), 16 * items.capacity());
-            shape.places += items.capacity();
+            shape.leaf_bytes += block_bytes(items.capacity());
             depths.push(depth);
             for item in items {
                 assert!(after(item, last));
-                assert!(item.score == item.member.score());
-                *last = Some((item.score, item.bytes().to_vec()));
+                assert!(item.compare(item.score(), item.bytes()).is_eq());
+                *last = Some((item.score(), item.bytes().to_vec()));
             }
         }
         Node::Inner(children) => {

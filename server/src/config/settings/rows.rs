@@ -84,7 +84,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "shards",
         "COUNT",
-        "Parts of a new directory's data, at least one a core; they stay as many",
+        "Parts of the data, at least one a core; a lone server's start with more splits them",
         |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
         Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
     )

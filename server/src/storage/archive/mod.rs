@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use archive::Result;
+use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 
@@ -60,6 +61,11 @@ pub(super) fn rewrap(settings: &Archive, encryption: &Encryption, directory: &Pa
 /// Refuses settings that can never work. The store itself may be away.
 pub fn check(settings: &Archive) -> Result<()> {
     open_url(settings).map(drop)
+}
+
+/// Whether a new archive can begin there. It needs no key, since the names tell.
+pub fn is_unused(settings: &Archive) -> Result<bool> {
+    Ok(Catalogue::newest_number(&*open(settings, true)?)?.is_none())
 }
 
 /// `None` for a directory. A mistyped URL must not become one.

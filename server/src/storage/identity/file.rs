@@ -12,7 +12,7 @@ use replication::link::proof::{Key, Keys};
 use replication::version::{NotApplied, Version, Versions};
 use serde::{Deserialize, Serialize};
 
-use super::{FILE, Identity};
+use super::{FILE, Identity, SPLIT_MARK};
 use crate::machine::toml_fault::toml_fault;
 use crate::storage::origin::{OriginFile, write_whole};
 
@@ -102,6 +102,10 @@ impl File {
 
 impl Identity {
     pub(super) fn parse(text: &str) -> Result<Identity, String> {
+        if text == SPLIT_MARK {
+            let why = "a split of the shards was interrupted. Start its server to complete it";
+            return Err(why.into());
+        }
         let file: File = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
         if file.format > FORMAT {
             return Err(format!(

@@ -1,0 +1,52 @@
+//! Changes of a hash that lies in the allocation of its key: a copy changes and is stored again.
+//!
+//! Invariant: between two changes a hash is embedded exactly if [`embeddable`] says so.
+
+use super::{Entry, Kind, Value, ValueRef};
+use crate::limits::EMBEDDED_HASH_BYTES_MAX;
+use crate::value::{Hash, HashRef};
+
+impl Entry {
+    /// A copy of the hash, if it is embedded. It has room to grow until it no longer fits here.
+    #[inline]
+    pub(in crate::keyspace) fn copy_embedded_hash(&self) -> Option<Value> {
+        let copy = || Hash::of_packed(self.embedded_hash(), EMBEDDED_HASH_BYTES_MAX + 1);
+        (self.kind() == Kind::EmbeddedHash).then(|| Value::Hash(copy()))
+    }
+
+    /// Ends the change of a hash, or of its `copy`. Returns how much more the entry takes now than
+    /// it did together with the copy.
+    #[inline]
+    pub(in crate::keyspace) fn store_hash(&mut self, copy: Option<Value>) -> isize {
+        match copy {
+            Some(copy) => self.store_copy(copy),
+            None if embeddable(self.value()).is_some() => self.embed_hash(),
+            None => 0,
+        }
+    }
+
+    fn store_copy(&mut self, copy: Value) -> isize {
+        let copy_bytes = copy.memory_bytes() as isize;
+        if embeddable(copy.view()).is_some_and(|packed| self.try_set_embedded_hash(packed)) {
+            return -copy_bytes;
+        }
+        let before = self.allocated_bytes() as isize + copy_bytes;
+        self.move_to(Entry::new(self.key(), copy, self.expires_at_ms()));
+        self.memory_bytes() as isize - before
+    }
+
+    #[cold]
+    fn embed_hash(&mut self) -> isize {
+        let before = self.memory_bytes() as isize;
+        let hash = self.take_value();
+        self.move_to(Entry::new(self.key(), hash, self.expires_at_ms()));
+        self.memory_bytes() as isize - before
+    }
+}
+
+/// The packed bytes of a hash that belongs in the allocation of its key.
+#[inline]
+pub(super) fn embeddable(value: ValueRef<'_>) -> Option<&[u8]> {
+    let ValueRef::Hash(hash) = value else { return None };
+    HashRef::packed(hash).filter(|packed| packed.len() <= EMBEDDED_HASH_BYTES_MAX)
+}

@@ -1,0 +1,62 @@
+//! Bits of an entry's hash, kept in the note of its pointer. A segment that grows finds most new
+//! places by them. To hash a key again costs a cache miss and a walk of the page tables.
+//!
+//! ```text
+//! hint = window:u2 bits:u14    the bits of the hash from bit 5 × window on, counted from the top
+//! ```
+//!
+//! Invariant: a hint is 0, which tells nothing, or true of the entry's hash in any segment.
+
+const BITS: u32 = 14;
+/// A new hint has ten or more bits behind the prefix, up to a depth of 19: 250 million entries.
+const WINDOW_STEP: u32 = 5;
+const WINDOW_MAX: u32 = 3;
+
+/// The hint for an entry of a segment with this depth.
+#[inline]
+pub(super) fn of(hash: u64, depth: u8) -> u16 {
+    let window = (u32::from(depth) / WINDOW_STEP).min(WINDOW_MAX);
+    (window << BITS) as u16 | (hash << (window * WINDOW_STEP) >> (64 - BITS)) as u16
+}
+
+/// The top bits of the hash, the others zero. `None` unless the hint continues the prefix.
+#[inline]
+pub(super) fn top_bits(hint: u16, prefix: u64, depth: u8) -> Option<u64> {
+    let start = start(hint);
+    let continues = hint != 0 && (start..start + BITS).contains(&u32::from(depth));
+    continues.then(|| prefix | u64::from(hint) << (64 - BITS) >> start)
+}
+
+/// A mask of the bits behind those of the hint.
+#[inline]
+pub(super) fn unknown_bits(hint: u16) -> u64 {
+    u64::MAX >> (start(hint) + BITS)
+}
+
+#[inline]
+fn start(hint: u16) -> u32 {
+    (u32::from(hint) >> BITS) * WINDOW_STEP
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rng::Rng;
+
+    #[test]
+    fn hint_of_any_depth_tells_true_bits_at_any_other() {
+        let mut rng = Rng::new(1);
+        for (made, read) in (0..=28).flat_map(|made| (0..=28).map(move |read| (made, read))) {
+            for hash in (0..50).map(|_| rng.next_u64()) {
+                let (hint, prefix) = (of(hash, made), hash & !(u64::MAX >> read));
+                match top_bits(hint, prefix, read) {
+                    Some(top) => {
+                        assert_eq!(top, hash & !unknown_bits(hint));
+                        assert!(unknown_bits(hint).leading_zeros() > read.into());
+                    }
+                    None => assert!(made != read || hint == 0),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A hash as reads see it, whether it has a block of its own or lies beside its key.
+
+use super::small::Pairs;
+use super::{Hash, Large, Pair, Repr};
+use crate::value::compact::Form;
+use crate::value::thin::{HEADER_BYTES, ThinBytes};
+use crate::value::{alloc_size, pick};
+
+/// A borrowed hash.
+#[derive(Clone, Copy)]
+pub enum HashRef<'a> {
+    /// The bytes of [`HashRef::packed`], in the allocation of the key.
+    Embedded(&'a [u8]),
+    Apart(&'a Hash),
+}
+
+enum Fields<'a> {
+    Packed(Pairs<'a>),
+    Table(&'a Large),
+}
+
+impl<'a> HashRef<'a> {
+    #[inline]
+    pub fn len(self) -> usize {
+        match self.fields() {
+            Fields::Packed(pairs) => pairs.len(),
+            Fields::Table(large) => large.table.len(),
+        }
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// OBJECT ENCODING's word.
+    pub fn encoding(self) -> &'static str {
+        match self.fields() {
+            Fields::Packed(_) => "listpack",
+            Fields::Table(_) => "hashtable",
+        }
+    }
+
+    pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
+        match self.fields() {
+            Fields::Packed(pairs) => pairs.get(field),
+            Fields::Table(Large { table, .. }) => {
+                table.get(table.hash(field), field).map(Pair::value)
+            }
+        }
+    }
+
+    /// Fields and values: in order of insertion while packed, in no order then.
+    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let (packed, table) = match self.fields() {
+            Fields::Packed(pairs) => (Some(pairs.iter()), None),
+            Fields::Table(large) => (None, Some(large.table.iter().map(Pair::parts))),
+        };
+        packed.into_iter().flatten().chain(table.into_iter().flatten())
+    }
+
+    /// HSCAN: visits some pairs from a cursor on and returns the next, 0 at the end. The packed
+    /// form is visited whole.
+    pub fn scan(self, cursor: u64, at_least: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
+        match self.fields() {
+            Fields::Packed(pairs) => {
+                pairs.iter().for_each(|(field, value)| visit(field, value));
+                0
+            }
+            Fields::Table(large) => {
+                large.table.scan(cursor, at_least, |pair| visit(pair.field(), pair.value()))
+            }
+        }
+    }
+
+    /// A field and its value, chosen by random bits.
+    pub fn random(self, random: u64) -> Option<(&'a [u8], &'a [u8])> {
+        match self.fields() {
+            Fields::Packed(pairs) => pairs.iter().nth(pick(random, pairs.len())),
+            Fields::Table(large) => large.table.random(random).map(Pair::parts),
+        }
+    }
+
+    /// Asks the processor for what looking these up will touch.
+    pub fn prefetch_all<'k>(self, members: impl Iterator<Item = &'k [u8]>) {
+        if let Fields::Table(large) = self.fields() {
+            large.table.prefetch(members);
+        }
+    }
+
+    /// What it takes beside the entry that holds it.
+    pub fn memory_bytes(self) -> usize {
+        if let HashRef::Apart(hash) = self { hash.memory_bytes() } else { 0 }
+    }
+
+    /// What it takes in blocks of its own, or would take.
+    pub fn plain_bytes(self) -> usize {
+        match self {
+            HashRef::Embedded(packed) => alloc_size(HEADER_BYTES + packed.len()),
+            HashRef::Apart(hash) => hash.memory_bytes(),
+        }
+    }
+
+    /// All of a hash in the packed form.
+    #[inline]
+    pub(crate) fn packed(self) -> Option<&'a [u8]> {
+        if let Fields::Packed(pairs) = self.fields() { Some(pairs.0) } else { None }
+    }
+
+    /// A copy with blocks of its own.
+    pub fn to_hash(self) -> Hash {
+        match self {
+            HashRef::Embedded(packed) => Hash::of_packed(packed, packed.len()),
+            HashRef::Apart(hash) => hash.clone(),
+        }
+    }
+
+    #[inline]
+    fn fields(self) -> Fields<'a> {
+        match self {
+            HashRef::Embedded(packed) => Fields::Packed(Pairs(packed)),
+            HashRef::Apart(hash) => match hash.repr.get() {
+                Form::A(packed) => Fields::Packed(Pairs(packed)),
+                Form::B(large) => Fields::Table(large),
+                Form::C(never) => match never {},
+            },
+        }
+    }
+}
+
+impl Hash {
+    /// The hash of some [`HashRef::packed`] bytes, in a block with room for `capacity` bytes.
+    pub(crate) fn of_packed(packed: &[u8], capacity: usize) -> Hash {
+        let mut bytes = ThinBytes::with_capacity(capacity);
+        bytes.extend_from_slice(packed);
+        Hash { repr: Repr::new(Form::A(bytes)) }
+    }
+}

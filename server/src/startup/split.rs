@@ -1,0 +1,72 @@
+//! A start with another `--shards` than its directory has: the refusals, and the split.
+
+use crate::config::Config;
+use crate::storage::archive;
+use crate::storage::error::StartError;
+use crate::storage::identity::Identity;
+use crate::storage::recovery::Recovered;
+use crate::storage::split::Split;
+use crate::storage::split::disk::RealDisk;
+
+/// The number of shards with which this start serves. Refuses before any data is loaded.
+pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
+    let (has, asked) = (identity.shards, config.shards.unwrap_or(identity.shards));
+    if asked == has {
+        return Ok(has);
+    }
+    let copy = format!(
+        "For {asked} shards, copy the keys by quoring-ctl export --format redis-8.8 and import"
+    );
+    let reason = if identity.is_member() {
+        format!("It is of a cluster's node, and only a lone server splits. {copy} to a new cluster")
+    } else if identity.is_grouped() {
+        format!(
+            "It was detached from a cluster, and does not split. {copy} --dir NEW --shards {asked}"
+        )
+    } else if asked < has {
+        format!("Shards are split, and never merged. {copy} --dir NEW --shards {asked}")
+    } else {
+        let Err(reason) = check_archive(config, has) else { return Ok(asked) };
+        reason
+    };
+    Err(format!(
+        "{} has {has} shards, which cannot be changed to {asked}. {reason}. To go on as before, \
+         leave out --shards or start with --shards {has}",
+        config.dir.display()
+    )
+    .into())
+}
+
+/// Gives the directory `shard_count` shards. Returns its new identity and data.
+pub fn run(
+    config: &Config,
+    identity: &Identity,
+    old: Recovered,
+    shard_count: usize,
+) -> Result<(Identity, Recovered), StartError> {
+    tracing::info!(from = identity.shards, to = shard_count, "the shards are split first, once");
+    let settings = &config.engine_settings();
+    let split = Split { directory: &config.dir, identity, settings, shard_count };
+    let new = split.run(&mut RealDisk::default(), old, crate::process::give_back)?;
+    tracing::info!(shards = shard_count, "the split is complete");
+    Ok(new)
+}
+
+/// An archive has one number of shards. Without this check the server would run without a backup.
+fn check_archive(config: &Config, has: usize) -> Result<(), String> {
+    if !config.archive.is_on() {
+        return Ok(());
+    }
+    match archive::is_unused(&config.archive) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(format!(
+            "A split begins a new archive, and --archive names one that is in use. Give it a new \
+             prefix. The old one gets the last writes by quoring-ctl archive mark, while the \
+             server runs with {has} shards"
+        )),
+        Err(error) => Err(format!(
+            "A split begins a new archive, and the store does not answer: {error}. Repeat the \
+             start once it does"
+        )),
+    }
+}
