@@ -71,6 +71,18 @@ pub enum Fault {
     UnwrittenForgotten,
     /// A log grows, and checkpoints are made, as if the volume had no end.
     VolumeIgnored,
+    /// A replica that has dropped its data goes on from there by entries.
+    VacantTakesEntries,
+    /// The leader of a shard of its own answers without a lease.
+    ShardUnleased,
+    /// Replies that rest on entries of a lost shard leave once that has come as far.
+    ShardDoubtForgotten,
+    /// The same of answers to other cores.
+    ShardAnswersKept,
+    /// Leaders are spread while transactions are open.
+    SpreadUnsettled,
+    /// A watch outlives the lead of its shard.
+    ShardWatchKept,
     /// A node whose disk is full goes on leading although another one has space.
     FullKeepsLead,
     /// A gathering takes a shard past what waits for it.
@@ -316,6 +328,16 @@ impl Fault {
         Fault::LeaseKept,
         Fault::LeaseForEver,
         Fault::MessagesJoined,
+    ];
+
+    /// Of clusters whose leaders are spread.
+    pub const OF_SPREAD: [Fault; 6] = [
+        Fault::VacantTakesEntries,
+        Fault::ShardUnleased,
+        Fault::ShardDoubtForgotten,
+        Fault::ShardAnswersKept,
+        Fault::SpreadUnsettled,
+        Fault::ShardWatchKept,
     ];
 
     /// Of nodes with replicas.

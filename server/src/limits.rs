@@ -330,6 +330,9 @@ pub const LINK_HELLO_NS_MAX: u64 = 3_000_000_000;
 /// something each [`GOSSIP_NS`], unless it stands still.
 pub const LINK_SILENCE_NS_MAX: u64 = 5 * GOSSIP_NS / 2;
 
+/// A message of this length takes 8 ms at 1 Gbit/s. Shorter ones do not hold up a heartbeat.
+pub const LINK_LONG_BYTES_MIN: usize = 1 << 20;
+
 /// Lines in the log about those who come from outside, of each kind and on each core: so many in a
 /// period, whoever they are and whatever they do. The next one tells how many were left out.
 pub const OUTSIDER_LINES_MAX: usize = 10;

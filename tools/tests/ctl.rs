@@ -332,15 +332,36 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let address = cluster.servers[leader].as_ref().unwrap().address();
     let (at, port) = (address.to_string(), address.port().to_string());
     let (code, said) = ctl(&["nodes", "--at", &at]);
-    assert!(code == 0 && said.contains("cluster version=5"), "{said}");
+    assert!(code == 0 && said.contains("cluster version=6"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
-    assert!(code == 0 && said.contains("cluster version   5; this program applies 1-5"), "{said}");
-    for version in [&[][..], &["5"]] {
+    assert!(code == 0 && said.contains("cluster version   6; this program applies 1-6"), "{said}");
+    for version in [&[][..], &["6"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
-    let (code, said) = ctl(&["raise-version", "6", "--at", &at]);
-    assert!(code == 2 && said.contains("applies versions 1 to 5, not 6"), "{said}");
+    let (code, said) = ctl(&["raise-version", "7", "--at", &at]);
+    assert!(code == 2 && said.contains("applies versions 1 to 6, not 7"), "{said}");
+}
+
+#[test]
+fn orders_about_shards_are_refused_without_a_cluster_or_with_wrong_words() {
+    let alone = tempfile::tempdir().unwrap();
+    let server = Server::start(alone.path(), &[]).unwrap();
+    let at = server.address().to_string();
+    for (words, why) in [
+        ("shards", "not part of a cluster"),
+        ("leaders spread", "not part of a cluster"),
+        ("leaders together", "not part of a cluster"),
+        ("move-shard 0 --to 1", "not part of a cluster"),
+        ("balance --dry-run", "not part of a cluster"),
+        ("leaders spread --replicas 0", "invalid value"),
+        ("move-shard 0 --from 1", "--to <NODE>"),
+        ("balance", "required"),
+        ("balance on --dry-run", "cannot be used with"),
+    ] {
+        let (code, said) = ctl(&words.split(' ').chain(["--at", &at]).collect::<Vec<_>>());
+        assert!(code == 2 && said.contains(why), "{words}: {said}");
+    }
 }
 
 #[test]

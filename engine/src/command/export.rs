@@ -6,7 +6,6 @@ use super::parse::integer;
 use crate::args::Args;
 use crate::checkpoint::export::Fetched;
 use crate::error::{CommandError, CommandResult};
-use crate::keyspace::Shard;
 
 const GONE: CommandError = CommandError::new(
     "ERR the export has ended: the leader changed, the disk is nearly full, or its client was too \
@@ -16,19 +15,25 @@ const GONE: CommandError = CommandError::new(
 pub fn begin(call: &mut Call<'_, '_>) -> CommandResult {
     let (now_ms, limits) = (call.space.now_ms(), &call.space.settings.encoding);
     let shards = &mut *call.space.shards;
-    shards.held_mut().for_each(|shard| shard.end_stalled_export(now_ms, limits));
-    if shards.held().any(Shard::is_exporting) {
+    shards.shown_mut().for_each(|shard| shard.end_stalled_export(now_ms, limits));
+    if shards.shown_mut().any(|shard| shard.is_exporting()) {
         return Err(CommandError::new("TRYAGAIN another export is under way"));
     }
-    if shards.held().any(|shard| shard.checkpoint_under_way().is_some()) {
-        shards.held_mut().for_each(|shard| shard.reserve_export(now_ms));
+    if shards.shown_mut().any(|shard| shard.checkpoint_under_way().is_some()) {
+        shards.shown_mut().for_each(|shard| shard.reserve_export(now_ms));
         return Err(CommandError::new("TRYAGAIN a checkpoint is under way"));
     }
     let id = (call.rng.next_u64() >> 1) as i64;
     call.reply.array(2 + shards.count());
     call.reply.bulk_integer(id);
     call.reply.bulk_integer(now_ms);
-    shards.held_mut().for_each(|shard| call.reply.bulk(&shard.begin_export(id, now_ms).encode()));
+    for place in 0..shards.count() {
+        let is_shown = !shards.is_hidden(place);
+        match shards.get_mut(place).filter(|_| is_shown) {
+            Some(shard) => call.reply.bulk(&shard.begin_export(id, now_ms).encode()),
+            None => call.reply.bulk(b""),
+        }
+    }
     Ok(())
 }
 
@@ -36,7 +41,7 @@ pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     let [shard, id, read_count] = [1, 2, 3].map(|at| integer(call.args.at(at)));
     let (shard, id, read_count) = (shard?, id?, read_count?);
     let (now_ms, limits) = (call.space.now_ms(), &call.space.settings.encoding);
-    let held = call.space.shards.held_mut().find(|held| i64::from(held.id()) == shard);
+    let held = call.space.shards.shown_mut().find(|held| i64::from(held.id()) == shard);
     let fetched = held.and_then(|held| held.read_export(id, read_count, now_ms, limits));
     let (state, bytes) = match fetched.ok_or(GONE)? {
         Fetched::Part(bytes) => ("part", bytes),

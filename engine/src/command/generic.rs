@@ -228,7 +228,7 @@ pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.space.scope.is_some() {
+    if call.space.scope.is_some() || call.space.shards.are_spread() {
         return Err(CommandError::new("ERR SWAPDB is not allowed in cluster mode"));
     }
     let parse = |text: &[u8], error: &'static str| {

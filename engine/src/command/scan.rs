@@ -113,6 +113,9 @@ pub fn shard_of_cursor(cursor: u64, shard_count: usize) -> usize {
 /// fewer keys than are asked for, so that a small database comes in one reply; otherwise those that
 /// are held. Nothing is known of a first one that is not.
 pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops::Range<usize> {
+    if shards.are_spread() {
+        return 0..0;
+    }
     let behind = first + 1..shards.count();
     let keys = shards.held().map(|shard| shard.databases.iter().map(Database::len).sum::<usize>());
     let (held, keys) = keys.fold((0, 0), |(held, all), keys| (held + 1, all + keys));
@@ -135,10 +138,16 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let mut visited = 0;
     let scope = call.space.scope.clone().unwrap_or(0..count as u16);
     let (first, end) = (usize::from(scope.start), usize::from(scope.end));
+    let began = shard;
     let next = loop {
         // Only the cursor's shard is sure to be in hand, so another call begins the scope.
         if !(first..end).contains(&shard) {
             break if shard < first && first < end { first as u64 } else { 0 };
+        }
+        // Where leaders are spread a call reads one shard.
+        let shards = &call.space.shards;
+        if shards.are_spread() && (shard != began || shards.is_hidden(shard)) {
+            break (shard..end).find(|next| !shards.is_hidden(*next)).unwrap_or(0) as u64;
         }
         let Some(held) = call.space.shards.get_mut(shard) else {
             break position * count + shard as u64;

@@ -86,7 +86,7 @@ fn keys_in<'s>(
 ) -> impl Iterator<Item = (u16, &'s [u8])> {
     let (db, now_ms, count) = (space.db(), space.now_ms(), space.shards.count());
     let shards = shard_of_slot(*slots.start(), count)..=shard_of_slot(*slots.end(), count);
-    let held = space.shards.held_mut().filter(move |shard| shards.contains(&shard.id().into()));
+    let held = space.shards.shown_mut().filter(move |shard| shards.contains(&shard.id().into()));
     let entries = held.flat_map(move |shard| {
         shard.observe_all();
         shard.table(db).iter()

@@ -28,6 +28,9 @@ pub struct Shards {
     pub has_notices: bool,
     /// The block of the words that are being run, if a key may keep it.
     pub received: Option<SharedBytes>,
+    /// By shard: another node leads it, so commands on the whole keyspace leave it out. Empty
+    /// while one node leads all.
+    pub hidden: Vec<bool>,
 }
 
 /// A key whose place was computed before, known by where it lies.
@@ -52,7 +55,8 @@ impl Shards {
         assert!(shard_count > 0);
         let places = (0..shard_count).map(|_| None).collect();
         let (known, received) = (Known::NOTHING, None);
-        Shards { places, hasher, known, wants_notices: false, has_notices: false, received }
+        let hidden = Vec::new();
+        Shards { places, hasher, known, wants_notices: false, has_notices: false, received, hidden }
     }
 
     /// Number of shards of the node, held here or not.
@@ -109,6 +113,22 @@ impl Shards {
         self.places[shard].is_some()
     }
 
+    /// Whether each shard has a leader of its own.
+    #[inline]
+    pub fn are_spread(&self) -> bool {
+        !self.hidden.is_empty()
+    }
+
+    pub fn is_hidden(&self, shard: usize) -> bool {
+        self.hidden.get(shard) == Some(&true)
+    }
+
+    /// The shards held here that are not hidden.
+    pub fn shown_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
+        let held = self.places.iter_mut().flatten().map(Box::as_mut);
+        held.filter(|shard| self.hidden.get(usize::from(shard.id())) != Some(&true))
+    }
+
     /// Switches the notices on in all shards that are here or come here. It switches none off.
     pub fn want_notices(&mut self, wanted: bool) {
         self.wants_notices = wanted;
@@ -117,7 +137,7 @@ impl Shards {
 
     pub(crate) fn note_flush(&mut self) {
         self.has_notices = true;
-        self.held_mut().for_each(|shard| shard.notices.flush());
+        self.shown_mut().for_each(|shard| shard.notices.flush());
     }
 
     pub fn put(&mut self, mut shard: Box<Shard>) {

@@ -115,7 +115,7 @@ impl<'a> Space<'a> {
     /// The shards held here that are in the scope, in ascending order.
     pub(crate) fn scoped_shards(&mut self) -> impl Iterator<Item = &mut Shard> {
         let scope = self.scope.clone().unwrap_or(0..u16::MAX);
-        self.shards.held_mut().filter(move |shard| scope.contains(&shard.id()))
+        self.shards.shown_mut().filter(move |shard| scope.contains(&shard.id()))
     }
 
     /// The shard of a key with the key's time checked: what is found there is alive.

@@ -117,6 +117,14 @@ impl Group {
         }
     }
 
+    /// At most the ticks that it was started with.
+    pub fn set_patience(&mut self, ticks: usize) {
+        if std::mem::replace(&mut self.config.patience_ticks, ticks) != ticks {
+            self.draw_election_timeout();
+            self.settle();
+        }
+    }
+
     /// How many entries a member lacks, by what this leader has heard of it lately.
     pub fn lag_of_member(&self, node: NodeId) -> Option<u64> {
         if self.role() != Role::Leader {

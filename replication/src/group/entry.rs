@@ -56,6 +56,8 @@ pub struct Members {
     /// Outgoing voters that will be learners.
     pub learners_next: Vec<NodeId>,
     pub auto_leave: bool,
+    /// This replica is no member and has dropped its data (`super::vacancy`). Never sent.
+    pub is_vacant: bool,
     /// Where they are. Without nodes where the cluster has never been told, as those that older
     /// programs made.
     pub roster: Roster,
@@ -66,14 +68,14 @@ impl Members {
         Members { voters: voters.into_iter().collect(), ..Members::default() }
     }
 
-    /// Each list with the number of its nodes (u8) before it, whether the change ends by itself
-    /// (u8), and the roster if it has nodes.
+    /// Each list with the number of its nodes (u8) before it, flags (u8; 1: the change ends by
+    /// itself, 2: vacant), and the roster if it has nodes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for list in [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next] {
             out.push(u8::try_from(list.len()).expect("a group has few members"));
             list.iter().for_each(|node| out.extend_from_slice(&node.0.to_le_bytes()));
         }
-        out.push(u8::from(self.auto_leave));
+        out.push(u8::from(self.auto_leave) | u8::from(self.is_vacant) << 1);
         if self.roster != Roster::default() {
             self.roster.encode(out);
         }
@@ -91,13 +93,21 @@ impl Members {
         };
         let (voters, learners) = (list()?, list()?);
         let (voters_outgoing, learners_next) = (list()?, list()?);
-        let (&auto_leave @ (0 | 1), rest) = rest.split_first()? else { return None };
-        let auto_leave = auto_leave == 1;
+        let (&flags @ 0..=2, rest) = rest.split_first()? else { return None };
+        let (auto_leave, is_vacant) = (flags == 1, flags == 2);
         let roster = match rest {
             [] => Roster::default(),
             rest => Roster::decode(rest)?,
         };
-        Some(Members { voters, learners, voters_outgoing, learners_next, auto_leave, roster })
+        Some(Members {
+            voters,
+            learners,
+            voters_outgoing,
+            learners_next,
+            auto_leave,
+            is_vacant,
+            roster,
+        })
     }
 
     /// Without nodes that do not count any more. If none is left that votes, the one that went on
@@ -174,6 +184,7 @@ impl From<ConfState> for Members {
             voters_outgoing: nodes(state.get_voters_outgoing()),
             learners_next: nodes(state.get_learners_next()),
             auto_leave: state.get_auto_leave(),
+            is_vacant: false,
             roster: Roster::default(),
         }
     }
@@ -242,6 +253,7 @@ mod tests {
             voters_outgoing: vec![NodeId(4)],
             learners_next: vec![NodeId(5)],
             auto_leave: true,
+            is_vacant: false,
             roster: Roster::default(),
         };
         let mut bytes = Vec::new();

@@ -14,7 +14,7 @@
 //! - [`restart`]: what a node's logs have of its groups. `lone`: those that a lone server began.
 //! - `ticks`: what happens as time passes. `handover`: the lead goes to another node.
 //! - `chance`: election timeouts. `changes`: of members. [`roster`]: who they are.
-//! - `admission`: what others may say.
+//! - `admission`: what others may say. `vacancy`: a replica that is no member drops its data.
 //! - `storage`: what the crate reads of the log. [`fetch`]: what of it is read from the disk first;
 //!   [`terms`]: what is known of that. `outgoing`: what goes out of what the crate says.
 //! - `telling`: how the others hear what is committed.
@@ -39,6 +39,7 @@ pub mod terms;
 #[cfg(test)]
 mod tests;
 mod ticks;
+mod vacancy;
 mod view;
 pub mod work;
 
@@ -98,6 +99,10 @@ pub struct Group {
     round_ticks: usize,
     /// Ticks for which an election is hurried, since the link with the leader has ended.
     hurried_ticks: usize,
+    /// Ticks of the leader's silence that were excused since it was heard.
+    excuses: usize,
+    /// The patience that it was started with.
+    patience_ticks_max: usize,
     /// It stands for election only where no other does.
     reluctant: bool,
     /// Up to which index all others were last told what is committed.
@@ -170,6 +175,8 @@ impl Group {
             election_timeout: 0,
             round_ticks: 0,
             hurried_ticks: 0,
+            excuses: 0,
+            patience_ticks_max: config.patience_ticks,
             reluctant: false,
             told: 0,
             lost: start.lost,
@@ -178,6 +185,7 @@ impl Group {
             contradicted: (0, 0),
             seen: (Term(0), Role::Follower),
         };
+        group.await_checkpoint_if_vacant();
         group.draw_election_timeout();
         group.settle();
         Ok(group)
@@ -265,6 +273,7 @@ impl Group {
         let result = self.raft.step(message);
         if leads && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
+            self.excuses = 0;
         }
         self.settle();
         match result {

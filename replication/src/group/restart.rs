@@ -262,7 +262,8 @@ impl<P: Deref<Target = [u8]>> Replica<P> {
     }
 
     fn note_members(&mut self, index: Index, members: Members) {
-        if index.0 >= self.base.index {
+        // A record of the same entry is from before the data were dropped.
+        if index.0 >= self.base.index + u64::from(self.base.members.is_vacant) {
             self.members.retain(|(known, _)| *known < index);
             self.members.push((index, members));
         }

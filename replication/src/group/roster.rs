@@ -43,6 +43,57 @@ pub struct Roster {
     pub last_node: u64,
     /// What may be emitted where this roster holds.
     pub version: Version,
+    pub layout: Layout,
+}
+
+/// Whether one node leads all shards (`docs/adr/0056`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Leaders {
+    #[default]
+    Together,
+    /// Together until all transactions are settled.
+    Spreading,
+    /// Each shard has a leader of its own. No open transaction stands before this in any log.
+    Spread,
+}
+
+/// How shards are dealt over the nodes. The default, until leaders are spread for the first time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    pub leaders: Leaders,
+    /// Copies of each shard except the first.
+    pub replicas: u8,
+    /// The balancer evens out the nodes. It repairs in any case.
+    pub is_balanced: bool,
+    /// Rises with each change of the first shard's roster.
+    pub revision: u64,
+}
+
+/// Shorter than a pin, so the two are told apart.
+const LAYOUT_BYTES: usize = 11;
+
+impl Layout {
+    pub fn is_spread(self) -> bool {
+        self.leaders == Leaders::Spread
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        out.extend([self.leaders as u8, self.replicas, self.is_balanced.into()]);
+        out.extend(self.revision.to_le_bytes());
+    }
+
+    fn decode(rest: &mut &[u8]) -> Option<Layout> {
+        let [leaders, replicas, is_balanced @ (0 | 1)] = take(rest)? else { return None };
+        let all = [Leaders::Together, Leaders::Spreading, Leaders::Spread];
+        let (leaders, revision) =
+            (*all.get(usize::from(leaders))?, u64::from_le_bytes(take(rest)?));
+        (revision > 0).then_some(Layout {
+            leaders,
+            replicas,
+            is_balanced: is_balanced == 1,
+            revision,
+        })
+    }
 }
 
 impl Roster {
@@ -74,7 +125,8 @@ impl Roster {
     /// `last-node:u64 count:u8`, then of each node `number:u64 directory:16 duty:u8 address`, where
     /// `address` is `4 or 6:u8`, the bytes of the IP address, `port:u16`; then `version:u16`, which
     /// is left out where it is 1; then `number:u64 fingerprint:32` of each node that has a pin, in
-    /// their order. Little-endian but for the IP address.
+    /// their order; then, once there is a layout, `leaders:u8 replicas:u8 balanced:u8
+    /// revision:u64`. Little-endian but for the IP address.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.last_node.to_le_bytes());
         out.push(u8::try_from(self.nodes.len()).expect("a cluster has few nodes"));
@@ -96,6 +148,9 @@ impl Roster {
                 out.extend_from_slice(&node.0.to_le_bytes());
                 out.extend_from_slice(&key.0);
             }
+        }
+        if self.layout.revision > 0 {
+            self.layout.encode(out);
         }
     }
 
@@ -122,14 +177,25 @@ impl Roster {
             _ => Version(u16::from_le_bytes(take(rest)?)),
         };
         for known in nodes.iter_mut().filter(|_| version >= Version::CLOSED) {
-            if let Some(pin) = rest.strip_prefix(&known.node.0.to_le_bytes()) {
+            if let Some(pin) = rest.strip_prefix(&known.node.0.to_le_bytes())
+                && rest.len() > LAYOUT_BYTES
+            {
                 *rest = pin;
                 known.key = Some(Fingerprint(take(rest)?));
             }
         }
+        let layout = match version >= Version::SPREAD && !rest.is_empty() {
+            true => Layout::decode(rest)?,
+            false => Layout::default(),
+        };
         let ascending = nodes.is_sorted_by(|a, b| a.node < b.node);
         let said = bytes_left == 0 || version > Version(1);
-        (ascending && said && rest.is_empty()).then_some(Roster { nodes, last_node, version })
+        (ascending && said && rest.is_empty()).then_some(Roster {
+            nodes,
+            last_node,
+            version,
+            layout,
+        })
     }
 }
 
@@ -197,6 +263,22 @@ mod tests {
         assert!(roster.has_removed(second) && !roster.has_removed(first));
         assert_eq!(roster.add(SocketAddr::from(([1; 8], 9)), DirectoryId([1; 16])), NodeId(3));
         assert!(!roster.has_removed(NodeId(4)));
+    }
+
+    #[test]
+    fn a_layout_follows_the_pins() {
+        let mut roster = Roster { version: Version::SPREAD, ..Roster::default() };
+        (0..2).for_each(|_| _ = roster.add(([10, 0, 0, 1], 1).into(), DirectoryId([7; 16])));
+        roster.nodes[0].key = Some(Fingerprint([9; 32]));
+        let (mut before, mut bytes) = (Vec::new(), Vec::new());
+        roster.encode(&mut before);
+        // Its first eight bytes read as the number of the second node.
+        let revision = 1 << 40;
+        roster.layout = Layout { leaders: Leaders::Spread, revision, ..Layout::default() };
+        roster.encode(&mut bytes);
+        assert_eq!(bytes, [&before[..], b"\x02\0\0\0\0\0\0\0\x01\0\0"].concat());
+        assert_eq!(Roster::decode(&bytes), Some(roster));
+        assert_eq!(Roster::decode(&[&before[..], &[0; LAYOUT_BYTES]].concat()), None);
     }
 
     /// Each choice of pins. Whatever is cut or changed, what is read encodes to those bytes.

@@ -8,7 +8,7 @@
 use raft::StateRole;
 
 use super::lease::Length;
-use super::{Group, LEASE_ROUND, Role, SHORT_LEASE_ROUND, context};
+use super::{Group, LEASE_ROUND, NodeId, Role, SHORT_LEASE_ROUND, context};
 use crate::buggify::{Point, is_taken};
 
 /// Ticks that an answer to a question for a lease is awaited before it is asked again.
@@ -16,6 +16,9 @@ const LEASE_RETRY_TICKS: u64 = 2;
 
 /// Ticks after which a follower of a dead leader asks again whether it would be elected.
 const PREVOTE_RETRY_TICKS: usize = 2;
+
+/// Election timeouts for which a leader's silence is excused at most: a gigabyte at 1 Gbit/s.
+const EXCUSED_TIMEOUTS: usize = 30;
 
 impl Group {
     /// A tick of the host's clock has passed. Time in which the host did not run is none: ticks
@@ -74,6 +77,24 @@ impl Group {
         // The promise of another node may end a tick later. An election gets two.
         self.set_election_timeout((1 + 2 * ahead.count()).min(self.config.election_ticks - 1));
         self.settle();
+    }
+
+    /// Before a tick: the leader's node is sending something long, so its heartbeats are late. That
+    /// may be for another group, so the excuse runs out.
+    pub fn excuse_leader(&mut self) {
+        if self.excuses < EXCUSED_TIMEOUTS * self.config.election_ticks {
+            self.excuses += self.raft.raft.election_elapsed.max(1);
+            self.raft.raft.election_elapsed = 0;
+            self.promise.renew(None);
+        }
+    }
+
+    /// Before a tick of a leader: these nodes are taking something long, and count as heard. No
+    /// lease rests on that.
+    pub fn excuse_voters(&mut self, mut is_excused: impl FnMut(NodeId) -> bool) {
+        for (node, progress) in self.raft.raft.mut_prs().iter_mut() {
+            progress.recent_active |= is_excused(NodeId(*node));
+        }
     }
 
     /// Whether nobody leads, or nothing was heard of who does for so long that others would vote

@@ -91,6 +91,12 @@ impl FrameReader {
         self.bytes.extend_from_slice(bytes);
     }
 
+    /// The least length of the message that has begun to come.
+    pub fn awaited_bytes(&self) -> usize {
+        let head = self.bytes[self.used..].first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
+        head as usize + if self.whole { 0 } else { self.parts.len() }
+    }
+
     /// The next whole message, `None` until more has come.
     pub fn read(&mut self) -> Result<Option<Frame<'_>>, LinkError> {
         if let Some(error) = &self.failed {

@@ -50,6 +50,10 @@ impl Outbox {
         }
     }
 
+    pub fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
     /// Bytes that wait or are being sent.
     pub fn bytes(&self) -> usize {
         self.waiting.len() + self.in_flight_bytes

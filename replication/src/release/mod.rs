@@ -139,6 +139,7 @@ impl Release {
     }
 
     /// Everything of the shard up to here is committed and decided.
+    #[inline]
     pub fn point(&self, shard: ShardId) -> Index {
         self.shards[usize::from(shard.0)].point
     }

@@ -1,5 +1,6 @@
 //! CLUSTER: the nodes as one shard of Redis Cluster, whose master has all slots. With
-//! `cluster-endpoint core` each core of the leader is a master.
+//! `cluster-endpoint core` each core of the leader is a master. Where leaders are spread every node
+//! is one, and no replicas are listed.
 //!
 //! Clients fail on a slot without an owner, on an empty host, and on an address with two roles. No
 //! reply has one of these.
@@ -21,7 +22,8 @@ use crate::replica::Replication;
 use crate::replica::members::topology::{Endpoint, Topology};
 
 const REFUSED: CommandError = CommandError::new(
-    "ERR The leader has all slots here. --join adds a node, and quoring-ctl removes one",
+    "ERR Slots and nodes are not changed this way here. --join adds a node; quoring-ctl removes \
+     one, and moves shards",
 );
 
 pub(crate) fn cluster_command(
@@ -77,7 +79,7 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
 /// The nodes that speak the cluster protocol.
 struct View {
     topology: Topology,
-    /// In the order of their slots.
+    /// Where leaders are together: in the order of their slots.
     masters: Vec<Master>,
     /// The one that is asked. It may be in no master's list: a node's port, beside its cores'.
     own: Endpoint,
@@ -86,7 +88,8 @@ struct View {
 /// The leader, or one of its cores.
 struct Master {
     endpoint: Endpoint,
-    slots: RangeInclusive<u16>,
+    /// Ascending. No two of them touch.
+    slots: Vec<RangeInclusive<u16>>,
     /// One endpoint at most of each follower.
     replicas: Vec<Endpoint>,
 }
@@ -97,16 +100,10 @@ impl View {
         // Without such a leader this node stands in, and passes commands on.
         let leader = topology.leader.clone().filter(|leader| leader.cluster_enabled);
         let leader = leader.unwrap_or(Endpoint { core_ports: None, ..topology.own.clone() });
-        let master = |(endpoint, slots)| Master { endpoint, slots, replicas: Vec::new() };
-        let mut masters: Vec<Master> = with_slots(&leader, shard_count).map(master).collect();
-        for (endpoint, slots) in topology.beside(&leader).flat_map(|it| with_slots(it, shard_count))
-        {
-            let place = masters.partition_point(|master| master.slots.end() < slots.start());
-            let replicas = &mut masters[place].replicas;
-            if replicas.last().is_none_or(|last| last.node != endpoint.node) {
-                replicas.push(endpoint);
-            }
-        }
+        let masters = match &topology.shard_leaders {
+            Some(leaders) => spread_masters(&topology, leaders, &leader),
+            None => masters_of_leader(&topology, shard_count, &leader),
+        };
         let own = core.map_or_else(|| topology.own.clone(), |core| topology.own.of_core(core));
         View { topology, masters, own }
     }
@@ -133,7 +130,13 @@ impl View {
             "myid" => reply.bulk(topology.id_of(&self.own).as_bytes()),
             "myshardid" => {
                 let (_, master) = self.find(topology.id_of(&self.own).as_bytes())?;
-                reply.bulk(topology.shard_id(*master.slots.start()).as_bytes());
+                reply.bulk(
+                    match master.slots.first().filter(|_| topology.shard_leaders.is_none()) {
+                        Some(slots) => topology.shard_id(*slots.start()),
+                        None => topology.id_of(&master.endpoint),
+                    }
+                    .as_bytes(),
+                );
             }
             "keyslot" => reply.integer(slot_of(args.at(2)).into()),
             "count-failure-reports" => self.find(args.at(2)).map(|_| reply.integer(0))?,
@@ -156,6 +159,10 @@ impl View {
         all
     }
 
+    fn with_slots(&self) -> impl Iterator<Item = &Master> {
+        self.masters.iter().filter(|master| !master.slots.is_empty())
+    }
+
     fn find(&self, id: &[u8]) -> Result<(&Endpoint, &Master), CommandError> {
         let mut all = self.all().into_iter();
         let found = all.find(|(endpoint, _)| self.topology.id_of(endpoint).as_bytes() == id);
@@ -163,11 +170,15 @@ impl View {
     }
 
     fn write_slots(&self, reply: &mut Reply<'_>) {
-        reply.array(self.masters.len());
-        for master in &self.masters {
+        let ranges =
+            self.masters.iter().flat_map(|it| it.slots.iter().map(move |slots| (slots, it)));
+        let mut ranges: Vec<_> = ranges.collect();
+        ranges.sort_by_key(|(slots, _)| slots.start());
+        reply.array(ranges.len());
+        for (slots, master) in ranges {
             let replicas = master.replicas.iter().filter(|replica| replica.is_up);
             reply.array(3 + replicas.clone().count());
-            master.write_range(reply);
+            write_range(reply, slots);
             for endpoint in [&master.endpoint].into_iter().chain(replicas) {
                 reply.array(4);
                 reply.bulk(endpoint.host.as_bytes());
@@ -179,12 +190,12 @@ impl View {
     }
 
     fn write_shards(&self, reply: &mut Reply<'_>) {
-        reply.array(self.masters.len());
-        for master in &self.masters {
+        reply.array(self.with_slots().count());
+        for master in self.with_slots() {
             reply.map(2);
             reply.bulk(b"slots");
-            reply.array(2);
-            master.write_range(reply);
+            reply.array(2 * master.slots.len());
+            master.slots.iter().for_each(|slots| write_range(reply, slots));
             reply.bulk(b"nodes");
             reply.array(1 + master.replicas.len());
             for (place, endpoint) in master.all().enumerate() {
@@ -224,9 +235,9 @@ impl View {
         let (id, epoch) = (self.topology.id_of(endpoint), self.topology.epoch);
         let myself = if is_same(endpoint, &self.own) { "myself," } else { "" };
         let (fail, link) = if *is_up { ("", "connected") } else { (",fail", "disconnected") };
-        let (first, last) = (master.slots.start(), master.slots.end());
+        let ranges = master.slots.iter().map(|it| format!(" {}-{}", it.start(), it.end()));
         let (role, master, slots) = match is_same(endpoint, &master.endpoint) {
-            true => ("master", "-".into(), format!(" {first}-{last}")),
+            true => ("master", "-".into(), ranges.collect()),
             false => ("slave", self.topology.id_of(&master.endpoint), String::new()),
         };
         let address = format!("{host}:{port}@{peer_port}");
@@ -244,7 +255,7 @@ impl View {
              cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",
             SLOT_COUNT - served,
             self.all().len(),
-            self.masters.len(),
+            self.with_slots().count(),
         )
     }
 }
@@ -254,10 +265,50 @@ impl Master {
     fn all(&self) -> impl Iterator<Item = &Endpoint> {
         [&self.endpoint].into_iter().chain(&self.replicas)
     }
+}
 
-    fn write_range(&self, reply: &mut Reply<'_>) {
-        [self.slots.start(), self.slots.end()].iter().for_each(|at| reply.integer((**at).into()));
+fn masters_of_leader(topology: &Topology, shard_count: usize, leader: &Endpoint) -> Vec<Master> {
+    let master = |(endpoint, slots)| Master { endpoint, slots: vec![slots], replicas: Vec::new() };
+    let mut masters: Vec<Master> = with_slots(leader, shard_count).map(master).collect();
+    for (endpoint, slots) in topology.beside(leader).flat_map(|it| with_slots(it, shard_count)) {
+        let place = masters.partition_point(|master| master.slots[0].end() < slots.start());
+        let replicas = &mut masters[place].replicas;
+        if replicas.last().is_none_or(|last| last.node != endpoint.node) {
+            replicas.push(endpoint);
+        }
     }
+    masters
+}
+
+/// `stand_in` gets the shards whose leader is not known.
+fn spread_masters(
+    topology: &Topology,
+    leaders: &[Option<NodeId>],
+    stand_in: &Endpoint,
+) -> Vec<Master> {
+    let count = leaders.len();
+    let endpoints = topology.endpoints.iter().flat_map(|it| with_slots(it, count));
+    let master = |(endpoint, _)| Master { endpoint, slots: Vec::new(), replicas: Vec::new() };
+    let mut masters: Vec<Master> = endpoints.map(master).collect();
+    let find = |node| topology.endpoints.iter().find(|it| it.node == node);
+    for (shard, leader) in leaders.iter().enumerate() {
+        let (first, last) = (first_slot_of(shard, count), first_slot_of(shard + 1, count) - 1);
+        let node = leader.and_then(find).or_else(|| find(stand_in.node)).unwrap_or(stand_in);
+        let endpoint = node.of_slot(first, count);
+        let place = masters.iter().position(|it| is_same(&it.endpoint, &endpoint));
+        let place = place.unwrap_or_else(|| {
+            masters.push(Master { endpoint, slots: Vec::new(), replicas: Vec::new() });
+            masters.len() - 1
+        });
+        let slots = &mut masters[place].slots;
+        let before = slots.pop_if(|before| before.end() + 1 == first);
+        slots.push(before.map_or(first, |before| *before.start())..=last);
+    }
+    masters
+}
+
+fn write_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>) {
+    [slots.start(), slots.end()].iter().for_each(|at| reply.integer((**at).into()));
 }
 
 /// The endpoints of a node that have slots.

@@ -56,6 +56,12 @@ fn failover_order(
         };
     }
     let asked = parse(args)?;
+    if replication.is_spread() {
+        return Err(CommandError::new(
+            "ERR FAILOVER is not valid while leaders are spread. Use quoring-ctl drain, or \
+             move-shard",
+        ));
+    }
     if hands_over(context, replication) {
         return Err(CommandError::new("ERR FAILOVER already in progress."));
     }

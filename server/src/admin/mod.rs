@@ -8,7 +8,7 @@
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
-//! - [`nodes`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
+//! - [`nodes`], with [`shards`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
 
 pub mod acl_command;
 pub mod answers;
@@ -37,6 +37,7 @@ pub mod rights;
 pub mod save;
 pub mod sentinel;
 pub mod session;
+pub mod shards;
 pub mod slowlog;
 pub mod tokens;
 pub mod transaction;

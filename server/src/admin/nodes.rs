@@ -23,7 +23,9 @@ use crate::metrics::groups::GroupsSeen;
 use crate::replica::Replication;
 use crate::store::Store;
 
-/// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …]
+/// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
+/// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
+/// | LEAD shard node]
 pub(crate) fn nodes_command(
     context: &Context,
     inquiries: &mut Inquiries,
@@ -33,6 +35,10 @@ pub(crate) fn nodes_command(
     if args.len() == 1 {
         return inquiries.ask(Question::Snapshot, Purpose::Nodes);
     }
+    let is_plan = args.len() == 3 && args.is(1, "balance") && args.is(2, "plan");
+    if is_plan || args.len() == 2 && args.is(1, "shards") {
+        return inquiries.ask(Question::Shards { is_plan }, Purpose::Text);
+    }
     if args.is(1, "grow") {
         audit_order(context, connection, args.iter_from(0).take(2));
         return match growth_order_of(args) {
@@ -40,7 +46,7 @@ pub(crate) fn nodes_command(
             Err(why) => connection.reply(|reply| reply.error(format!("ERR {why}"))),
         };
     }
-    if let Some(order) = order_of(args) {
+    if let Some(order) = order_of(args).or_else(|| layout_order_of(args)) {
         audit_order(context, connection, args.iter_from(0));
         return inquiries.ask(Question::Members(order), Purpose::Members);
     }
@@ -48,7 +54,8 @@ pub(crate) fn nodes_command(
         true => "ERR this node is of a cluster, or alone",
         false => {
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
-             RAISE-VERSION and the version, or GROW and the token"
+             RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
+             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node"
         }
     };
     connection.reply(|reply| reply.error(why));
@@ -162,6 +169,25 @@ fn order_of(args: Args<'_>) -> Option<MembersOrder> {
         ("undrain", MembersOrder::Undrain),
     ];
     order.iter().find(|(name, _)| args.is(1, name)).map(|(_, make)| make(NodeId(node)))
+}
+
+fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
+    let number = |at| parse_i64(args.at(at));
+    let node = |at| number(at).and_then(|number| u64::try_from(number).ok()).map(NodeId);
+    let shard = || u16::try_from(number(2)?).ok();
+    Some(match (&args.at(1).to_ascii_lowercase()[..], args.len()) {
+        (b"spread", 2) => MembersOrder::Spread(0),
+        (b"spread", 3) => MembersOrder::Spread(number(2).filter(|it| *it > 0)?.min(255) as u8),
+        (b"together", 2) => MembersOrder::Together,
+        (b"balance", 3) if args.is(2, "on") || args.is(2, "off") => {
+            MembersOrder::Balance(args.is(2, "on"))
+        }
+        (b"move", 5) => {
+            MembersOrder::MoveShard { shard: shard()?, from: Some(node(3)?), to: node(4)? }
+        }
+        (b"lead", 4) => MembersOrder::MoveShard { shard: shard()?, from: None, to: node(3)? },
+        _ => return None,
+    })
 }
 
 /// No error repeats a word: any may be the token.

@@ -33,22 +33,40 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
     if !replication.replicas.is_grouped() {
         return seen;
     }
-    for (shard, replica) in replication.replicas.iter() {
+    let is_spread = replication.is_spread();
+    let is_held = |(shard, replica): &(u16, &Replica)| {
+        !is_spread || *shard == 0 || replica.group.members().contains(NodeId(context.node.node))
+    };
+    for (shard, replica) in replication.replicas.iter().filter(is_held) {
         seen.last += replica.group.last().0;
         seen.committed += replica.group.committed().0;
         seen.applied += replica.applied.0;
-        for (node, matched) in replica.group.progress() {
+        let members = replica.group.members();
+        for (node, matched) in replica.group.progress().filter(|_| !is_spread || replica.executes())
+        {
             *seen.matched.entry(node.0).or_default() += matched.0;
             let way = seen.ways.entry(node.0).or_default();
             *way = replica.group.catch_up_way(node).max(*way);
         }
-        for node in &replica.group.members().voters {
+        // Where leaders are spread a node lags only in what it has of the shards that are led here,
+        // and is a voter if it votes in the first.
+        let all = replication.roster().nodes.iter().map(|known| known.node).filter(|_| is_spread);
+        for node in all.clone().filter(|node| !replica.executes() || !members.contains(*node)) {
+            *seen.matched.entry(node.0).or_default() += replica.group.last().0;
+        }
+        let others = all.filter(|node| shard != 0 && !members.voters.contains(node));
+        for node in members.voters.iter().copied().chain(others) {
             *seen.votes.entry(node.0).or_default() += 1;
         }
         seen.shards.insert(shard, info_shard(shard, replica));
     }
     seen.caught = replication.catch_up.caught().map(|(node, caught)| (node.0, caught)).collect();
-    seen.version = replication.replicas.iter().map(|(_, replica)| replica.group.version()).min();
+    seen.version = replication
+        .replicas
+        .iter()
+        .filter(is_held)
+        .map(|(_, replica)| replica.group.version())
+        .min();
     if context.is_coordinator() {
         seen.failover = Some((replication.handover.state(), replication.handover.last()));
         let silent =
@@ -93,6 +111,7 @@ pub(super) fn info_replication(
     }
     let (others, leader) = (others(context, replication, groups), replication.leader(context));
     let mut text = match replication.leads() {
+        true if replication.is_spread() => info_leader(&[]),
         true => info_leader(&others),
         false => info_follower(&others, leader, groups.applied),
     };
@@ -112,6 +131,12 @@ pub(super) fn info_replication(
         text_of_range(Some(context.config.applied)),
     );
     text += &format!("quoring_link_protection:{}\r\n", super::nodes::own_protection(context));
+    let served = groups.shards.values().filter(|line| line.contains("standing=serving")).count();
+    text += &format!(
+        "quoring_leaders:{}\r\nquoring_shards_led:{served}\r\nquoring_shards_held:{}\r\n",
+        if replication.is_spread() { "spread" } else { "together" },
+        groups.shards.len(),
+    );
     text += &info_history(context);
     text.extend(groups.shards.values().map(String::as_str));
     for (place, other) in others.iter().enumerate() {
@@ -179,7 +204,8 @@ pub(crate) fn role(
         reply.array(3);
         reply.bulk(b"master");
         reply.integer(sum.groups.committed as i64);
-        let linked: Vec<&Other> = others.iter().filter(|other| other.linked).collect();
+        let linked: Vec<&Other> =
+            others.iter().filter(|other| other.linked && !replication.is_spread()).collect();
         reply.array(linked.len());
         for other in linked {
             reply.array(3);

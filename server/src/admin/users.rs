@@ -24,6 +24,7 @@ pub(crate) fn store_configured(
     if context.users.has_stored_configured
         || !replication.decides(context)
         || replication.has_left_lead()
+        || store.is_frozen(SYSTEM_SHARD)
         || replication.lack_of_log(store).is_some()
     {
         return;

@@ -164,6 +164,11 @@ impl Checkpoints {
         self.files.get(usize::from(shard)).is_some_and(|files| files.has(index))
     }
 
+    /// Whether a checkpoint of a later index is there.
+    pub fn has_behind(&self, shard: u16, index: Index) -> bool {
+        self.files[usize::from(shard)].newest() > index
+    }
+
     /// Whether one of a shard is under way that counts: it is as of what is released.
     pub(crate) fn will_have(&self, shard: ShardId, released: Index) -> bool {
         let of_shard = |round: &&Round| round.shard() == shard.0 && round.index() <= released;

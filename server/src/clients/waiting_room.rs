@@ -64,6 +64,7 @@ pub struct WaitingRoom {
     /// Of those with a timeout, soonest first: monotonic nanoseconds and ticket.
     deadlines: BTreeSet<(u64, u64)>,
     paused: Vec<ConnId>,
+    for_leads: Vec<ConnId>,
     /// Delayed logins, by the end of the delay and the client's id.
     logins: BTreeMap<(u64, u64), ConnId>,
     /// Clients whose reason is looked at in each turn.
@@ -101,6 +102,7 @@ impl WaitingRoom {
                 self.deadlines.extend(deadline_ns.map(|at_ns| (at_ns, *ticket)));
             }
             Waiting::Pause { .. } => self.paused.push(conn),
+            Waiting::Lead { .. } => self.for_leads.push(conn),
             Waiting::Login { until_ns, .. } => {
                 self.logins.insert((*until_ns, connection.client_id), conn);
             }
@@ -222,6 +224,15 @@ impl WaitingRoom {
 
     pub fn wake_paused(&mut self) {
         self.woken.extend(self.paused.drain(..).map(Woken::Client));
+    }
+
+    /// The lead of some shard has changed, or time has passed.
+    pub fn wake_for_leads(&mut self) {
+        // One that was woken otherwise, and waits again, stands there twice.
+        self.for_leads.sort_unstable_by_key(|conn| (conn.index, conn.generation));
+        self.for_leads.dedup();
+        self.woken.extend(self.for_leads.drain(..).map(Woken::Client));
+        (0..self.by_shard.len() as u16).for_each(|shard| self.wake_line(shard));
     }
 
     #[inline]

@@ -126,7 +126,12 @@ impl Cluster {
         }
         let all = nodes.iter().map(|known| known.node).chain(self.lost.iter().copied());
         let last_node = all.chain(self.founders.iter().copied()).map(|node| node.0).max();
-        let roster = Roster { nodes, last_node: last_node.unwrap_or(0), version: self.founded };
+        let roster = Roster {
+            nodes,
+            last_node: last_node.unwrap_or(0),
+            version: self.founded,
+            ..Roster::default()
+        };
         let voters = self.founders.clone();
         Members { voters, roster, ..Members::default() }.without(&self.lost)
     }

@@ -12,6 +12,8 @@ pub struct Discovery {
     /// `cluster-endpoint core`.
     pub has_core_ports: bool,
     pub port_step: u16,
+    /// Empty: none.
+    pub zone: String,
     /// The address that clients are told. Empty or 0: the node's own.
     pub announced_host: String,
     pub announced_port: u16,
@@ -28,6 +30,7 @@ impl Default for Discovery {
             cluster_enabled: false,
             has_core_ports: false,
             port_step: 10,
+            zone: String::new(),
             announced_host: String::new(),
             announced_port: 0,
             sentinel_port: 0,

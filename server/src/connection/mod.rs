@@ -273,6 +273,12 @@ impl Connection {
         self.replies.expect_forwarded(ticket, silent, brief, bytes);
     }
 
+    /// Whether a reply, or a command without one, waits for an entry of a shard behind this one.
+    pub fn rests_on(&self, shard: u16, released: u64) -> bool {
+        let silent = self.unreleased.iter().copied();
+        silent.chain(self.replies.fences()).any(|(of, index)| of == shard && index > released)
+    }
+
     /// Whether it listens to any channel or pattern.
     pub fn is_subscribed(&self) -> bool {
         self.subscribed_upstream || self.subscriptions.is_some()

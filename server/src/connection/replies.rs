@@ -391,6 +391,14 @@ impl Replies {
             || self.expected >= EXPECTED_BRIEF_ANSWERS_MAX
     }
 
+    /// The shard and index of each entry that a reply waits for.
+    pub fn fences(&self) -> impl Iterator<Item = (u16, u64)> {
+        self.held.iter().filter_map(|held| match held.hold {
+            Hold::Release { shard, index } => Some((shard, index)),
+            Hold::Answer { .. } | Hold::Open => None,
+        })
+    }
+
     pub fn has_held(&self) -> bool {
         !self.held.is_empty()
     }

@@ -18,6 +18,8 @@ pub enum Waiting {
     Shard { command: OwnedArgs, shard: u16 },
     /// Its command waits for a trip that collects its shards.
     Trip { command: OwnedArgs, needed: ShardSet },
+    /// Leaders are spread, and its command waits until a shard has one that serves.
+    Lead { command: OwnedArgs },
     /// A blocking command waits for a key.
     Key(BlockedCommand),
     /// WAIT waits until nodes have what it wrote.
@@ -65,6 +67,7 @@ impl Waiting {
             Waiting::Shard { command, .. }
             | Waiting::Trip { command, .. }
             | Waiting::Key(BlockedCommand { command, .. })
+            | Waiting::Lead { command }
             | Waiting::Release { command }
             | Waiting::Pause { command }
             | Waiting::Login { command, .. }

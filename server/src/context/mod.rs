@@ -31,6 +31,7 @@ use crate::mesh::lead::Word;
 use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
 use crate::mesh::question::Question;
+use crate::mesh::spread::SpreadNews;
 use crate::metrics::measure::Measures;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
@@ -59,6 +60,8 @@ pub struct Context {
     /// For the runtime, and for other cores.
     pub outputs: Vec<Output<Message, StorageOperation>>,
     pub outbox: Outbox,
+    /// For this core itself. Its flows take them in the turn of the groups.
+    pub own_news: Vec<SpreadNews>,
 
     pub users: Users,
     pub failed_logins: Failures,
@@ -108,6 +111,7 @@ impl Context {
             now: Now::default(),
             rng: Rng::new(seed),
             host,
+            own_news: Vec::new(),
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),

@@ -16,6 +16,7 @@ use crate::mesh::question::{Answer, Asker};
 use crate::storage::orders::ArchiveStep;
 
 const NOT_SERVING: &str = "no cut: this node does not lead, or its lead changes";
+const SPREAD: &str = "no cut: the archive needs leaders together";
 const NO_ROOM: &str = "no cut: the log takes no writes";
 const OCCUPIED: &str = "no cut: a long script holds a shard";
 const AWAITS_VERSION: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
@@ -29,7 +30,8 @@ pub(super) fn drive(core: &mut Core) {
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
-    let lead = (!replication.has_left_lead()).then_some(replication.replicas.period);
+    let lead = (!replication.has_left_lead() && !replication.is_spread())
+        .then_some(replication.replicas.period);
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
     match lead {
         Some(period) if is_for_step || is_for_cut => {
@@ -41,7 +43,8 @@ pub(super) fn drive(core: &mut Core) {
             if is_for_step {
                 own.start_step(context, None, Vec::new());
             }
-            leave_cut_out(core, NOT_SERVING);
+            let why = if replication.is_spread() { SPREAD } else { NOT_SERVING };
+            leave_cut_out(core, why);
         }
     }
 }
@@ -153,7 +156,7 @@ fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled
 fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: Poll) {
     let own = &mut core.checkpoints.archiving;
     let answers = answers.into_iter().collect::<Option<Vec<Polled>>>();
-    let Some(mut answers) = answers.filter(|_| period == core.replication.replicas.period) else {
+    let Some(mut answers) = answers.filter(|_| period == core.replication.period()) else {
         own.pause(&core.context);
         return leave_cut_out(core, NOT_SERVING);
     };
@@ -171,22 +174,14 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
         () => {
             core.gatherings.last_id += 1;
             let id = *core.gatherings.cut.insert(core.gatherings.last_id);
-            let (wanted, collected) = (core.store.all_shards().to_vec(), Vec::new());
-            core.on_gather(Box::new(Gather {
-                origin: COORDINATOR,
-                id,
-                wanted,
-                collected,
-                period,
-                is_turned_back: false,
-            }));
+            core.on_gather(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), period));
         }
     }
 }
 
 fn leave_cut_out(core: &mut Core, why: &'static str) {
     let own = &mut core.checkpoints.archiving;
-    own.figures.obstacle = [NO_ROOM, AWAITS_VERSION].contains(&why).then_some(why);
+    own.figures.obstacle = [NO_ROOM, AWAITS_VERSION, SPREAD].contains(&why).then_some(why);
     for (_, asker) in std::mem::take(&mut own.marks) {
         core.tell_asker(asker, Answer::Members(Err(why.into())));
     }

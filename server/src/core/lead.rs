@@ -4,7 +4,7 @@ use replication::fault::{Fault, is_planted};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 
-use super::{Core, system};
+use super::{Core, spread, system};
 use crate::admin::sentinel::publish_switch;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
@@ -33,6 +33,10 @@ impl Core {
                 &mut self.checkpoints,
             );
         }
+        if self.replication.is_spread() || self.replication.spread.is_wanted {
+            spread::drive(self);
+        }
+        spread::take_own_news(self);
         for shard in std::mem::take(&mut self.replication.replicas.thrown_away) {
             self.turn_back_parked(shard);
         }
@@ -44,7 +48,7 @@ impl Core {
     /// after which their groups have to be driven again.
     pub(super) fn change_primary(&mut self) -> bool {
         if self.replication.replicas.period.is_primary()
-            && self.replication.replicas.overall().has_lost
+            && (self.replication.replicas.overall().has_lost || self.replication.replicas.resigns)
         {
             self.end_period(true);
             self.replication.say_stand(&mut self.context, &self.store);
@@ -75,7 +79,7 @@ impl Core {
 
     /// Clients do not know what became of their writes, and what they would read may never have
     /// been: all go. They come back to who leads now. After a hand-over neither is so.
-    fn end_period(&mut self, tell: bool) {
+    pub(super) fn end_period(&mut self, tell: bool) {
         if self.replication.leave_period(&mut self.context, &self.store, tell) {
             self.dismiss_subscribers();
             self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
@@ -106,7 +110,7 @@ impl Core {
 
     /// Cluster clients repeat the commands of a lost connection, writes too. They repeat none that
     /// got an error.
-    fn close_in_doubt(&mut self, conn: ConnId) {
+    pub(super) fn close_in_doubt(&mut self, conn: ConnId) {
         let is_plain =
             |c: &mut Connection| !c.is_tunnelled() && c.tunnel.is_none() && !c.is_subscribed();
         if !self.context.config.discovery.cluster_enabled
@@ -143,6 +147,7 @@ impl Core {
         }
         if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) {
             self.dismiss_tunnelled(|_| true);
+            self.replication.forget_moves();
         }
         if !self.tunnels.is_empty() {
             self.tend_all_tunnels();

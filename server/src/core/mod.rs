@@ -7,7 +7,7 @@
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
 //! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
 //! - [`seen`]: the view of a simulation.
-//! - `growth`: a lone server becomes a node.
+//! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
 //!
 //! The flows of commands are in `dispatch`.
 
@@ -15,6 +15,7 @@ pub mod archive;
 mod growth;
 pub mod lead;
 pub mod seen;
+mod spread;
 pub mod storage;
 pub mod system;
 pub mod turn;
@@ -98,7 +99,7 @@ impl Core {
         let release = release_points(&start);
         let transactions = Transactions::new(start.id, start.node.node, start.incarnation, count);
         Core {
-            replication: Replication::new(replicas_of(&mut start), links_of(&start)),
+            replication: Replication::new(replicas_of(&mut start), links_of(&start), count),
             checkpoints: checkpoints_of(&mut start),
             memory: Memory::new(Account::new(count, cores, start.config.maxmemory_bytes)),
             store: Store::new(

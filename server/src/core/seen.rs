@@ -113,6 +113,11 @@ impl<'a> Inspection<'a> {
         self.0.context.stats.forwarded
     }
 
+    /// Bytes that this core has sent to other nodes.
+    pub fn link_bytes(self) -> u64 {
+        self.0.context.stats.link_bytes_out
+    }
+
     /// Commands that have run on this core.
     pub fn commands(self) -> u64 {
         self.0.context.stats.commands
@@ -142,12 +147,18 @@ impl<'a> Inspection<'a> {
     /// is ahead of what is committed, or away.
     pub fn memory(self, shard: u16) -> Option<(Index, Digest)> {
         let replica = self.0.replication.replicas.get(shard)?;
-        let held = self.0.store.shards.get(usize::from(shard))?;
+        let held =
+            self.0.store.shards.get(usize::from(shard)).filter(|_| !replica.group.is_vacant())?;
         let behind = held.open_index() != replica.applied.0 + 1;
         if replica.executes() && (behind || !held.effects.is_empty()) {
             return None;
         }
         Some((replica.applied, digest_of_database(held, 0)))
+    }
+
+    /// The first core has moves under way.
+    pub fn is_moving(self, shard: u16) -> bool {
+        self.0.replication.goal_of(shard).is_some()
     }
 
     pub fn archive(self) -> String {

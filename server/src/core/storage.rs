@@ -14,6 +14,7 @@ use crate::limits::{
     EXPIRED_PER_TURN_MAX, HOUSEKEEPING_PERIOD_NS, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS,
 };
 use crate::mesh::question::Answer;
+use crate::mesh::spread::Here;
 use crate::placement::ShardSet;
 use crate::replica::shard::Replica;
 use crate::storage::orders::LogDone;
@@ -264,8 +265,10 @@ impl Core {
         self.evict_clients();
         let (decides, replicas) =
             (self.replication.decides(&self.context), &self.replication.replicas);
+        let spread = &self.replication.spread;
         self.checkpoints.keep_log_short(&mut self.context, &mut self.store, |shard| {
-            decides && replicas.get(shard).is_none_or(Replica::executes)
+            let is_served = !replicas.is_spread || spread.here(shard) == Here::Serves;
+            decides && is_served && replicas.get(shard).is_none_or(Replica::executes)
         });
         let Core { context, store, waiting, clients, pubsub, .. } = self;
         let mut more = store.free_slice(context);
@@ -350,7 +353,9 @@ impl Core {
 
     /// The same in one shard that is here. Returns what is left of the budget.
     pub(super) fn expire_shard(&mut self, shard: u16, mut budget: usize) -> usize {
-        let Some(held) = self.store.shards.get_mut(usize::from(shard)) else { return budget };
+        let is_frozen = self.store.is_frozen(shard);
+        let held = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
+        let Some(held) = held else { return budget };
         let forgets = is_planted(Fault::ExpiryUnlogged) && held.effects.is_empty();
         for db in 0..DATABASE_COUNT as u16 {
             budget -= held.expire_slice(db, self.context.now.unix_ms, budget).min(budget);

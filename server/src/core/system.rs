@@ -108,7 +108,8 @@ fn publish(core: &mut Core) {
     if newer.is_none() && currency == context.system.currency {
         return;
     }
-    let is_late = replication.has_left_lead() && replication.lacks_lease(context);
+    let follows = replication.has_left_lead() || store.shards.is_hidden(PLACE);
+    let is_late = follows && replication.lacks_lease(context);
     let news = SystemNews { records: newer.unwrap_or_else(|| known.clone()), is_late, currency };
     for other in context.other_cores() {
         context.outbox.send(other, Message::System(Box::new(news.clone())));

@@ -4,7 +4,7 @@
 use replication::buggify::{Point, is_taken};
 use replication::link::channel::Channel;
 
-use super::{Core, archive, system};
+use super::{Core, archive, spread, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchanged;
@@ -34,6 +34,7 @@ impl Machine for Core {
         context.mesh_pressed = is_full || rarely || self.pubsub.holds_clients;
         replication.replicas.count_ticks(now.mono_ns);
         replication.links.begin_turn(now.mono_ns);
+        replication.spread.checked_ns = now.mono_ns;
         context.stats.turns += 1;
         context.begin_turn_meter();
         context.budget.renew();
@@ -77,6 +78,11 @@ impl Machine for Core {
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {
+        if self.replication.is_spread() {
+            // The turn may have stood still since it read the clock.
+            self.replication.spread.checked_ns =
+                self.context.now.mono_ns.max(self.context.host.monotonic_ns());
+        }
         match input {
             Input::Accepted { conn, port: Port::Client, peer, local } => {
                 self.clients.on_accepted(&mut self.context, conn, peer, local);
@@ -99,6 +105,9 @@ impl Machine for Core {
                 if self.replication.links.has_deferred(conn) {
                     self.on_link_received(conn, b"");
                 }
+            }
+            Input::SentPart { conn } if self.replication.links.has(conn) => {
+                self.replication.links.on_sent_part(conn);
             }
             Input::ReceiveEnded { conn, .. } | Input::SendFailed { conn, .. }
                 if self.replication.links.has(conn) =>
@@ -208,6 +217,9 @@ impl Core {
         self.store.released_clients = released;
         self.memory.report_memory(&mut self.context);
         self.drive_tunnels();
+        if !self.pubsub.outgoing.is_empty() || self.pubsub.awaits_links {
+            spread::send_publications(self);
+        }
         self.say_if_quiet();
         self.context.flush_outbox();
         self.replication.links.end_turn(&mut self.context.outputs);
@@ -275,6 +287,7 @@ impl Core {
             Message::Scripts(news) => self.scripts.on_news(context, *news),
             Message::System(news) => system::on_news(self, *news),
             Message::Archive(news) => archive::on_news(self, *news),
+            Message::Spread(news) => spread::on_news(self, *news),
             Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
     }
@@ -336,6 +349,7 @@ impl Core {
             () if !waiting.resting.is_empty() => "clients to serve",
             () if !store.touched.is_empty() => "changes",
             () if !waiting.forwards.has_run_all() => "commands of other cores",
+            () if !context.own_news.is_empty() => "news of shards",
             () if pubsub.has_rest() => "messages",
             () if tunnels.has_rest() => "tunnels",
             () if !waiting.for_trip.is_empty() && gatherings.can_start(context.now.mono_ns) => {

@@ -53,6 +53,8 @@ pub enum Purpose {
     Role,
     Nodes,
     Members,
+    /// The text or the refusal of one core.
+    Text,
     /// WAIT, or WAITAOF.
     Wait {
         aof: bool,

@@ -110,6 +110,9 @@ impl Core {
         {
             return self.postpone(connection, args);
         }
+        if self.replication.is_spread() {
+            return super::spread::run(self, connection, spec, args);
+        }
         if let Serving::AsReplica(_) = self.replication.replicas.serving {
             return self.run_as_replica(connection, spec, args);
         }
@@ -267,7 +270,7 @@ impl Core {
     /// Runs the next piece of a command with very many names. It was checked as a whole.
     #[cold]
     pub(super) fn run_piece(&mut self, connection: &mut Connection) {
-        let period = self.replication.replicas.period.0;
+        let period = self.replication.period().0;
         // The earlier pieces were for a lead that has ended.
         connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != period);
         if connection.has_piece()
@@ -373,7 +376,7 @@ impl Core {
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica,
-            period: self.replication.replicas.period,
+            period: self.replication.period(),
             words: (0, 0),
         };
         self.context.stats.forwarded += 1;

@@ -30,9 +30,9 @@ use crate::eviction::OUT_OF_MEMORY;
 use crate::limits::{DEFERRED_ENDS_MAX, FORWARDED_BYTES_MAX, LARGE_WORDS_MIN};
 use crate::machine::io::ConnId;
 use crate::machine::large::has_many_words;
+use crate::mesh::lead::Period;
 use crate::mesh::message::{AnswerRef, ForwardedHead, Message};
 use crate::placement::ShardSet;
-use crate::replica::lead::Serving;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::store::gate::Waiter;
 use crate::store::lack::refusal;
@@ -288,8 +288,9 @@ impl Core {
             }
         }
         let place = (head.conn, head.ticket);
+        let destination = (to, if self.replication.is_spread() { head.shard } else { 0 });
         let held = (rests_on_open || !fences.is_empty())
-            && self.store.gate.wait_with_answer(to, place, reply, &fences, rests_on_open);
+            && self.store.gate.wait_with_answer(destination, place, reply, &fences, rests_on_open);
         if !held {
             self.context.outbox.add_answer(to, head, reply);
         }
@@ -380,8 +381,7 @@ impl Core {
             return Some(CommandError::new(why));
         }
         // They were queued while this node led.
-        if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) && any(WRITE | SYSTEM)
-        {
+        if !self.replication.leads() && any(WRITE | SYSTEM) {
             return Some(CommandError::new(READ_ONLY));
         }
         self.context.config.entry.check_words(transaction.effect_bytes).err()
@@ -506,6 +506,9 @@ impl Core {
     /// Runs one command of another core's client: its shard is in hand.
     pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
         if self.replication.must_refuse(head) {
+            if self.replication.is_spread() || head.period == Period::SPREAD {
+                return super::spread::hold_forwarded(self, from, head, args);
+            }
             self.context.count_error(READ_ONLY.as_bytes());
             let mut text = Vec::new();
             Reply::new(&mut text, head.protocol).error(READ_ONLY);

@@ -17,6 +17,7 @@ use replication::ids::ShardId;
 use replication::release::Transaction;
 use smallvec::SmallVec;
 
+use super::spread;
 use crate::clients::ahead::{Next, read_ahead};
 use crate::clients::waiting_room::Parked;
 use crate::connection::replies::Hold;
@@ -32,6 +33,7 @@ use crate::mesh::lead::Period;
 use crate::mesh::message::{Answers, ForwardedCommands, ForwardedHead, Gather, Message};
 use crate::placement::{ShardSet, add_shard};
 use crate::replica::members::versions::follow_version;
+use crate::replica::spread::verdict::Verdict;
 use crate::store::away::Figures;
 use crate::store::gate::Waiter;
 
@@ -59,14 +61,7 @@ impl Core {
         let id = self.gatherings.last_id;
         let wanted = needed.to_vec();
         self.gatherings.collecting = Some(Trip { needed, departed_with });
-        self.on_gather(Box::new(Gather {
-            origin: self.context.id,
-            id,
-            wanted,
-            collected: Vec::new(),
-            period: self.replication.replicas.period,
-            is_turned_back: false,
-        }));
+        self.on_gather(Gather::new(self.context.id, id, wanted, self.replication.period()));
     }
 
     /// A gathering is here: takes our shards that it wants, and goes on to the next owner, by way
@@ -86,6 +81,15 @@ impl Core {
                 // commands that the origin forwarded to that home before.
                 let next = if gather.origin == self.context.id { home } else { gather.origin };
                 return self.context.outbox.send(next, Message::Gather(gather));
+            }
+            if self.replication.is_spread() && self.is_now(gather.period) {
+                if spread::verdict(self, shard) != Verdict::Run {
+                    gather.has_skipped = true;
+                    gather.wanted.remove(0);
+                    continue;
+                }
+                let until_ns = self.replication.spread.leads[usize::from(shard)].leased_until_ns;
+                gather.leased_until_ns = gather.leased_until_ns.min(until_ns);
             }
             if !self.is_now(gather.period) || self.replication.replicas.lacks_memory(shard) {
                 gather.is_turned_back = true;
@@ -140,6 +144,10 @@ impl Core {
         if !self.may_run(&gather) {
             return self.give_back(gather);
         }
+        for shard in gather.collected.iter().filter(|it| !self.context.is_home(it.id().into())) {
+            self.replication.spread.leads[usize::from(shard.id())].leased_until_ns =
+                gather.leased_until_ns;
+        }
         self.take_in_hand(gather.collected);
         let queue = std::mem::take(&mut self.waiting.for_trip);
         for (place, (conn, needed)) in queue.into_iter().enumerate() {
@@ -175,7 +183,7 @@ impl Core {
     }
 
     fn is_now(&self, period: Period) -> bool {
-        period == self.replication.replicas.period
+        period == self.replication.period()
     }
 
     /// A trip came to nothing: nothing was done with what it has.
@@ -232,6 +240,9 @@ impl Core {
 
     fn run_gathered_operation(&mut self, conn: ConnId, held: &[u16]) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
+        if self.replication.is_spread() && !spread::admit_gathered(self, &mut connection) {
+            return self.settle(connection);
+        }
         // The trip may be for what it waited with before a CLIENT UNBLOCK.
         let is_in_hand = match &connection.waiting {
             Waiting::Trip { needed, .. } => self.store.holds_all(needed),
@@ -284,6 +295,7 @@ impl Core {
             _ => return false,
         };
         let runs = self.store.holds_all(&needed)
+            && (!self.replication.is_spread() || spread::serves_all(self, &needed))
             && self.may_go_on(connection)
             && !self.context.budget.is_spent()
             && !self.store.holds_large_entry(&self.context, held)
@@ -355,6 +367,7 @@ impl Core {
         gathering: Option<u64>,
         transaction: Option<&Arc<Transaction>>,
     ) {
+        let gathering = gathering.filter(|id| !spread::tell_if_lost(self, &shards, origin, *id));
         let (mut shards, all) = (Vec::new(), shards);
         for shard in all {
             self.replication.replicas.note_out(shard.id(), false);
@@ -514,6 +527,9 @@ impl Core {
         } else {
             let command = Parked::forwarded(from, *head, args);
             self.waiting.park(head.shard, command);
+            if self.store.is_frozen(head.shard) {
+                self.waiting.wake_line(head.shard);
+            }
         }
     }
 

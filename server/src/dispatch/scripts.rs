@@ -46,7 +46,7 @@ impl Core {
         let result = match self.scripts.function_command(
             &self.context,
             &mut self.inquiries,
-            (name, connection.scope.is_some()),
+            (name, connection.scope.is_some() || self.replication.is_spread()),
             args,
             reply,
         ) {
@@ -138,7 +138,7 @@ impl Core {
             job,
             hand: Hand::Empty,
             shards: Vec::new(),
-            period: self.replication.replicas.period,
+            period: self.replication.period(),
             was_leader: self.replication.leads(),
             began_ns: self.context.now.mono_ns,
             ran_ns: 0,
@@ -251,7 +251,7 @@ impl Core {
         while let Some(trip) =
             self.scripts.long.next_trip(&self.context, &mut self.gatherings.last_id)
         {
-            self.on_gather(Box::new(trip));
+            self.on_gather(trip);
         }
         self.run_ready();
         self.run_long_job();
@@ -275,7 +275,7 @@ impl Core {
     }
 
     pub(super) fn on_script_trip(&mut self, mut gather: Gather) {
-        let is_usable = self.may_run(&gather);
+        let is_usable = self.may_run(&gather) && !gather.has_skipped;
         self.scripts.long.on_trip(&self.context, &mut gather, is_usable);
         gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
     }
@@ -396,8 +396,15 @@ impl Core {
 
     /// Whether the lead has come or gone since a long job began.
     pub(super) fn is_stale(&self, long: &LongJob) -> bool {
-        let now = (self.replication.replicas.period, self.replication.leads());
+        let now = (self.replication.period(), self.replication.leads());
+        let shards = match &long.hand {
+            Hand::Wants(shards)
+            | Hand::Fetches { wanted: shards, .. }
+            | Hand::Holds { held: shards, .. } => &shards[..],
+            Hand::Empty => &[],
+        };
         (long.period, long.was_leader) != now
+            || shards.iter().any(|shard| self.store.shards.is_hidden((*shard).into()))
             || !long.shards.iter().all(|shard| self.replication.is_of_this_period(shard))
     }
 

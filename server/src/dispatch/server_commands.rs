@@ -34,6 +34,7 @@ use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
 use crate::admin::rights::note_refusal;
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
 use crate::admin::session::{module_command, ping, read_mode, select, shutdown, time};
+use crate::admin::shards::{answer_shards, write_text};
 use crate::admin::slowlog::{slowlog_command, write_entries, write_passages};
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
@@ -65,7 +66,7 @@ impl Core {
     ) {
         use ServerCommand as Command;
         let Core { context, store, replication, waiting, pubsub, inquiries, .. } = self;
-        let (name, period) = (spec.name, replication.replicas.period.0);
+        let (name, period) = (spec.name, replication.period().0);
         match command {
             Command::Ping => ping(connection, args),
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
@@ -134,7 +135,7 @@ impl Core {
         in_exec: bool,
     ) {
         let Core { context, store, waiting, pubsub, inquiries, replication, .. } = self;
-        let (shards, period) = (&mut store.shards, replication.replicas.period.0);
+        let (shards, period) = (&mut store.shards, replication.period().0);
         if spec.is_subscribe() {
             let (news, said) = pubsub.subscribe(context, connection, (spec, period), args);
             let is_of_follower = connection.is_subscribed() && connection.is_tunnelled();
@@ -332,6 +333,7 @@ impl Core {
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
             Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
             Question::Members(order) => answer_members(context, store, replication, *order),
+            Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
             Question::Grow(order) => replication.order_growth(context, order, asker),
             Question::Checkpoint { wait } => {
                 answer_checkpoint(context, store, checkpoints, *wait, asker)
@@ -519,6 +521,7 @@ impl Core {
                 Some(why) => reply.error(format!("ERR {why}")),
                 None => reply.ok(),
             },
+            Purpose::Text => write_text(reply, answers),
             Purpose::Role => role(context, replication, reply, &sum_of(answers)),
             Purpose::Started(what) => reply.simple(what),
             Purpose::Save if count > 0 => reply.error("ERR a checkpoint failed; see the log"),

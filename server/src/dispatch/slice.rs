@@ -14,6 +14,7 @@ use engine::system::SYSTEM_SHARD;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
+use super::spread;
 use crate::admin::debug::check_protected;
 use crate::admin::rights::{Way, check_rights, may_run};
 use crate::connection::{Connection, ReplyMode, Transaction};
@@ -241,6 +242,12 @@ impl Slice<'_> {
     /// Takes the shards of a command into the job. A job that cannot be logged whole fails whole.
     fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>, can_go_on: bool) -> Result<(), Halt> {
         let needed = self.core.store.shards_needed(spec, args);
+        if self.core.replication.is_spread()
+            && needed.iter().any(|shard| self.job.touched.iter().any(|before| before != shard))
+        {
+            // A script of this transaction has gone to another shard.
+            return Err(Halt::Fails(CommandError::new(spread::CROSSSLOT)));
+        }
         self.touch(&needed, can_go_on)?;
         let mut shards =
             needed.iter().filter_map(|shard| self.core.store.shards.get(usize::from(*shard)));
@@ -263,6 +270,7 @@ impl Slice<'_> {
     fn touch(&mut self, needed: &[u16], can_go_on: bool) -> Result<(), Halt> {
         let is_in_hand = match self.held {
             Some(held) => needed.iter().all(|shard| held.contains(shard)),
+            None if self.core.replication.is_spread() => spread::serves_all(self.core, needed),
             None => self.core.store.holds_all(needed),
         };
         if !is_in_hand {
@@ -324,6 +332,13 @@ impl Slice<'_> {
         if let Err(CommandError(why)) = check_rights(context, self.connection, spec, args, way) {
             context.count_rejected(spec, &why);
             Reply::new(reply, self.connection.protocol).error(why);
+            return Ok(());
+        }
+        if self.core.replication.is_spread()
+            && let Some(text) = spread::refuse_call(self.core, &self.job.touched, spec, args)
+        {
+            self.core.context.count_rejected(spec, text.as_bytes());
+            Reply::new(reply, self.connection.protocol).error(text);
             return Ok(());
         }
         self.prepare(spec, args, can_pause)?;

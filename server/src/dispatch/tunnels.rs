@@ -23,7 +23,7 @@ use crate::machine::io::{ConnId, OsError, Output};
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
 use crate::tunnel::follower::{concerns_tracking, place_of, refuse_in_transaction};
-use crate::tunnel::redirect::redirect;
+use crate::tunnel::redirect::{redirect, refuse_unscoped};
 use crate::tunnel::session::session_of;
 use crate::tunnel::upstream::resume_upstream;
 
@@ -46,7 +46,8 @@ impl Core {
         }
         let leaves = self.replication.handover.stops() || self.replication.takes_no_part();
         let refusal = || leaves.then(|| self.replication.refuse_as_replica(connection, spec))?;
-        if let Some(text) = moved.or_else(refusal) {
+        let unscoped = || refuse_unscoped(&self.context, &self.replication, connection, spec);
+        if let Some(text) = moved.or_else(refusal).or_else(unscoped) {
             self.context.measures.calls.reject(spec);
             return self.refuse(connection, args, text.into_bytes().into());
         }

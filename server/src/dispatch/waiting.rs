@@ -29,6 +29,9 @@ impl Core {
     /// for more: then the next one goes on.
     pub(crate) fn run_parked(&mut self, shard: u16) {
         let place = usize::from(shard);
+        if self.replication.is_spread() && !super::spread::clear_line(self, shard) {
+            return;
+        }
         while self.store.shards.holds(place) {
             let has_room = match self.waiting.line(shard).front() {
                 Some(Parked::Client(_)) => !self.context.budget.is_spent(),
@@ -68,7 +71,9 @@ impl Core {
             && let Waiting::Shard { command, .. } = self.waiting.leave(&mut connection)
         {
             let args = command.as_args();
-            if let Ok(spec) = find_command(args) {
+            if self.replication.is_spread() {
+                self.run_words(&mut connection, args);
+            } else if let Ok(spec) = find_command(args) {
                 self.dispatch(&mut connection, spec, args);
             }
         }
@@ -105,6 +110,7 @@ impl Core {
             Some(false) => self.waiting.poll(&mut connection),
             Some(true) => match self.waiting.leave(&mut connection) {
                 Waiting::Release { command }
+                | Waiting::Lead { command }
                 | Waiting::Pause { command }
                 | Waiting::Tunnel { command: Some(command), .. } => {
                     self.run_words(&mut connection, command.as_args());
@@ -129,7 +135,9 @@ impl Core {
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
         Some(match connection.waiting {
             Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
-            Waiting::Login { .. } | Waiting::Pause { .. } => !self.replication.holds_commands(),
+            Waiting::Login { .. } | Waiting::Pause { .. } | Waiting::Lead { .. } => {
+                !self.replication.holds_commands()
+            }
             Waiting::Release { .. } => {
                 !connection.has_unreleased(&self.store.released)
                     && !self.replication.holds_commands()
@@ -179,7 +187,10 @@ impl Core {
 
     /// False if whoever is next cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
-        if self.replication.has_left_lead() || self.replication.growth.is_at_rest {
+        if self.replication.has_left_lead()
+            || self.replication.growth.is_at_rest
+            || self.store.is_frozen(shard)
+        {
             return false;
         }
         let mut last_woken = 0;
@@ -335,7 +346,7 @@ impl Core {
         // What was done here so far belongs to this core's log.
         self.close_entry(id);
         let Some(shard) = self.send_away(id) else { return };
-        let (key, period) = (key.into(), self.replication.replicas.period);
+        let (key, period) = (key.into(), self.replication.period());
         let loan = Box::new(Loan { shard, db, key, waiter, period });
         self.context.outbox.send(waiter.core, Message::Lend(loan));
     }
@@ -343,7 +354,7 @@ impl Core {
     /// A shard is here for one of our clients.
     pub(crate) fn on_loan(&mut self, loan: Loan) {
         let Loan { shard, db, key, waiter, period } = loan;
-        if period != self.replication.replicas.period {
+        if period != self.replication.period() {
             return self.return_unused(shard);
         }
         let id = shard.id();
@@ -380,17 +391,16 @@ impl Core {
             false => self.store.shards.take(usize::from(shard)),
         };
         let wanted = needed.iter().copied().filter(|other| *other != shard).collect();
-        let (collected, period) = (taken.into_iter().collect(), self.replication.replicas.period);
         let id = self.gatherings.begin_errand(conn, needed);
-        let origin = self.context.id;
-        let gather = Gather { origin, id, wanted, collected, period, is_turned_back: false };
-        self.on_gather(Box::new(gather));
+        let mut gather = Gather::new(self.context.id, id, wanted, self.replication.period());
+        gather.collected.extend(taken);
+        self.on_gather(gather);
     }
 
     /// It has all that it needs, or has to come again: behind others, with nothing in hand.
     pub(super) fn end_errand(&mut self, conn: ConnId, needed: ShardSet, gather: Gather) {
         if !self.may_run(&gather) {
-            let is_over = gather.period != self.replication.replicas.period;
+            let is_over = gather.period != self.replication.period();
             gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
             if !is_over {
                 self.waiting.for_trip.push_back((conn, needed));

@@ -98,7 +98,10 @@ impl Memory {
             let (homes, own) = (&context.homes, context.id);
             let gone = self.evictor.evict_one(
                 &mut store.shards,
-                |shard| homes[usize::from(shard)] == own,
+                |shard| {
+                    homes[usize::from(shard)] == own
+                        && store.frozen.get(usize::from(shard)) != Some(&true)
+                },
                 &context.settings.eviction,
                 context.now.unix_ms,
                 &mut context.rng,
@@ -179,6 +182,7 @@ fn evictable_shards(context: &Context, store: &Store) -> impl Iterator<Item = u1
         let held = store.shards.get(usize::from(*shard));
         policy.evicts()
             && context.is_home(usize::from(*shard))
+            && !store.is_frozen(*shard)
             && held.is_none_or(|held| held.evictable(policy) > 0)
     })
 }

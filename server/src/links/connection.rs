@@ -76,6 +76,9 @@ pub struct Standing {
     pub announced: Option<(DirectoryId, Start)>,
     /// When bytes came last.
     pub heard_ns: u64,
+    /// When a part of a long message came last, and when one left.
+    pub long_in_ns: Option<u64>,
+    pub long_out_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -269,7 +272,16 @@ impl Table {
         let (link, heard_ns) = (own.link, connection.since_ns);
         let announced = answer.then_some((other.directory, other.start));
         let node = NodeId(other.node);
-        let standing = Standing { node, link, reader, outbox, announced, heard_ns };
+        let standing = Standing {
+            node,
+            link,
+            reader,
+            outbox,
+            announced,
+            heard_ns,
+            long_in_ns: None,
+            long_out_ns: None,
+        };
         connection.stage = Stage::Standing(standing);
         if answer {
             connection.say(&own.encode());

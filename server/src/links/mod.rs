@@ -11,7 +11,7 @@
 //! connection takes the place of the one before, which is closed.
 //!
 //! - `connection`: one connection, from its first byte. `peer`: another node and our links with it.
-//! - `dials`: who connects to whom; `addresses`: and where.
+//! - `dials`: who connects to whom; `addresses`: and where. `traffic`: their load.
 //! - `place`: where links begin. `proofs`: who has the token; `hellos`: what is said then.
 //!   [`versions`]: who applies what. `protection`: what is encrypted, and whose key is whose.
 //! - [`identity`]: whom this node knows by which data directory. `starts`: who comes with a copy of
@@ -31,6 +31,7 @@ mod starts;
 pub mod stats;
 #[cfg(test)]
 mod tests;
+mod traffic;
 pub mod versions;
 
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ use replication::link::meeting::{Answer, Question};
 use replication::link::proof::{Key, ONLY_ASKS};
 use replication::version::Version;
 
-use crate::limits::{LINK_HELLOS_MAX, LINK_SILENCE_NS_MAX};
+use crate::limits::{LINK_HELLOS_MAX, LINK_LONG_BYTES_MIN, LINK_SILENCE_NS_MAX};
 use crate::machine::acquaintances::Acquaintances;
 use crate::machine::founding::Founding;
 use crate::machine::io::{ConnId, Output};
@@ -293,7 +294,12 @@ impl Links {
         let Some(connection) = self.table.get_mut(incoming.conn) else { return };
         let Stage::Standing(standing) = &mut connection.stage else { return };
         match incoming.reader.read() {
-            Ok(_) => standing.reader = Some(incoming.reader),
+            Ok(_) => {
+                if incoming.reader.awaited_bytes() >= LINK_LONG_BYTES_MIN {
+                    standing.long_in_ns = Some(self.now_ns);
+                }
+                standing.reader = Some(incoming.reader);
+            }
             Err(error) => self.give_up_for(incoming.conn, error),
         }
     }
@@ -306,6 +312,7 @@ impl Links {
     }
 
     pub fn on_sent(&mut self, conn: ConnId, buffer: Vec<u8>) {
+        self.on_sent_part(conn);
         let Some(connection) = self.table.get_mut(conn) else { return };
         let more = connection.on_sent(buffer);
         if matches!(connection.stage, Stage::Refused) && !more {

@@ -20,6 +20,10 @@
 //! | 13 | the leader's system records | revision, position: u64 each; records of a checkpoint |
 //! | 15 | the sender's TLS port, ahead of an announcement that has one | u16 |
 //! | 16 | the ports of its cores, ahead of an announcement that has them | cores, step: u16 each |
+//! | 17 | the sender's status, and reports of its shards | see `super::spread` |
+//! | 18 | where the frame's shard is to be | the same |
+//! | 19 | publications of the sender's clients | see `pubsub/nodes.rs` |
+//! | 20 | whether a follower has the frame's shard in memory | u8: 0 asks, 1 says that it has |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;
@@ -37,5 +41,9 @@ pub(crate) const SYSTEM_LEASE: u8 = 12;
 pub(crate) const SYSTEM_PIECE: u8 = 13;
 pub(crate) const TLS_PORT: u8 = 15;
 pub(crate) const CORE_PORTS: u8 = 16;
+pub(crate) const REPORTS: u8 = 17;
+pub(crate) const GOAL: u8 = 18;
+pub(crate) const PUBLISHED: u8 = 19;
+pub(crate) const READY: u8 = 20;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

@@ -13,6 +13,9 @@ use super::members::{Around, Out, Plan};
 pub struct Period(pub u32);
 
 impl Period {
+    /// Stands for all times in which leaders are spread.
+    pub const SPREAD: Period = Period(u32::MAX - 1);
+
     /// Whether the node is the primary in it.
     pub fn is_primary(self) -> bool {
         self.0 % 2 == 1

@@ -117,6 +117,16 @@ pub enum MembersOrder {
     Raise(Option<Version>),
     /// A node is found there.
     Move(NodeId, SocketAddr),
+    /// With so many replicas of each shard; 0 for as many as before, or three.
+    Spread(u8),
+    Together,
+    Balance(bool),
+    /// A replica of a shard goes to another node; without `from`, its lead does.
+    MoveShard {
+        shard: u16,
+        from: Option<NodeId>,
+        to: NodeId,
+    },
 }
 
 /// The longest name that the DNS has.
@@ -200,6 +210,8 @@ pub struct Outlook {
     pub(crate) core_ports: BTreeMap<NodeId, crate::placement::CorePorts>,
     /// Other nodes that are linked and not silent.
     pub(crate) heard: BTreeSet<NodeId>,
+    /// Where leaders are spread: nodes that stop or lack space, this one included.
+    pub(crate) shunned: BTreeSet<NodeId>,
     /// With this one they are a majority of the voters.
     pub(crate) has_majority: bool,
     /// The term of the first shard.
@@ -223,6 +235,10 @@ impl MembersOrder {
             MembersOrder::Undrain(_) => "undrain",
             MembersOrder::Move(..) => "move",
             MembersOrder::Raise(_) => "raise-version",
+            MembersOrder::Spread(_) => "spread",
+            MembersOrder::Together => "together",
+            MembersOrder::Balance(_) => "balance",
+            MembersOrder::MoveShard { .. } => "move-shard",
         }
     }
 }

@@ -19,6 +19,7 @@ use super::members::{Followed, GroupsHave};
 use super::news::News;
 use super::question::{Answer, Asker, Question};
 use super::scripts::ScriptNews;
+use super::spread::SpreadNews;
 use super::system::SystemNews;
 use crate::connection::publication::Publication;
 use crate::machine::io::ConnId;
@@ -124,6 +125,7 @@ pub enum Message {
     Scripts(Box<ScriptNews>),
     System(Box<SystemNews>),
     Archive(Box<ArchiveNews>),
+    Spread(Box<SpreadNews>),
 }
 
 impl Message {
@@ -229,6 +231,25 @@ pub struct Gather {
     pub period: Period,
     /// It could not go on: what it has goes home, and it sets out again.
     pub is_turned_back: bool,
+    /// Leaders are spread, and a wanted shard is not served here.
+    pub has_skipped: bool,
+    /// Where leaders are spread: the end of the first lease of those that it has.
+    pub leased_until_ns: u64,
+}
+
+impl Gather {
+    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, period: Period) -> Box<Gather> {
+        Box::new(Gather {
+            origin,
+            id,
+            wanted,
+            collected: Vec::new(),
+            period,
+            is_turned_back: false,
+            has_skipped: false,
+            leased_until_ns: u64::MAX,
+        })
+    }
 }
 
 /// In the order in which they came.

@@ -14,4 +14,5 @@ pub mod news;
 pub mod outbox;
 pub mod question;
 pub mod scripts;
+pub mod spread;
 pub mod system;

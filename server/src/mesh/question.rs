@@ -40,6 +40,10 @@ pub enum Question {
     Failover(FailoverOrder),
     /// Who is in the cluster is to change; the first core answers.
     Members(MembersOrder),
+    /// Where the shards are, or where the balancer would move them.
+    Shards {
+        is_plan: bool,
+    },
     /// NODES GROW; the first core answers.
     Grow(Box<GrowthOrder>),
     /// CLIENT PAUSE, until this monotonic time.
@@ -102,6 +106,7 @@ pub enum Answer {
     Events(Vec<(&'static str, Event)>),
     Histograms(Vec<(String, Histogram)>),
     Members(Result<(), String>),
+    Text(String),
     /// Nodes that have what was asked about, besides those named before; whether none were.
     Holders {
         nodes: Vec<NodeId>,

@@ -10,6 +10,7 @@
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their kin; clients that go.
 //! - [`publish`]: PUBLISH, and what waits until it may be heard. [`command`]: PUBSUB.
 //! - [`deliver`]: messages become bytes of clients, a bounded part in each turn.
+//! - `nodes`: messages between nodes, where leaders are spread.
 //!
 //! Keyspace notifications, tracking and MONITOR (`docs/adr/0038`):
 //! - [`announce`]: their stage of a turn. [`listeners`]: trackers and monitors of the node.
@@ -25,6 +26,7 @@ pub mod directory;
 pub mod invalidate;
 pub mod listeners;
 pub mod monitor;
+mod nodes;
 pub mod notify;
 pub mod publish;
 pub mod pushes;
@@ -72,6 +74,11 @@ pub struct Pubsub {
     /// Push messages of the subscription at hand, as each protocol has them; kept for their room.
     encoded: [Vec<u8>; 2],
 
+    /// Leaders are spread; this turn's publications for other nodes; their links have no room.
+    pub(crate) is_spread: bool,
+    pub(crate) outgoing: Vec<u8>,
+    pub(crate) awaits_links: bool,
+
     pub listeners: Listeners,
     pub tables: Tables,
     /// The keyspace events that are published.
@@ -98,7 +105,7 @@ impl Pubsub {
 
     /// Whether publishers have to wait: cores have much to deliver.
     pub fn is_full(&self) -> bool {
-        self.undelivered_bytes > PUBLISHED_BYTES_MAX
+        self.undelivered_bytes + self.outgoing.len() > PUBLISHED_BYTES_MAX || self.awaits_links
     }
 
     /// Whether any client of the node listens to anything.

@@ -30,7 +30,7 @@ impl Pubsub {
             context.uncount(spec);
             return waiting.enter(connection, Waiting::for_release(args));
         }
-        let count = self.send_publication(context, Publication::of(spec, args));
+        let count = self.send_everywhere(context, Publication::of(spec, args));
         connection.reply(|reply| reply.integer(count as i64));
     }
 
@@ -73,7 +73,7 @@ impl Pubsub {
         publications: Vec<Publication>,
     ) {
         for publication in publications {
-            self.send_publication(context, publication);
+            self.send_everywhere(context, publication);
         }
     }
 

@@ -99,7 +99,7 @@ impl Pubsub {
     }
 
     /// Changes this core's directory; returns what the others have to hear, if anything.
-    fn change_own(
+    pub(super) fn change_own(
         &mut self,
         context: &Context,
         conn: ConnId,

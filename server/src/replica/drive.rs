@@ -49,7 +49,9 @@ impl Replication {
             return;
         };
 
-        let is_here = |index| checkpoints.has(shard, index);
+        // Clients of a shard that is served have to be told first.
+        let is_served = replica.executes();
+        let is_here = |index| checkpoints.has(shard, index) && !is_served;
         if let Err(error) = replica.group.receive(bytes, is_here) {
             context.stats.group_messages_unknown += 1;
             tracing::error!(
@@ -221,6 +223,7 @@ impl Replication {
                     if replica.group.leader().is_some_and(|leader| !this.links.is_linked(leader)) {
                         replica.group.on_leader_unlinked();
                     }
+                    this.excuse_silence(context, ShardId(shard as u16), replica);
                 }
                 if !silent || removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
@@ -235,12 +238,30 @@ impl Replication {
         self.tend_catch_up(context, store, checkpoints);
         if !silent {
             // Nobody is served while the leads are apart.
-            if looks || !steady {
+            if (looks || !steady) && !self.is_spread() {
+                self.unspread_groups();
                 self.gather_leads(context, store);
             }
             self.mark_decided(store);
         }
+        self.spread.has_ticked = true;
+        self.drive_spread_stop(context);
         self.drive_members(context, store, looks);
+    }
+
+    /// Heartbeats and their answers wait behind a long message. While one is on its way, and for an
+    /// election timeout after that, the other side counts as heard.
+    fn excuse_silence(&mut self, context: &Context, shard: ShardId, replica: &mut Replica) {
+        let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
+        match group.leader() {
+            Some(_) if group.role() == Role::Leader => {
+                group.excuse_voters(|node| self.links.long_traffic(node, shard, within_ns).1);
+            }
+            Some(leader) if self.links.long_traffic(leader, shard, within_ns).0 => {
+                group.excuse_leader()
+            }
+            _ => {}
+        }
     }
 
     /// Whether all is as it should be, and nothing is under way that looks at the time: steps are
@@ -252,6 +273,7 @@ impl Replication {
             Serving::Waits => false,
         };
         let quiet = self.handover.is_idle() && self.replicas.receiving.is_none();
+        let quiet = quiet && !(self.is_spread() && self.has_holds());
         serves && quiet && !self.is_group_silent(context)
     }
 

@@ -159,6 +159,9 @@ impl Replication {
 
     /// How far each other node has come in each of this core's shards: who is in all of them.
     fn matched_by_others(&self, context: &Context) -> BTreeMap<NodeId, Vec<u64>> {
+        if self.is_spread() {
+            return self.matched_by_rank(context);
+        }
         let mut all: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         let mut shards = 0;
         for (_, replica) in self.replicas.iter() {
@@ -169,6 +172,27 @@ impl Replication {
         }
         all.retain(|node, matched| node.0 != context.node.node && matched.len() == shards);
         all
+    }
+
+    /// Where leaders are spread each shard has other followers. The furthest of each counts as one
+    /// node, the second as another. Shards that are not served here count as complete.
+    fn matched_by_rank(&self, context: &Context) -> BTreeMap<NodeId, Vec<u64>> {
+        let roster = self.roster();
+        let ranks = roster.nodes.len().min(roster.layout.replicas.into()).saturating_sub(1);
+        let mut all = vec![Vec::new(); ranks];
+        for (_, replica) in self.replicas.iter() {
+            let others = replica.group.progress().filter(|(node, _)| node.0 != context.node.node);
+            let mut matched: Vec<u64> = others.map(|(_, index)| index.0).collect();
+            matched.sort_unstable();
+            for of_rank in &mut all {
+                of_rank.push(if replica.executes() {
+                    matched.pop().unwrap_or(0)
+                } else {
+                    u64::MAX
+                });
+            }
+        }
+        (0..).map(|rank| NodeId(u64::MAX - rank)).zip(all).collect()
     }
 }
 

@@ -10,7 +10,7 @@
 //!   `telling`. [`work`]: writes, messages and entries to apply.
 //! - [`release`]: committed entries become released. [`holders`]: the nodes that have them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: followers that lag.
-//! - [`system`]: followers' leases on users and libraries.
+//! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 
 pub mod catchup;
 mod clock;
@@ -21,6 +21,7 @@ pub mod members;
 pub mod release;
 pub mod replicas;
 pub mod shard;
+pub mod spread;
 pub mod system;
 mod telling;
 pub mod work;
@@ -34,6 +35,7 @@ use lead::{Growth, Handover};
 use members::Membership;
 use replicas::Replicas;
 use shard::Replica;
+use spread::Spread;
 use system::SystemLeases;
 
 /// The part of a core that deals with other nodes. A lone server's has no replicas.
@@ -46,10 +48,11 @@ pub struct Replication {
     pub holders: Holders,
     pub system: SystemLeases,
     pub growth: Growth,
+    pub spread: Spread,
 }
 
 impl Replication {
-    pub fn new(replicas: Replicas, links: Links) -> Replication {
+    pub fn new(replicas: Replicas, links: Links, shard_count: usize) -> Replication {
         Replication {
             replicas,
             links,
@@ -59,6 +62,7 @@ impl Replication {
             holders: Holders::default(),
             system: SystemLeases::default(),
             growth: Growth::default(),
+            spread: Spread::new(shard_count),
         }
     }
 

@@ -23,6 +23,12 @@ use crate::mesh::lead::{Lead, Period};
 pub struct Replicas {
     /// The node has peers. A core of it may have no shard.
     is_grouped: bool,
+    /// Each shard has a leader of its own. Then `serving` is about the first shard alone.
+    pub(crate) is_spread: bool,
+    /// While that is so: the shards whose groups were driven since the flows looked.
+    pub(crate) driven: Vec<u16>,
+    /// The primary is to end its period, so that leaders can be spread.
+    pub(crate) resigns: bool,
     /// By shard; of other cores' none.
     pub(crate) by_shard: Vec<Option<Box<Replica>>>,
     /// By shard: whether its replica may have changed since its group was driven, or waits for what
@@ -190,6 +196,7 @@ impl Replicas {
 
     /// Puts a replica back whose group was driven, and only counts for so many ticks.
     pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64) {
+        self.driven.extend(self.is_spread.then_some(shard));
         let shard = usize::from(shard);
         self.stirred[shard] |= replica.waits();
         self.clock.set_due(shard, ticks);

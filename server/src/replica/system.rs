@@ -13,7 +13,7 @@ use engine::system::{Records, SYSTEM_SHARD};
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::group::lease::lease_ns;
-use replication::ids::ShardId;
+use replication::ids::{ShardId, Term};
 use replication::version::Version;
 
 use super::Replication;
@@ -40,8 +40,8 @@ pub struct SystemLeases {
     partial: (u64, Records),
 
     // As the leader.
-    /// The period of this lead, and the end of all leases that earlier leaders gave.
-    inherited: Option<(Period, u64)>,
+    /// The period and term of this lead, and the end of all leases that earlier leaders gave.
+    inherited: Option<((Period, Term), u64)>,
     /// The revision that is confirmed next. A lease needs it.
     wanted: u64,
     holders: BTreeMap<NodeId, Holder>,
@@ -153,7 +153,9 @@ impl Replication {
     }
 
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {
-        let (now_ns, period, own) = (context.now.mono_ns, self.replicas.period, &mut self.system);
+        let term = self.replicas.get(SYSTEM_SHARD).map(|first| first.group.term());
+        let period = (self.period(), term.unwrap_or(Term(0)));
+        let (now_ns, own) = (context.now.mono_ns, &mut self.system);
         let until_ns = now_ns + duration_ns(context);
         if own.inherited.is_none_or(|(of, _)| of != period) {
             (own.inherited, own.wanted) = (Some((period, until_ns)), records.revision());

@@ -82,7 +82,7 @@ impl LongJobs {
     }
 
     /// The trip of the next job that wants shards. `last_id` numbers the trips of this core.
-    pub fn next_trip(&mut self, context: &Context, last_id: &mut u64) -> Option<Gather> {
+    pub fn next_trip(&mut self, context: &Context, last_id: &mut u64) -> Option<Box<Gather>> {
         if context.now.mono_ns < self.not_before_ns {
             return None;
         }
@@ -93,14 +93,7 @@ impl LongJobs {
         *last_id += 1;
         self.trips.push(*last_id);
         long.hand = Hand::Fetches { trip: *last_id, wanted: wanted.clone() };
-        Some(Gather {
-            origin: context.id,
-            id: *last_id,
-            wanted: wanted.to_vec(),
-            collected: Vec::new(),
-            period: long.period,
-            is_turned_back: false,
-        })
+        Some(Gather::new(context.id, *last_id, wanted.to_vec(), long.period))
     }
 
     pub fn has_trip(&self, id: u64) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use replication::fault::{Fault, is_planted};
-use replication::group::{GroupStart, Vote};
+use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Incarnation, Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
 use replication::log::{LogIdentity, LogWriter, Tail};
@@ -74,6 +74,11 @@ pub fn deal_out(
                     group.forget_lone();
                 }
                 group.lost = config.cluster.as_ref().map_or(Vec::new(), |of| of.lost.clone());
+                if is_lacked_by_survivor(&replayed.groups[0], &group, log_identity) {
+                    let core = id;
+                    tracing::error!(core, shard, "this node went on alone, and lacks the shard");
+                    group.lost.clear();
+                }
                 Some((shard, group))
             };
             CoreStart {
@@ -94,6 +99,20 @@ pub fn deal_out(
             }
         })
         .collect()
+}
+
+/// Where leaders are spread, a node that goes on alone must not lead a shard that it had not held.
+/// That would be empty, or old.
+fn is_lacked_by_survivor(
+    first: &GroupStart,
+    group: &GroupStart,
+    identity: Option<LogIdentity>,
+) -> bool {
+    let survivor = (1..).map(NodeId).find(|node| !group.lost.contains(node));
+    let own = survivor.filter(|node| identity.is_some_and(|identity| identity.node == node.0));
+    first.base.members.roster.layout.is_spread()
+        && own.is_some_and(|own| !group.base.members.voters.contains(&own))
+        && group.base.members.voters.iter().all(|voter| group.lost.contains(voter))
 }
 
 fn open_log(

@@ -67,7 +67,7 @@ impl Store {
     /// An operation over several shards has run: what it wrote stands or falls with what it wrote
     /// elsewhere, and with what is not released yet that it read.
     pub(crate) fn link(&mut self, needed: &[u16]) {
-        if self.log.is_none() || is_planted(Fault::LinkForgotten) {
+        if self.log.is_none() || self.shards.are_spread() || is_planted(Fault::LinkForgotten) {
             return;
         }
         let mut wrote = false;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use replication::fault::{Fault, is_planted};
 use replication::ids::Lsn;
 
 use crate::machine::io::ConnId;
@@ -19,6 +20,9 @@ pub enum Waiter {
     Gathering { core: u16, id: u64 },
 }
 
+/// A core; where leaders are spread, with the shard that its answers rest on.
+pub type Destination = (u16, u16);
+
 /// The entries closed in one turn, and who waits for them.
 #[derive(Debug, Default)]
 struct Batch {
@@ -29,8 +33,8 @@ struct Batch {
     /// Entries of earlier batches that its waiters wait for too.
     fences: Vec<(u16, u64)>,
     waiters: Vec<Waiter>,
-    /// What other cores' connections are told, one batch a core.
-    answers: Vec<(u16, Box<Answers>)>,
+    /// What other cores' connections are told, one batch a [`Destination`].
+    answers: Vec<(Destination, Box<Answers>)>,
     /// Its waiters were told before it was durable.
     told: bool,
 }
@@ -70,7 +74,7 @@ impl Gate {
     /// nothing is under way: then it may leave at once.
     pub fn wait_with_answer(
         &mut self,
-        core: u16,
+        core: Destination,
         (conn, ticket): (ConnId, u64),
         answer: AnswerRef<'_>,
         fences: &[(u16, u64)],
@@ -168,6 +172,26 @@ impl Gate {
         *self = Gate { news: std::mem::take(&mut self.news), ..Gate::default() };
     }
 
+    /// A shard's entries behind `released` may never be committed. Returns the answers and the
+    /// gatherings that may rest on them. Connections know their own fences.
+    pub fn forget_shard(&mut self, shard: u16, released: u64) -> Vec<Waiter> {
+        let is_lost = |entry: &(u16, u64)| entry.0 == shard && entry.1 > released;
+        let mut in_doubt = Vec::new();
+        for batch in self.durable.iter_mut().chain(&mut self.closed) {
+            if !batch.entries.iter().chain(&batch.fences).any(is_lost) {
+                continue;
+            }
+            batch.entries.retain(|entry| !is_lost(entry));
+            batch.fences.retain(|fence| !is_lost(fence));
+            let is_kept = is_planted(Fault::ShardAnswersKept);
+            let answers = batch.answers.extract_if(.., |((_, of), _)| *of == shard && !is_kept);
+            in_doubt.extend(answers.map(|((core, _), answers)| Waiter::Answers { core, answers }));
+            in_doubt
+                .extend(batch.waiters.extract_if(.., |it| matches!(it, Waiter::Gathering { .. })));
+        }
+        in_doubt
+    }
+
     pub fn is_idle(&self) -> bool {
         self.closed.is_empty() && self.durable.is_empty() && self.open.entries.is_empty()
     }
@@ -189,7 +213,7 @@ impl Batch {
     fn tell(&mut self, tell: &mut Vec<Waiter>) {
         tell.append(&mut self.waiters);
         let answers = self.answers.drain(..);
-        tell.extend(answers.map(|(core, answers)| Waiter::Answers { core, answers }));
+        tell.extend(answers.map(|((core, _), answers)| Waiter::Answers { core, answers }));
     }
 
     fn clear(&mut self) {

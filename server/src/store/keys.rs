@@ -19,8 +19,7 @@ impl Store {
     pub(crate) fn shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
         let mut needed = ShardSet::new();
         if needs_all_shards(spec, args) {
-            needed.extend(0..self.shards.count() as u16);
-            return needed;
+            return self.all_shards();
         }
         if let Some(at) = single_key_at(spec).filter(|at| *at < args.len()) {
             needed.push(self.shards.shard_of(args.at(at)) as u16);
@@ -32,7 +31,7 @@ impl Store {
         if spec.has(SHARD_CURSOR) {
             let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
             let first = scan::shard_of_cursor(cursor, self.shards.count());
-            needed.push(first as u16);
+            needed.extend((!self.shards.is_hidden(first)).then_some(first as u16));
             let further = scan::further_shards(&self.shards, first, args);
             needed.extend(further.map(|shard| shard as u16));
             return needed;
@@ -43,8 +42,9 @@ impl Store {
         needed
     }
 
+    /// Where leaders are spread: those that this node leads.
     pub(crate) fn all_shards(&self) -> ShardSet {
-        (0..self.shards.count() as u16).collect()
+        (0..self.shards.count() as u16).filter(|it| !self.shards.is_hidden((*it).into())).collect()
     }
 
     #[inline]

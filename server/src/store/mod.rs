@@ -22,6 +22,7 @@ use replication::release::Release;
 use crate::context::Context;
 use crate::limits::FREED_PER_TURN_MAX;
 use crate::machine::io::ConnId;
+use crate::mesh::spread::Here;
 use away::{Away, Figures};
 use gate::{Gate, Waiter};
 use transaction::Transactions;
@@ -33,6 +34,8 @@ pub struct Store {
     /// log write ends.
     pub released: Vec<u64>,
     pub away: Away,
+    /// By shard: nothing may change it now. Empty while leaders are together.
+    pub frozen: Vec<bool>,
     /// The newest export without a client. It is kept for shards that were away at the time.
     abandoned_export: Option<i64>,
     /// Shards that were thrown away, to be freed in slices.
@@ -68,6 +71,7 @@ impl Store {
             released: (0..shards.count()).map(released).collect(),
             shards,
             away: Away::default(),
+            frozen: Vec::new(),
             abandoned_export: None,
             graves: Vec::new(),
             touched: Vec::new(),
@@ -85,10 +89,30 @@ impl Store {
     /// What is known of this core's shards, be they here or away.
     pub(crate) fn figures(&self, context: &Context) -> impl Iterator<Item = Figures> {
         let own = (0..self.shards.count()).filter(|shard| context.is_home(*shard));
-        own.filter_map(|shard| match self.shards.get(shard) {
-            Some(held) => Some(Figures::of(held)),
-            None => self.away.figures.get(shard).cloned(),
+        own.filter_map(|shard| {
+            let away = || self.away.figures.get(shard).cloned();
+            let mut figures = self.shards.get(shard).map(Figures::of).or_else(away)?;
+            if self.shards.is_hidden(shard) {
+                // Its leader counts these keys.
+                figures.databases.iter_mut().for_each(|db| (db.0, db.1) = (0, 0));
+            }
+            Some(figures)
         })
+    }
+
+    pub(crate) fn set_spread(&mut self, is_spread: bool) {
+        let count = if is_spread { self.shards.count() } else { 0 };
+        (self.frozen, self.shards.hidden) = (vec![true; count], vec![true; count]);
+    }
+
+    /// Only while leaders are spread.
+    pub(crate) fn set_access(&mut self, shard: u16, here: Here) {
+        self.frozen[usize::from(shard)] = here != Here::Serves;
+        self.shards.hidden[usize::from(shard)] = here == Here::No;
+    }
+
+    pub(crate) fn is_frozen(&self, shard: u16) -> bool {
+        self.frozen.get(usize::from(shard)) == Some(&true)
     }
 
     /// Ended keys of this shard are looked for when it is home.

@@ -12,6 +12,9 @@ use engine::command::spec::CommandSpec;
 use engine::slot::slot_of;
 use replication::fault::{Fault, is_planted};
 
+use replication::group::NodeId;
+use replication::version::Version;
+
 use super::follower::place_of;
 use crate::connection::Connection;
 use crate::context::Context;
@@ -62,6 +65,34 @@ pub(crate) fn redirect_to_core(
         true => moved(slot, &own.of_core(context.id)),
         false => moved(slot, &own.of_slot(slot, context.homes.len())),
     })
+}
+
+/// An older leader would run a command of a core's port on the shards of all cores.
+pub(crate) fn refuse_unscoped(
+    context: &Context,
+    replication: &Replication,
+    connection: &Connection,
+    spec: &CommandSpec,
+) -> Option<String> {
+    let applied = replication.links.applied_by(replication.leader(context)?)?;
+    let is_scoped = connection.scope.is_some() && spec.is_per_endpoint();
+    (is_scoped && applied.most < Version::SPREAD && place_of(connection, spec) == Place::Primary)
+        .then(|| "ERR The leader runs an older program, which knows no ports of cores".into())
+}
+
+pub const SHARD_DOWN: &str = "CLUSTERDOWN The cluster is down";
+
+/// The error that sends a client to the leader of a slot, where leaders are spread.
+pub(crate) fn moved_to(
+    context: &Context,
+    replication: &Replication,
+    connection: &Connection,
+    slot: u16,
+    node: NodeId,
+) -> String {
+    let endpoint =
+        replication.endpoint(context, node).map(|it| it.seen_from(context, connection.local));
+    endpoint.map_or(SHARD_DOWN.into(), |it| moved(slot, &it.of_slot(slot, context.homes.len())))
 }
 
 fn heard_leader(

@@ -42,6 +42,9 @@ struct Options {
     /// A cluster begins as a lone server; the seed decides if left out.
     #[arg(long, conflicts_with = "upgrades")]
     grows: bool,
+    /// The leaders of a cluster are spread for most of the time, and shards move.
+    #[arg(long, conflicts_with = "upgrades")]
+    spreads: bool,
     /// The one kind of troubles of a cluster, by its name in the code; all kinds if left out.
     #[arg(long, value_parser = trouble_named)]
     only: Option<Trouble>,
@@ -106,7 +109,7 @@ fn main() -> Result<ExitCode> {
                 let shards = options.shards.unwrap_or(1 + (seed % 3) as u16 * 2);
                 let cores = options.cores.unwrap_or(1 + (seed / 3 % 3) as u16);
                 let (drawn_ms, retimed) = Plan::timeouts_of(seed);
-                Plan {
+                let plan = Plan {
                     seed,
                     nodes,
                     shards,
@@ -135,7 +138,9 @@ fn main() -> Result<ExitCode> {
                     grows: options.grows || nodes > 2 && !options.upgrades && Plan::grows_of(seed),
                     transactions_percent: Plan::transactions_of(seed),
                     forgetful: options.forgetful,
-                }
+                    spreads: false,
+                };
+                if options.spreads { plan.spread() } else { plan }
             },
             cluster_sim::world::run,
             cluster_sim::outcome::Outcome::add,
@@ -178,10 +183,11 @@ fn flags_of_cluster(plan: &Plan) -> String {
     let rare = plan.buggify;
     let upgrades = if plan.upgrades { " --upgrades" } else { "" };
     let grows = if plan.grows { " --grows" } else { "" };
+    let spreads = if plan.spreads { " --spreads" } else { "" };
     let forgetful = if plan.forgetful { " --forgetful" } else { "" };
     format!(
         "--nodes {nodes} --shards {shards} --cores {cores} --buggify \
-         {rare}{only}{timeout}{upgrades}{forgetful}{grows}"
+         {rare}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}"
     )
 }
 

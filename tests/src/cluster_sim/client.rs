@@ -69,6 +69,11 @@ impl Client {
         Client { listens: true, scripted: true, patient: true, ..Client::default() }
     }
 
+    /// A message that is on its way to all nodes may be heard again at the next one.
+    pub fn forget_heard(&mut self) {
+        self.heard.clear();
+    }
+
     /// Takes bytes of a node that a listener is connected to: lists and values that it is told of.
     /// An error of the node's is none of ours: nothing is heard there.
     pub fn on_bytes_heard(&mut self, bytes: &[u8]) -> Result<Option<Vec<(u64, u64)>>, String> {

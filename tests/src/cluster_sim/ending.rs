@@ -55,6 +55,9 @@ impl World {
         self.wake_clients();
         self.run_until(PROGRESS_NS_MAX, "a write", |world| world.written_ns.is_some())?;
         self.run_until(SETTLE_NS_MAX, "the last operations", World::is_quiet)?;
+        if self.plan.spreads {
+            self.end_spread()?;
+        }
         self.run_until(MEMBERS_NS_MAX, "members", World::are_members_settled)?;
         self.run_until(SETTLE_NS_MAX, "equal replicas", World::are_equal)?;
         self.run_until(CHECKPOINTS_NS_MAX, "checkpoints again", World::are_checkpoints_well)?;
@@ -75,12 +78,7 @@ impl World {
             let gone = (0..node.cores()).map(|core| node.core(core).see().keys_gone().0);
             self.outcome.expired += gone.sum::<u64>();
         }
-        self.history.note(self.now_ns, || "all start again".into());
-        for machine in 0..self.machines.len() {
-            let back_ns = self.rng.below(1_000_000);
-            self.stop(machine, machine % 2 == 0, back_ns);
-        }
-        self.run_for(2_000_000)?;
+        self.start_all_again()?;
         // One may be refused only now.
         self.run_until(MEMBERS_NS_MAX, "members after a start", World::are_members_settled)?;
         self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_equal)?;
@@ -88,6 +86,15 @@ impl World {
         self.audit()?;
         self.answer_all()?;
         self.audit_archive()
+    }
+
+    pub fn start_all_again(&mut self) -> Result<(), String> {
+        self.history.note(self.now_ns, || "all start again".into());
+        for machine in 0..self.machines.len() {
+            let back_ns = self.rng.below(1_000_000);
+            self.stop(machine, machine % 2 == 0, back_ns);
+        }
+        self.run_for(2_000_000)
     }
 
     /// Clients of all nodes ask, and wait for what they are told.
@@ -140,9 +147,19 @@ impl World {
 
     /// Reads of everything from who leads.
     fn audit(&mut self) -> Result<(), String> {
-        self.left = 0;
         let several = self.transactions.audit().into_iter().map(Operation::Transaction);
-        let script: Vec<Operation> = Operation::audit().into_iter().chain(several).collect();
+        self.read_all(Operation::audit().into_iter().chain(several).collect())
+    }
+
+    /// The same of what lies in one slot.
+    pub fn audit_slots(&mut self) -> Result<(), String> {
+        let mut script = Operation::audit();
+        script.retain(|operation| !matches!(operation, Operation::GetPair { key: 0, .. }));
+        self.read_all(script)
+    }
+
+    fn read_all(&mut self, script: Vec<Operation>) -> Result<(), String> {
+        self.left = 0;
         let client = &mut self.clients[0];
         client.scripted = true;
         client.script = script.into();

@@ -164,6 +164,8 @@ impl Machine {
                 cluster_enabled: plan.redirects,
                 // The fourth machine has one port beside those that have more.
                 has_core_ports: plan.redirects && plan.seed % 2 == 1 && number != 3,
+                zone: ["a", "b", "c"][number % 3]
+                    .repeat((plan.spreads && plan.seed % 4 > 1).into()),
                 port_step: super::talk::PORT_STEP,
                 ..Discovery::default()
             },

@@ -23,7 +23,7 @@ impl World {
         nodes.map(|known| known.node.0 as usize - 1).collect()
     }
 
-    fn newest_leader(&self) -> Option<usize> {
+    pub fn newest_leader(&self) -> Option<usize> {
         let term = |machine: &Machine| {
             let seen = machine.node()?.core(0).see().replica(0)?;
             (seen.role == Role::Leader).then_some((seen.term, machine.number))
@@ -37,6 +37,10 @@ impl World {
         if self.joining.is_some() || crowded || self.machines.len() >= MACHINES_MAX {
             return;
         }
+        self.add_machine();
+    }
+
+    pub fn add_machine(&mut self) {
         let number = self.machines.len();
         self.machines.push(Machine::new(
             number,

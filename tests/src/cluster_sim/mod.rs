@@ -10,6 +10,7 @@
 //!   [`pins`]: with keys of links; [`ending`]: the faults cease, and the verdict.
 //! - [`timeouts`]: the election timeout changes. [`members`]: machines join and are taken out.
 //!   [`upgrades`]: programs change, and the cluster's version. [`lone`]: a lone server grows.
+//!   [`spread`]: leaders are spread, and shards move.
 //! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
@@ -18,7 +19,7 @@
 //! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
 //!   [`graph`].
 //! - Of the tests, `transfers`, `takeovers`, `full_disks` and `stops` bring about what seeds seldom
-//!   meet, and `bounds` fills bounds.
+//!   meet, `bounds` fills bounds, and `crowd` has many nodes.
 
 pub mod archives;
 pub mod caches;
@@ -44,6 +45,7 @@ pub mod register;
 pub mod rights;
 pub mod rot;
 pub mod spoiling;
+pub mod spread;
 pub mod talk;
 pub mod timeouts;
 pub mod transaction;
@@ -53,6 +55,8 @@ pub mod world;
 
 #[cfg(test)]
 mod bounds;
+#[cfg(test)]
+mod crowd;
 #[cfg(test)]
 mod full_disks;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use crate::sim::node::{Effect, Node, Waiting};
 
 pub const EIO: i32 = 5;
 pub const ENOSPC: i32 = 28;
+const SHARDS_LOOKED_AT_MAX: usize = 8;
 const LOOK_AGAIN_NS: u64 = 1_000_000;
 
 /// More turns in a row that a node asks for itself and in which nothing comes of it: it would keep
@@ -293,7 +294,9 @@ impl World {
         if let Some(message) = self.unexplained.take() {
             return Err(format!("node {} stopped: {message}", machine + 1));
         }
-        for shard in self.shards() {
+        // Of very many shards a turn has a look at a few.
+        let step = usize::from(self.plan.shards).div_ceil(SHARDS_LOOKED_AT_MAX);
+        for shard in self.shards().skip(self.now_ns as usize % step).step_by(step) {
             self.look_at_replica(machine, shard)?;
             self.look_at_version(machine, shard)?;
             self.look_at_pin(machine, shard)?;

@@ -122,7 +122,8 @@ impl Operation {
         }
     }
 
-    pub fn encode(&self, rng: &mut Rng) -> Vec<u8> {
+    /// `is_tagged`: see [`super::spread::with_tags`].
+    pub fn encode(&self, rng: &mut Rng, is_tagged: bool) -> Vec<u8> {
         let filler = "x".repeat(rng.below(FILLER_BYTES_MAX) as usize);
         let words = match *self {
             Operation::Set { key, value } => format!("SET r{key} {value}:{filler}"),
@@ -154,6 +155,7 @@ impl Operation {
             Operation::Tally { value } => tally::commands(value).join(";"),
             Operation::Transaction(transaction) => transaction.words(),
         };
+        let words = if is_tagged { super::spread::with_tags(&words) } else { words };
         let command = |words: &str| encode(&words.split(' ').collect::<Vec<_>>());
         words.split(';').flat_map(command).collect()
     }
@@ -294,6 +296,8 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "CLUSTERDOWN ",
         "UNBLOCKED ",
         "MOVED ",
+        "CROSSSLOT ",
+        "ERR Script attempted to access ",
         "TRYAGAIN ",
         "MASTERDOWN ",
     ]

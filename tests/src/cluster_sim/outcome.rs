@@ -88,6 +88,9 @@ counts! {
     joined: usize = "joined",
     removed: usize = "removed",
     drained: usize = "drained",
+    /// The operator's looks at a cluster with spread leaders; replicas without data in the end.
+    spread: usize = "looks at spread leaders",
+    vacant: usize = "vacant replicas",
     /// Changes of the election timeout, and starts that waited for the one before.
     retimes: usize = "other timeouts",
     waits: usize = "starts that waited",

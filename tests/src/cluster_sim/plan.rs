@@ -58,9 +58,26 @@ pub struct Plan {
     pub hesitates: bool,
     /// The first machine begins as a lone server and grows. The others join it.
     pub grows: bool,
+    /// An operator spreads the leaders, moves shards, and brings the leaders together again.
+    pub spreads: bool,
 }
 
 impl Plan {
+    /// The same with spread leaders, and without what needs them together.
+    pub fn spread(self) -> Plan {
+        Plan {
+            spreads: true,
+            redirects: true,
+            shards: self.shards.max(2),
+            upgrades: false,
+            waits: false,
+            caches: false,
+            archives: false,
+            transactions_percent: self.transactions_percent.min(25),
+            ..self
+        }
+    }
+
     /// A seed's own election timeout, and whether it changes: not from what decides the rest, so
     /// that a seed is worth the same with the default.
     pub fn timeouts_of(seed: u64) -> (u64, bool) {

@@ -68,6 +68,12 @@ planted! {
     archives_undecided ArchivesUndecided 19
     names_forgotten NamesForgotten 1
     pins_unchecked PinsUnchecked 0
+    vacant_takes_entries VacantTakesEntries 0
+    shard_unleased ShardUnleased 0
+    shard_doubt_forgotten ShardDoubtForgotten 0
+    shard_answers_kept ShardAnswersKept 0
+    spread_unsettled SpreadUnsettled 0
+    shard_watch_kept ShardWatchKept 0
 }
 
 /// Kinds of troubles that there were when the first seeds here were found.
@@ -107,6 +113,7 @@ pub fn plan(seed: u64) -> Plan {
         named: false,
         hesitates: false,
         grows: false,
+        spreads: false,
     }
 }
 
@@ -223,6 +230,23 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
     }
 }
 
+fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
+    let usual =
+        Plan { nodes: 3, shards: 2, cores: 2, operations: 600, clients: 12, ..usual }.spread();
+    match fault {
+        Fault::VacantTakesEntries => Plan { nodes: 5, only: Some(Trouble::PartitionsEnd), ..usual },
+        Fault::SpreadUnsettled => Plan {
+            shards: 3,
+            only: Some(Trouble::PowerCut),
+            buggify: true,
+            transactions_percent: 75,
+            ..usual
+        },
+        Fault::ShardWatchKept => Plan { only: Some(Trouble::Drain), buggify: true, ..usual },
+        _ => Plan { only: Some(Trouble::Isolation), ..usual },
+    }
+}
+
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let plan = match Fault::OF_CACHES.contains(&fault) {
@@ -234,6 +258,7 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
             cores: 1,
             ..plan(seed)
         },
+        false if Fault::OF_SPREAD.contains(&fault) => plan_of_spread(fault, plan(seed)),
         false => plan_to_find(fault, seed),
     };
     try_plan(fault, seed, plan, run)

@@ -17,7 +17,11 @@ impl World {
     /// as they are must be a majority, whatever becomes of the others.
     pub fn rot(&mut self, machine: usize) {
         let rotten = self.machines.iter().filter(|machine| machine.is_rotten).count();
-        let most = (self.plan.nodes as usize - 1) / 2;
+        let most = match self.plan.spreads {
+            // A shard has three replicas, and those of a server that has grown may still be coming.
+            true => usize::from(!self.plan.grows),
+            false => (self.plan.nodes as usize - 1) / 2,
+        };
         let own = &mut self.machines[machine];
         let may = own.is_rotten || rotten < most && self.outcome.removed == 0;
         if !may || own.is_wiped() || own.is_lost {

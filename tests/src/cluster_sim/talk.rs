@@ -110,6 +110,9 @@ impl World {
         if self.clients[client].wire.is_some() || !self.connect_client(client) {
             return;
         }
+        if self.plan.spreads {
+            self.clients[client].forget_heard();
+        }
         let lists: Vec<String> = (0..LISTS).map(|list| format!("l{list}")).collect();
         let words: Vec<&str> =
             std::iter::once("SUBSCRIBE").chain(lists.iter().map(String::as_str)).collect();
@@ -206,10 +209,13 @@ impl World {
             second: false,
             since,
         });
-        let bytes = operation.encode(&mut self.rng);
+        let bytes = operation.encode(&mut self.rng, self.plan.spreads);
         let bytes = match operation {
             // A balance has more digits than a number of Lua.
             Operation::Transaction(super::transaction::Transaction::Move { .. }) => bytes,
+            // A script that does not name its key may fail alone, and the others run.
+            _ if self.plan.spreads && operation.reply_count() > 1 => bytes,
+            Operation::SetPair { key: 0, .. } if self.plan.spreads => bytes,
             _ => crate::sim::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes),
         };
         if self.plan.hesitates && self.clients[client].asked.len() > 1 {
@@ -299,7 +305,11 @@ impl World {
     /// What a client must know is asked again.
     fn ask_again(&mut self, client: usize, operation: Operation) {
         if self.clients[client].scripted {
-            self.clients[client].script.push_back(operation);
+            match self.plan.spreads {
+                // The node that MOVED names is the one for this operation.
+                true => self.clients[client].script.push_front(operation),
+                false => self.clients[client].script.push_back(operation),
+            }
         }
     }
 
@@ -397,7 +407,7 @@ impl World {
     /// MOVED within a machine names the port of the core that has the slot.
     fn check_named_core(&self, client: usize, text: &str) -> Result<(), String> {
         let own = &self.clients[client];
-        if named_node(text) != Some(own.machine) {
+        if named_node(text) != Some(own.machine) || self.plan.spreads {
             return Ok(());
         }
         let cores = own.cores.ok_or(format!("a node's port names the node: {text}"))?;
@@ -435,7 +445,8 @@ impl World {
             self.left += usize::from(!own.scripted && !own.reader && !extra);
             self.history.note(self.now_ns, || format!("client {client}: {operation:?}: {text}"));
             self.ask_again(client, operation);
-            let stays = text.contains("MISCONF") || text == WATCHED;
+            let stays =
+                text.contains("MISCONF") || text.starts_with("CROSSSLOT ") || text == WATCHED;
             return Ok((!stays).then(|| text.to_owned()));
         }
         let seen = operation.read(&asked.replies)?;

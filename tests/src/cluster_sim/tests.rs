@@ -229,7 +229,7 @@ fn one_more_kind_of_troubles_moves_nothing_else() {
 #[test]
 fn every_fault_has_its_test() {
     let has_one = |fault: &Fault| KEPT.iter().any(|(kept, _)| kept == fault);
-    assert!(Fault::OF_CLUSTERS.iter().all(has_one));
+    assert!(Fault::OF_CLUSTERS.iter().chain(&Fault::OF_SPREAD).all(has_one));
 }
 
 /// What a copy was made of does not take part in its transaction: no client is told anything wrong

@@ -14,6 +14,7 @@ use super::machine::Machine;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
 use super::rights::Rights;
+use super::spread::Operator;
 use super::timeouts::Timeouts;
 use super::transaction::Transactions;
 use super::upgrades::Upgrades;
@@ -106,6 +107,8 @@ pub enum Event {
         machine: usize,
     },
     Trouble,
+    /// The next order about spread leaders.
+    Operate,
     /// All nodes are to have another election timeout.
     Retime,
     /// A node is started again to get it.
@@ -136,6 +139,7 @@ pub struct World {
     pub rights: Rights,
     pub timeouts: Timeouts,
     pub upgrades: Upgrades,
+    pub operator: Operator,
     pub transactions: Transactions,
     /// A machine that has no number yet.
     pub joining: Option<usize>,
@@ -209,6 +213,7 @@ impl World {
             rights: Rights::default(),
             timeouts: Timeouts::new(&plan),
             upgrades: Upgrades::new(&plan),
+            operator: Operator::new(plan.seed),
             transactions: Transactions::new(plan.seed, plan.transactions_percent),
             joining: None,
             is_growing: plan.grows,
@@ -256,6 +261,9 @@ impl World {
         }
         let delay_ns = self.rng.below(1_000_000_000);
         self.after(delay_ns, Event::Trouble);
+        if plan.spreads {
+            self.after(delay_ns / 2, Event::Operate);
+        }
         if plan.retimed {
             self.retime_later();
         }
@@ -315,6 +323,7 @@ impl World {
             Event::Admit => self.on_admit()?,
             Event::Replace { machine } => self.replace(machine),
             Event::Trouble => self.trouble()?,
+            Event::Operate => self.operate(),
             Event::Retime => self.retime(),
             Event::RetimeOne { machine } => self.retime_one(machine),
             Event::Upgrade => self.upgrade(),

@@ -18,6 +18,7 @@ mod metrics;
 mod moves;
 mod network;
 mod scripts;
+mod spread;
 mod streams;
 mod timeouts;
 mod tls;

@@ -10,6 +10,7 @@ use clap::{Parser, Subcommand};
 use server::config::archive::parse_duration;
 use tools::ctl::archive::location::Location;
 use tools::ctl::encryption::KeyFlags;
+use tools::ctl::shards::{self, Change, Patience};
 use tools::ctl::{
     archive, encryption, export, grow, import, log, migrate, nodes, rescue, restore, status, tls,
     token, verify,
@@ -53,7 +54,7 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
-    /// Write one instant of a running server's data to an RDB file
+    /// Write a running server's or cluster's data to an RDB file
     Export {
         #[command(flatten)]
         options: export::Options,
@@ -102,11 +103,15 @@ enum Action {
     RemoveNode {
         node: u64,
         #[command(flatten)]
+        wait: Patience,
+        #[command(flatten)]
         at: At,
     },
     /// Have a node lead nothing
     Drain {
         node: u64,
+        #[command(flatten)]
+        wait: Patience,
         #[command(flatten)]
         at: At,
     },
@@ -116,6 +121,8 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
+    #[command(flatten)]
+    Shard(ShardAction),
     /// Let the nodes use what newer programs can, once all run such ones; there is no way back
     RaiseVersion {
         /// The newest that the leading node's program applies, if left out
@@ -177,6 +184,83 @@ enum Action {
         #[command(flatten)]
         key: KeyFlags,
     },
+}
+
+#[derive(Subcommand)]
+enum ShardAction {
+    /// Spread the leaders of the shards over the nodes, or bring them together
+    #[command(subcommand)]
+    Leaders(LeadersAction),
+    /// Show each shard's leader and replicas, and each node's share
+    Shards(At),
+    /// Move a replica of a shard, or its lead
+    MoveShard {
+        shard: u16,
+        /// The node that gives up its replica; the lead moves if left out
+        #[arg(long, value_name = "NODE")]
+        from: Option<u64>,
+        /// The node that gets the replica, or the lead
+        #[arg(long, value_name = "NODE")]
+        to: u64,
+        #[command(flatten)]
+        wait: Patience,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Start or stop the balancing of leads and replicas, or list its next moves
+    Balance {
+        #[arg(value_parser = ["on", "off"], required_unless_present = "dry_run")]
+        state: Option<String>,
+        /// List the next moves, and change nothing
+        #[arg(long, conflicts_with = "state")]
+        dry_run: bool,
+        #[command(flatten)]
+        wait: Patience,
+        #[command(flatten)]
+        at: At,
+    },
+}
+
+#[derive(Subcommand)]
+enum LeadersAction {
+    /// Give each shard a leader of its own, or change the number of replicas
+    Spread {
+        /// Nodes that hold each shard [default: 3, or as before if leaders are spread]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+        replicas: Option<u8>,
+        #[command(flatten)]
+        wait: Patience,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Have one node lead all shards; every node must hold every shard
+    Together {
+        #[command(flatten)]
+        wait: Patience,
+        #[command(flatten)]
+        at: At,
+    },
+}
+
+impl ShardAction {
+    fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
+        match self {
+            Self::Leaders(LeadersAction::Spread { replicas, wait, at }) => {
+                Change::new(&at.server()?, wait, out).spread(replicas)
+            }
+            Self::Leaders(LeadersAction::Together { wait, at }) => {
+                Change::new(&at.server()?, wait, out).together()
+            }
+            Self::Shards(at) => shards::print(&at.server()?, out),
+            Self::MoveShard { shard, from, to, wait, at } => {
+                Change::new(&at.server()?, wait, out).move_shard(shard, from, to)
+            }
+            Self::Balance { state: None, at, .. } => shards::print_plan(&at.server()?, out),
+            Self::Balance { state: Some(state), wait, at, .. } => {
+                Change::new(&at.server()?, wait, out).balance(state == "on")
+            }
+        }
+    }
 }
 
 #[derive(Subcommand)]
@@ -315,19 +399,12 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Ready(at) => status::ready(&at.server()?, out),
         Action::Init(at) => nodes::init(&at.server()?, out),
         Action::Grow { options, at } => grow::grow(&options, &at.server()?, out),
-        Action::Nodes(at) => tell(at, &["NODES"], out),
+        Action::Nodes(at) => nodes::print(&at.server()?, out),
         Action::AddNode => nodes::say_how_to_add(out),
-        Action::RemoveNode { node, at } => {
-            tell_until(at, "REMOVE", node, |shown| nodes::is_gone(shown, node), out)
-        }
-        Action::Drain { node, at } => {
-            let is_drained = |shown: &str| nodes::is_drained(shown, node);
-            tell_until(at, "DRAIN", node, is_drained, out)
-        }
-        Action::Undrain { node, at } => {
-            let is_full = |shown: &str| nodes::has_duty(shown, node, "full");
-            tell_until(at, "UNDRAIN", node, is_full, out)
-        }
+        Action::RemoveNode { node, wait, at } => nodes::remove(&at.server()?, node, wait, out),
+        Action::Drain { node, wait, at } => nodes::drain(&at.server()?, node, wait, out),
+        Action::Undrain { node, at } => nodes::undrain(&at.server()?, node, out),
+        Action::Shard(action) => action.run(out),
         Action::RaiseVersion { version, at } => nodes::raise_version(&at.server()?, version, out),
         Action::ForceQuorum { directory, yes_i_accept_losing_acknowledged_writes } => {
             nodes::force_quorum(&directory, yes_i_accept_losing_acknowledged_writes, out)
@@ -345,20 +422,6 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Rescue { directory, key } => rescue::rescue(&directory, &key, out),
         Action::Verify { directory, key } => verify::verify(&directory, &key, out),
     }
-}
-
-fn tell(at: At, words: &[&str], out: &mut impl Write) -> anyhow::Result<bool> {
-    nodes::tell(&at.server()?, words, out)
-}
-
-fn tell_until(
-    at: At,
-    what: &str,
-    node: u64,
-    holds: impl Fn(&str) -> bool,
-    out: &mut impl Write,
-) -> anyhow::Result<bool> {
-    nodes::tell_until(&at.server()?, &["NODES", what, &node.to_string()], holds, out)
 }
 
 fn is_closed_pipe(error: &anyhow::Error) -> bool {

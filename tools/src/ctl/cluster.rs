@@ -8,7 +8,8 @@ type Fields = HashMap<String, String>;
 /// How a node stands among the others.
 pub struct Standing {
     pub lines: Vec<(&'static str, String)>,
-    /// A leader is known, and if it is this node, a majority is linked with it.
+    /// A leader is known, and if it is this node, a majority is linked with it. Where leaders are
+    /// spread, each shard of this node has a leader too.
     pub is_well: bool,
 }
 
@@ -26,19 +27,41 @@ pub fn standing(info: &Fields) -> Option<Standing> {
     let is_removed = field("quoring_waits_for").is_some_and(|why| why.contains("was removed"));
     let role = match leader {
         _ if is_removed => "REMOVED FROM THE CLUSTER".to_owned(),
+        "0" if is_spread(info) => "KNOWS OF NO LEADER OF SHARD 0".to_owned(),
+        _ if is_spread(info) && (!leads || has_majority) => {
+            let count = |name| field(name).unwrap_or("?");
+            let (led, held) = (count("quoring_shards_led"), count("quoring_shards_held"));
+            format!("leads {led} of its {held} shards; node {leader} leads shard 0")
+        }
         "0" => "KNOWS OF NO LEADER".to_owned(),
         _ if leads && !has_majority => "leads, BUT HAS NO MAJORITY: writes wait".to_owned(),
         _ if leads => "leads".to_owned(),
         leader => format!("follows node {leader}"),
     };
     let mut lines = vec![("node", format!("{own}, {role}"))];
+    let leaderless = if is_spread(info) { leaderless_count(info) } else { 0 };
+    if leaderless > 0 {
+        lines.push(("shards", format!("{leaderless} WITHOUT A LEADER")));
+    }
     lines.extend(peers.iter().map(|peer| ("other node", of_peer(peer))));
     if let Some((version, applied)) =
         field("quoring_cluster_version").zip(field("quoring_applied_versions"))
     {
         lines.push(("cluster version", format!("{version}; this program applies {applied}")));
     }
-    Some(Standing { lines, is_well: leader != "0" && (!leads || has_majority) })
+    let is_well = leader != "0" && (!leads || has_majority) && leaderless == 0;
+    Some(Standing { lines, is_well })
+}
+
+/// Whether each shard has a leader of its own.
+pub fn is_spread(info: &Fields) -> bool {
+    info.get("quoring_leaders").is_some_and(|leaders| leaders == "spread")
+}
+
+/// Of the shards that this node holds.
+fn leaderless_count(info: &Fields) -> usize {
+    let shards = info.iter().filter(|(name, _)| name.starts_with("quoring_shard"));
+    shards.filter(|(_, line)| parts(line).get("leader").is_some_and(|node| node == "0")).count()
 }
 
 fn is_linked(peer: &Fields) -> bool {
@@ -92,5 +115,19 @@ mod tests {
         assert!(seen("2", ["up", "down"]).is_well);
         assert_eq!(seen("2", ["up", "up"]).lines[0].1, "1, follows node 2");
         assert!(!seen("0", ["up", "up"]).is_well);
+    }
+
+    #[test]
+    fn a_node_with_spread_leaders_is_well_while_all_its_shards_are_led() {
+        let seen = |leader: u64| {
+            let text = format!(
+                "quoring_node:1 quoring_leader:2 quoring_leaders:spread quoring_shards_led:0 \
+                 quoring_shards_held:2 quoring_shard0:leader=2 quoring_shard5:leader={leader}"
+            );
+            let fields = text.split(' ').filter_map(|field| field.split_once(':'));
+            standing(&fields.map(|(name, value)| (name.into(), value.into())).collect()).unwrap()
+        };
+        assert_eq!(seen(3).lines[0].1, "1, leads 0 of its 2 shards; node 2 leads shard 0");
+        assert!(seen(3).is_well && !seen(0).is_well);
     }
 }

@@ -1,15 +1,17 @@
-//! `quoring-ctl export`: one instant of a running server as an RDB file.
+//! `quoring-ctl export`: one instant of a running server as an RDB file. Where leaders are
+//! spread, each shard has an instant of its own.
 //!
 //! The server sends its shards as the blocks of checkpoints. This program turns them into RDB, so
 //! the server's cores do not. The file gets its name only when it is whole and on stable storage.
 
 mod draft;
 mod session;
+mod spread;
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io::Write;
+use std::io::{Seek, Write};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,6 +24,7 @@ use engine::rdb::Format;
 use engine::rdb::writer::{Counts, FileWriter};
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::masters::are_spread;
 use super::status::Server;
 use draft::Draft;
 use session::{Refusal, Session};
@@ -31,6 +34,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Each read is a slice of work, and all may fall into one turn of one core.
 const UNANSWERED_READS_MAX: usize = 2;
+
+/// Files that an export of spread leaders begins before it gives up.
+const ATTEMPTS_MAX: usize = 5;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -50,8 +56,28 @@ pub struct Options {
 struct Begun {
     id: String,
     at_ms: i64,
-    shard_count: usize,
-    contents: Contents,
+    /// By shard; `None` if another node leads it.
+    shards: Vec<Option<Contents>>,
+}
+
+/// A file that is being written.
+struct Output<'a> {
+    file: &'a mut File,
+    writer: FileWriter,
+    bar: ProgressBar,
+    megabytes_per_second: Option<NonZeroU32>,
+    /// By shard: all its keys are in the file.
+    is_taken: Vec<bool>,
+}
+
+/// The context of an error of the connection, or of the server, while shards are read.
+#[derive(Debug)]
+struct BrokenOff;
+
+impl std::fmt::Display for BrokenOff {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the transfer broke off")
+    }
 }
 
 /// A shard that is not fetched to its end.
@@ -97,27 +123,89 @@ fn parse_format(name: &str) -> Result<Format> {
     })
 }
 
+/// Where leaders are spread any move of a lead may break a transfer off, so the file begins again.
 fn write(options: &Options, server: &Server, file: &mut File) -> Result<Counts> {
-    let mut session = Session::open(server)?;
-    let begun = begin(&mut session)?;
-    let key_count = begun.contents.keys.iter().sum();
+    let mut attempts = 1;
+    loop {
+        let mut session = Session::open(server)?;
+        let begun = begin(&mut session)?;
+        let error = match write_once(options, server, session, &begun, file) {
+            Err(error) if error.is::<BrokenOff>() && are_spread(server).unwrap_or(false) => error,
+            outcome => return outcome,
+        };
+        ensure!(
+            attempts < ATTEMPTS_MAX,
+            "{error:#}; that was attempt {attempts}: if leads move, run quoring-ctl balance off"
+        );
+        eprintln!("beginning again: {error:#}");
+        attempts += 1;
+        file.set_len(0)?;
+        file.rewind()?;
+    }
+}
+
+fn write_once(
+    options: &Options,
+    server: &Server,
+    mut session: Session,
+    begun: &Begun,
+    file: &mut File,
+) -> Result<Counts> {
+    // The sizes are hints to the loader, so those of the first node will do.
+    let mut sizes = Contents::default();
+    for shard in begun.shards.iter().flatten() {
+        sizes.keys.iter_mut().zip(shard.keys).for_each(|(sum, more)| *sum += more);
+    }
     let style = ProgressStyle::with_template("exporting {wide_bar} {pos}/{len} keys {eta}")?;
-    let bar = ProgressBar::new(key_count).with_style(style);
-    let mut writer = FileWriter::new(options.format, begun.at_ms, begun.contents.clone());
-    fetch(&mut session, &begun, options.rate, |values, block| {
-        let read = values.read(block, |head, value| writer.add(head, value));
-        read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
-        if values.system.revision() > 0 {
-            writer.add_libraries(&std::mem::take(&mut values.system));
-        }
-        bar.set_position(writer.counts.written);
-        Ok(file.write_all(&writer.take())?)
-    })?;
+    let mut output = Output {
+        file,
+        writer: FileWriter::new(options.format, begun.at_ms, sizes),
+        bar: ProgressBar::new(0).with_style(style),
+        megabytes_per_second: options.rate,
+        is_taken: vec![false; begun.shards.len()],
+    };
+    output.take(&mut session, begun)?;
+    drop(session);
+    if output.is_taken.contains(&false) {
+        spread::take_rest(server, &mut output)?;
+    }
+    let Output { file, writer, is_taken, .. } = output;
+    assert!(!is_taken.contains(&false), "a file has all shards");
     let counts = writer.counts;
-    ensure!(counts.written + counts.expired == key_count, "the server announced other keys");
     file.write_all(&writer.finish())?;
     file.sync_all()?;
     Ok(counts)
+}
+
+impl Output<'_> {
+    /// Writes the shards of this instant that the file lacks.
+    fn take(&mut self, session: &mut Session, begun: &Begun) -> Result<()> {
+        let Output { file, writer, bar, is_taken, .. } = self;
+        let led = (0..is_taken.len()).filter(|shard| begun.shards[*shard].is_some());
+        let (known, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_taken[*shard]);
+        if let ([shard, ..], []) = (&known[..], &shards[..]) {
+            // The server ends an export with its connection only if that has read from it.
+            let sent = session.send(&["EXPORTREAD", &shard.to_string(), &begun.id, "0"]);
+            let _ = sent.and_then(|()| session.read());
+        }
+        let contents = shards.iter().flat_map(|shard| &begun.shards[*shard]);
+        let key_count: u64 = contents.flat_map(|contents| contents.keys).sum();
+        let expected = writer.counts.written + writer.counts.expired + key_count;
+        bar.inc_length(key_count);
+        fetch(session, &begun.id, &shards, self.megabytes_per_second, |values, block| {
+            let read = values.read(block, |head, value| writer.add(head, value));
+            read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
+            if values.system.revision() > 0 {
+                writer.add_libraries(&std::mem::take(&mut values.system));
+            }
+            bar.set_position(writer.counts.written);
+            Ok(file.write_all(&writer.take())?)
+        })?;
+        let found = writer.counts.written + writer.counts.expired;
+        ensure!(found == expected, "the server announced other keys");
+        shards.into_iter().for_each(|shard| is_taken[shard] = true);
+        Ok(())
+    }
 }
 
 /// Waits until no checkpoint and no other export is under way.
@@ -139,19 +227,17 @@ fn begin(session: &mut Session) -> Result<Begun> {
         std::thread::sleep(RETRY_PAUSE);
     };
     let [id, at_ms, shards @ ..] = &words[..] else { bail!(session::UNEXPECTED) };
-    let mut contents = Contents::default();
-    for shard in shards {
-        let keys = Contents::decode(shard)?.keys;
-        contents.keys.iter_mut().zip(keys).for_each(|(sum, more)| *sum += more);
-    }
+    let decode = |shard: &Vec<u8>| (!shard.is_empty()).then(|| Contents::decode(shard)).transpose();
+    let shards = shards.iter().map(decode).collect::<Result<_, _>>()?;
     let at_ms = parse_i64(at_ms).context(session::UNEXPECTED)?;
-    Ok(Begun { id: String::from_utf8(id.clone())?, at_ms, shard_count: shards.len(), contents })
+    Ok(Begun { id: String::from_utf8(id.clone())?, at_ms, shards })
 }
 
 /// Reads the shards in turn: the writes to each force out blocks, which wait in the server.
 fn fetch(
     session: &mut Session,
-    begun: &Begun,
+    id: &str,
+    shards: &[usize],
     megabytes_per_second: Option<NonZeroU32>,
     mut on_block: impl FnMut(&mut Values, &[u8]) -> Result<()>,
 ) -> Result<()> {
@@ -160,23 +246,20 @@ fn fetch(
         let values = Values::new(hasher.clone());
         Fetch { shard, read_count: 0, block: Vec::new(), values }
     };
-    let mut line: VecDeque<_> = (0..begun.shard_count).map(start).collect();
+    let mut line: VecDeque<_> = shards.iter().copied().map(start).collect();
     let mut unanswered = 0;
     loop {
         let asked_at = Instant::now();
         for Fetch { shard, read_count, .. } in
             line.iter().take(UNANSWERED_READS_MAX).skip(unanswered)
         {
-            session.send(&[
-                "EXPORTREAD",
-                &shard.to_string(),
-                &begun.id,
-                &read_count.to_string(),
-            ])?;
+            let (shard, read_count) = (shard.to_string(), read_count.to_string());
+            session.send(&["EXPORTREAD", &shard, id, &read_count]).context(BrokenOff)?;
             unanswered += 1;
         }
         let Some(mut next) = line.pop_front() else { return Ok(()) };
-        let [state, bytes] = &mut session.read()?[..] else { bail!(session::UNEXPECTED) };
+        let reply = session.read().context(BrokenOff)?;
+        let [state, bytes] = &reply[..] else { bail!(session::UNEXPECTED) };
         unanswered -= 1;
         next.read_count += 1;
         next.block.extend_from_slice(bytes);

@@ -4,7 +4,8 @@
 //! second sends commands that replace whole keys, so any part of it may be repeated.
 //!
 //! - `source`: the file, record by record. `commands`: a key as commands.
-//! - `pipeline`: the connection. `progress`: the note from which an import resumes.
+//! - `pipeline`: a connection. `routes`: all of them.
+//! - `progress`: the note from which an import resumes.
 //! - `offline`: into a new directory instead. `stores`: files in S3.
 //! - `aof`: append-only files. `replay`, over a `link`: commands that must not be repeated.
 
@@ -15,12 +16,14 @@ mod offline;
 mod pipeline;
 mod progress;
 pub(super) mod replay;
+mod routes;
 pub(super) mod source;
 pub(super) mod stores;
 
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engine::hash::Hasher64;
@@ -29,16 +32,22 @@ use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
 
 use super::destination::Destination;
+use super::masters::{Masters, are_spread};
 use super::status::{self, Info, Server};
 use commands::Arrival;
 use pipeline::{Moved, Pipeline};
 use progress::Progress;
+use routes::Routes;
 use source::{Entry, Source, Unreadable};
 
 pub(super) const RESUME: &str = "--resume goes on from there";
 
-/// One leads from a follower to the leader, and each hand-over adds one.
+/// Without progress between them. One leads from a follower to the leader, and each hand-over adds
+/// one.
 const REDIRECTS_MAX: usize = 8;
+
+/// The time for all nodes to hear of a shard's new leader.
+const MOVE_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args, Default)]
 #[command(group(clap::ArgGroup::new("online").multiple(true).conflicts_with("dir")
@@ -171,7 +180,10 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
         !status::command(server, &["INFO", "cluster"])?.contains("quoring_at_core_port:1"),
         "this is the port of one core: give --at the node's own port"
     );
-    Ok(status::command(server, &["INFO", "keyspace"])?.contains("keys="))
+    let masters = if are_spread(server)? { Masters::ask(server)? } else { Masters::alone(server) };
+    masters.servers.iter().try_fold(false, |has_keys, master| {
+        Ok(has_keys || status::command(master, &["INFO", "keyspace"])?.contains("keys="))
+    })
 }
 
 fn check(source: &mut Source, contents: &mut Contents) -> Result<()> {
@@ -254,29 +266,37 @@ impl Transfer {
         mut server: Server,
         rate: Option<NonZeroU32>,
     ) -> Result<u64> {
-        let mut offset = self.start;
-        for _ in 0..=REDIRECTS_MAX {
-            let mut pipeline = Pipeline::open(&server, rate, offset)?;
-            let sent = self.send(source, &mut pipeline);
-            offset = pipeline.done_offset();
+        let (mut offset, mut redirects) = (self.start, 0);
+        while redirects <= REDIRECTS_MAX {
+            let is_spread = are_spread(&server)?;
+            let masters = if is_spread { Masters::ask(&server)? } else { Masters::alone(&server) };
+            let mut routes = Routes::open(masters, rate, offset)?;
+            let sent = self.send(source, &mut routes);
+            redirects = if routes.done_offset() > offset { 1 } else { redirects + 1 };
+            offset = routes.done_offset();
             self.progress.save(offset)?;
-            match sent {
+            let moved: Moved = match sent {
                 Ok(count) => return Ok(count),
-                Err(error) => Moved { host: server.host, port: server.port } = error.downcast()?,
+                Err(error) => error.downcast()?,
+            };
+            routes.close();
+            match is_spread {
+                true => std::thread::sleep(MOVE_WAIT),
+                false => Moved { host: server.host, port: server.port } = moved,
             }
         }
         anyhow::bail!("the nodes redirected more than {REDIRECTS_MAX} times")
     }
 
-    fn send(&mut self, source: &mut Source, pipeline: &mut Pipeline) -> Result<u64> {
-        let (done_offset, mut count) = (pipeline.done_offset(), 0);
+    fn send(&mut self, source: &mut Source, routes: &mut Routes) -> Result<u64> {
+        let (done_offset, mut count) = (routes.done_offset(), 0);
         source.read("importing", source::skip_value, |entry| {
             if let Record::Key { ref name, expires_at_ms, encoding } = entry.record
                 && entry.database < DATABASE_COUNT as u64
             {
                 count += u64::from(entry.offset >= self.start);
                 if entry.offset >= done_offset {
-                    pipeline.begin_key(entry.offset, entry.database, name)?;
+                    let pipeline = routes.begin_key(entry.offset, entry.database, name)?;
                     let key = commands::Key { name, expires_at_ms, encoding, value: entry.value };
                     let arrival = key.send(entry.expanded_bytes, pipeline)?;
                     self.on_arrival(arrival, name, pipeline)?;
@@ -285,13 +305,13 @@ impl Transfer {
             if let Record::Functions(source) = &entry.record
                 && entry.offset >= done_offset
             {
-                pipeline.begin_key(entry.offset, 0, source)?;
+                let pipeline = routes.begin_key(entry.offset, 0, source)?;
                 pipeline.send(&[b"FUNCTION", b"LOAD", b"REPLACE", source])?;
                 pipeline.finish()?;
             }
-            self.progress.advance(pipeline.done_offset())
+            self.progress.advance(routes.done_offset())
         })?;
-        pipeline.finish().map(|()| count)
+        routes.finish().map(|()| count)
     }
 
     fn on_arrival(&mut self, arrival: Arrival, name: &[u8], pipeline: &mut Pipeline) -> Result<()> {

@@ -22,6 +22,7 @@ use engine::rdb::file::Record;
 use super::import::link::Link;
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::{has_keys, source::skip_value, stores::spool_file};
+use super::masters::require_together;
 use super::status::{self, Info, Server};
 use feed::Feed;
 pub use options::Options;
@@ -82,6 +83,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
 
 /// Finds the shards, and the mistakes that would show only at the cut-over.
 fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
+    require_together(server, "a live migration")?;
     let file = &options.cut_over_file;
     ensure!(options.cut_over || !file.exists(), "{} exists already: remove it", file.display());
     ensure!(

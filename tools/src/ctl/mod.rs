@@ -3,6 +3,7 @@
 //! - [`log`]: prints what lies in segments. [`verify`]: says whether a directory is sound.
 //! - [`effects`]: effects as a person reads them.
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
+//! - [`shards`]: spread leaders, and moves of shards. [`masters`]: the way to each leader.
 //! - [`grow`]: a lone server becomes a cluster.
 //! - [`import`]: RDB and AOF files into a running server. [`export`]: the way back.
 //! - [`migrate`]: a running Redis or Valkey into a running server.
@@ -20,12 +21,14 @@ pub mod export;
 pub mod grow;
 pub mod import;
 pub mod log;
+pub mod masters;
 pub mod migrate;
 pub mod nodes;
 pub mod owner;
 pub mod parallel;
 pub mod rescue;
 pub mod restore;
+pub mod shards;
 pub mod status;
 pub mod tls;
 pub mod token;

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use replication::version::Version;
 
+use super::masters::are_spread;
 use super::owner::write_as_owner_of;
+use super::shards::{Change, Patience};
 use super::status::{Server, command};
 
 const RETRY: Duration = Duration::from_millis(100);
@@ -34,7 +36,7 @@ pub fn tell(server: &Server, words: &[&str], out: &mut impl Write) -> Result<boo
 }
 
 /// As [`tell`], and waits until NODES shows that it `holds`.
-pub fn tell_until(
+fn tell_until(
     server: &Server,
     words: &[&str],
     holds: impl Fn(&str) -> bool,
@@ -52,6 +54,47 @@ pub fn tell_until(
     }
     writeln!(out, "it has begun, and takes longer: quoring-ctl nodes shows how far it is")?;
     Ok(true)
+}
+
+/// Prints a line for each node.
+pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
+    tell(server, &["NODES"], out)?;
+    if is_spread(server) {
+        writeln!(
+            out,
+            "leaders are spread: leads and lag concern one leader; see quoring-ctl shards"
+        )?;
+    }
+    Ok(true)
+}
+
+/// Takes a node out, and waits until it is gone.
+pub fn remove(server: &Server, node: u64, wait: Patience, out: &mut impl Write) -> Result<bool> {
+    if is_spread(server) {
+        return Change::new(server, wait, out).remove(node);
+    }
+    tell_until(server, &["NODES", "REMOVE", &node.to_string()], |nodes| is_gone(nodes, node), out)
+}
+
+/// Waits until the node leads nothing.
+pub fn drain(server: &Server, node: u64, wait: Patience, out: &mut impl Write) -> Result<bool> {
+    if is_spread(server) {
+        return Change::new(server, wait, out).drain(node);
+    }
+    tell_until(server, &["NODES", "DRAIN", &node.to_string()], |nodes| is_drained(nodes, node), out)
+}
+
+/// Lets the node lead again.
+pub fn undrain(server: &Server, node: u64, out: &mut impl Write) -> Result<bool> {
+    let is_full = |nodes: &str| has_duty(nodes, node, "full");
+    tell_until(server, &["NODES", "UNDRAIN", &node.to_string()], is_full, out)
+}
+
+/// A user may have the right to NODES and lack that to INFO.
+fn is_spread(server: &Server) -> bool {
+    are_spread(server).unwrap_or_else(|_| {
+        command(server, &["NODES", "SHARDS"]).is_ok_and(|text| text.starts_with("leaders=spread "))
+    })
 }
 
 /// Forms a cluster, and waits until it serves clients.
@@ -78,14 +121,14 @@ pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
 }
 
 /// Whether NODES shows a node with this duty.
-pub fn has_duty(nodes: &str, node: u64, duty: &str) -> bool {
+fn has_duty(nodes: &str, node: u64, duty: &str) -> bool {
     let begin = format!("node={node} ");
     let duty = format!(" duty={duty} ");
     nodes.lines().any(|line| line.starts_with(&begin) && line.contains(&duty))
 }
 
 /// Whether NODES shows a node as drained, and another one as the leader.
-pub fn is_drained(nodes: &str, node: u64) -> bool {
+fn is_drained(nodes: &str, node: u64) -> bool {
     let leader = nodes.lines().find(|line| line.contains(" leads=yes "));
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
 }
@@ -108,7 +151,7 @@ fn newest_version(nodes: &str) -> Option<u16> {
 }
 
 /// Whether NODES does not show it.
-pub fn is_gone(nodes: &str, node: u64) -> bool {
+fn is_gone(nodes: &str, node: u64) -> bool {
     let begin = format!("node={node} ");
     !nodes.lines().any(|line| line.starts_with(&begin))
 }

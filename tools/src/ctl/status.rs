@@ -103,6 +103,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         info.number("turn_usec_p99.9")? as f64 / 1e3,
         info.number("turns_over_5ms")?,
     );
+    let scope = if info.is_spread() { " in the shards that this node leads" } else { "" };
     Ok(vec![
         ("version", info.text("quoring_version")?.to_owned()),
         ("uptime", duration(info.number("uptime_in_seconds")?)),
@@ -111,7 +112,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         ("encryption", encryption(info)),
         ("clients", clients(info)?),
         ("memory", memory(info)?),
-        ("keys", info.keys()?.to_string()),
+        ("keys", format!("{}{scope}", info.keys()?)),
         ("writes", refusal(info).unwrap_or("taken").to_owned()),
         ("log on disk", bytes(info.number("log_segment_bytes_on_disk")?)),
         ("checkpoint", checkpoint(info)?),
@@ -132,7 +133,10 @@ fn refusal(info: &Info) -> Option<&'static str> {
     }
     match info.fields.get("writes_refused")?.as_str() {
         "no" if cluster::standing(&info.fields).is_some_and(|standing| !standing.is_well) => {
-            Some("NOT TAKEN: this node knows of no leader with a majority")
+            Some(match info.is_spread() {
+                true => "NOT TAKEN BY ALL SHARDS: see quoring-ctl shards",
+                false => "NOT TAKEN: this node knows of no leader with a majority",
+            })
         }
         "no" if info.fields.contains_key("quoring_waits_for") => Some("NOT TAKEN: not ready"),
         "no" => None,
@@ -224,6 +228,11 @@ impl Info {
     pub fn data_id(&self) -> Result<&str> {
         let id = self.text("master_replid")?;
         if id.bytes().all(|digit| digit == b'0') { self.text("run_id") } else { Ok(id) }
+    }
+
+    /// Whether each shard has a leader of its own.
+    pub fn is_spread(&self) -> bool {
+        cluster::is_spread(&self.fields)
     }
 
     pub fn evicts(&self) -> bool {

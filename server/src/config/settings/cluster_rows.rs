@@ -159,6 +159,13 @@ pub static DISCOVERY: &[Setting] = &[
         Text(|c, v| put(&mut c.discovery.port_step, number(v, 1, u16::MAX.into()))),
     ),
     Setting::new(
+        "zone",
+        "NAME",
+        "Rack or availability zone. With spread leaders a shard's replicas go to different ones",
+        |c| c.discovery.zone.clone(),
+        Text(|c, v| put(&mut c.discovery.zone, parse_name(v))),
+    ),
+    Setting::new(
         "cluster-announce-ip",
         "HOST",
         "Name or address of this node that cluster and Sentinel clients are told",

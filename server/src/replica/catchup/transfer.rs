@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
     ANNOUNCEMENT, CLIENTS, CORE_PORTS, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP,
-    PIECE, PROGRESS, REMOVED, ROSTER, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    PIECE, PROGRESS, READY, REMOVED, REPORTS, ROSTER, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -69,6 +69,9 @@ impl Replication {
         }
         if (SYSTEM_REPORT..=SYSTEM_PIECE).contains(kind) {
             return self.on_system_message(context, from, *kind, body);
+        }
+        if (REPORTS..=READY).contains(kind) {
+            return self.on_spread_message(context, (from, shard), *kind, body);
         }
         if *kind == TLS_PORT {
             return self.on_tls_port(context, from, body);
@@ -306,7 +309,9 @@ pub(crate) fn offer_checkpoint(
     let first = replica.group.first();
     // One that does not know of a new node as a member is of no use to it.
     let fits = |base: &Base| {
-        base.index + 1 >= first.0 && wanting.iter().all(|node| base.members.contains(*node))
+        base.index + 1 >= first.0
+            && base.index >= replica.group.checkpoint_index_min().0
+            && wanting.iter().all(|node| base.members.contains(*node))
     };
     if !wanting.is_empty() && !replica.offered.as_ref().is_some_and(fits) {
         replica.checkpoint_lacked_ns.get_or_insert(context.now.mono_ns);

@@ -3,6 +3,8 @@
 //! core it says all that to itself, within a turn.
 
 use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+use replication::group::roster::Leaders;
 use replication::ids::Index;
 use replication::release::takeover::{Log, find_cuts};
 
@@ -63,6 +65,11 @@ impl Replication {
         }
         let readies = coordinator.stands.iter().flatten().filter_map(|stand| stand.ready.as_ref());
         let logs = readies.clone().flat_map(|ready| &ready.logs);
+        let layout = self.replicas.get(0).map(|first| first.group.members().roster.layout);
+        let spreads = layout.is_some_and(|layout| layout.leaders != Leaders::Together);
+        if spreads && is_planted(Fault::SpreadUnsettled) {
+            return self.propose_spread();
+        }
         if logs.clone().any(|(_, log)| !log.open.is_empty()) {
             let mut by_shard = vec![Log::default(); store.shards.count()];
             logs.for_each(|(shard, log)| by_shard[usize::from(*shard)].clone_from(log));
@@ -71,6 +78,9 @@ impl Replication {
         }
         if readies.clone().any(|ready| !ready.is_caught_up) {
             return false;
+        }
+        if spreads {
+            return self.propose_spread();
         }
         self.begin_all(context, store);
         true

@@ -41,6 +41,8 @@ impl Replication {
         let again = std::mem::replace(&mut self.handover.stops, true);
         if at_once || again || !self.replicas.is_grouped() {
             self.drain(context);
+        } else if self.is_spread() {
+            self.begin_spread_stop(context);
         } else if !context.is_coordinator() {
             // The first core was told too, and says what comes of it.
             self.stop_if_let(context);
@@ -56,6 +58,21 @@ impl Replication {
         self.handover.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
     }
 
+    /// Commands wait, and the period ends once nothing is in doubt.
+    pub(crate) fn drain_for_spread(&mut self, context: &mut Context) {
+        self.handover.for_spread = true;
+        self.handover.drained.clear();
+        self.step_all(context, &Step::Hold { hold: self.handover.hold + 1 });
+    }
+
+    /// Leaders are spread, and this core has handed over what it could.
+    pub(crate) fn linger(&mut self, context: &mut Context) {
+        self.handover.enter(lingering(context));
+        if context.is_coordinator() {
+            context.tell_others(&Word::HandOver(Step::Stop));
+        }
+    }
+
     /// This node's disk is full.
     pub(crate) fn hand_over_for_space(&mut self, context: &Context) {
         self.hand_over_all(context);
@@ -64,7 +81,7 @@ impl Replication {
 
     /// What FAILOVER asks for.
     pub fn obey_failover(&mut self, context: &mut Context, order: FailoverOrder) {
-        if !context.is_coordinator() {
+        if !context.is_coordinator() || self.is_spread() {
             return;
         }
         match order {
@@ -118,7 +135,9 @@ impl Replication {
     }
 
     fn stop_if_let(&mut self, context: &mut Context) {
-        let lets = self.handover.lets_stop && self.handover.is_idle();
+        let lets = self.handover.lets_stop
+            && self.handover.is_idle()
+            && self.spread.stop_until_ns.is_none();
         if self.handover.stops && lets {
             self.drain(context);
         }
@@ -253,6 +272,11 @@ impl Replication {
     /// any core.
     fn transfer_if_drained(&mut self, context: &mut Context) -> bool {
         let drained = &self.handover.drained;
+        if self.handover.for_spread {
+            self.replicas.resigns = drained.len() == context.config.cores;
+            self.handover.wants_turn |= self.replicas.resigns;
+            return self.replicas.resigns;
+        }
         let is_ready = |node: &NodeId| drained.iter().all(|core| core.ready.contains(node));
         let to = match drained.len() == context.config.cores {
             true => {
@@ -292,7 +316,8 @@ impl Replication {
             Stage::Draining { .. } if self.handover.said.is_some() && !context.is_coordinator() => {
             }
             Stage::Approaching { .. } | Stage::Draining { .. } => {
-                let why = "the lead was lost before";
+                let why =
+                    if self.handover.for_spread { SPREADS } else { "the lead was lost before" };
                 match context.is_coordinator() {
                     true => self.step_all(context, &Step::Resume { why }),
                     false => self.end_handover(context, why),
@@ -335,13 +360,7 @@ impl Replication {
         self.handover.last = Some("done");
         self.handover.done_count += 1;
         self.handover.target = None;
-        let now_ns = context.now.mono_ns;
-        let lingering = Stage::Lingering {
-            until_ns: now_ns + HANDOVER_LINGER_NS_MAX,
-            quiet_ns: now_ns + HANDOVER_QUIET_NS,
-            bytes_in: context.stats.bytes_in,
-        };
-        self.handover.enter(if self.handover.stops { lingering } else { Stage::Idle });
+        self.handover.enter(if self.handover.stops { lingering(context) } else { Stage::Idle });
         if self.handover.stops && context.is_coordinator() {
             context.tell_others(&Word::HandOver(Step::Stop));
         }
@@ -351,12 +370,10 @@ impl Replication {
 
     /// It has failed, or was called off.
     fn end_handover(&mut self, context: &mut Context, why: &'static str) {
-        tracing::warn!(
-            core = context.id,
-            stops = self.handover.stops,
-            why,
-            "the lead is not handed over"
-        );
+        if why != SPREADS {
+            let stops = self.handover.stops;
+            tracing::warn!(core = context.id, stops, why, "the lead is not handed over");
+        }
         self.handover.last = Some(why);
         self.handover.target = None;
         self.handover.enter(Stage::Idle);
@@ -365,6 +382,16 @@ impl Replication {
             true => self.step_all(context, &Step::Stop),
             false => self.stop_if_let(context),
         }
+    }
+}
+
+const SPREADS: &str = "leaders are spread";
+
+fn lingering(context: &Context) -> Stage {
+    Stage::Lingering {
+        until_ns: context.now.mono_ns + HANDOVER_LINGER_NS_MAX,
+        quiet_ns: context.now.mono_ns + HANDOVER_QUIET_NS,
+        bytes_in: context.stats.bytes_in,
     }
 }
 

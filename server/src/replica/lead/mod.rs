@@ -103,6 +103,8 @@ pub struct Handover {
     target: Option<NodeId>,
     /// This one has no space: the other is to have some.
     for_space: bool,
+    /// No node takes over: this one ends its period, so that leaders can be spread.
+    for_spread: bool,
     /// The node stops once it is over, however it went.
     stops: bool,
     /// Since when clients wait.
@@ -174,7 +176,7 @@ impl Handover {
 
     fn begin(&mut self, target: Option<NodeId>, until_ns: u64) {
         self.target = target;
-        self.for_space = false;
+        (self.for_space, self.for_spread) = (false, false);
         self.enter(Stage::Approaching { until_ns });
     }
 

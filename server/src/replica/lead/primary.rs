@@ -98,7 +98,7 @@ impl Replication {
     /// been replaced in a group and has not heard of it may lack parts of transactions, and must
     /// not void the others. Says too whether that was asked just now.
     fn see_ready(&mut self, context: &Context, store: &Store) -> (Option<Vec<LogSeen>>, bool) {
-        if self.replicas.period.is_primary() || !self.leads_all(store) {
+        if self.replicas.period.is_primary() || self.is_spread() || !self.leads_all(store) {
             return (None, false);
         }
         if is_planted(Fault::ServesAtOnce) {
@@ -143,7 +143,11 @@ impl Replication {
                 Standing::Aside => replica.group.role() == Role::Leader,
                 _ => false,
             };
-            leads && (all || is_planted(Fault::ServesAtOnce)) && replica.group.accepts()
+            let is_together = !replica.group.members().roster.layout.is_spread();
+            leads
+                && (all || is_planted(Fault::ServesAtOnce))
+                && replica.group.accepts()
+                && is_together
         })
     }
 
@@ -251,7 +255,7 @@ impl Replication {
     ) -> bool {
         let period = self.replicas.period;
         self.replicas.period = period.next();
-        self.replicas.is_open = false;
+        (self.replicas.is_open, self.replicas.resigns) = (false, false);
         if tell {
             context.tell_others(&Word::Ended { period });
         }
@@ -337,7 +341,7 @@ impl Replication {
 }
 
 /// Whether it was appended.
-fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Replica) -> bool {
+pub(crate) fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Replica) -> bool {
     let decided = store.release.point(shard);
     let appended = replica.group.propose(encode_marker(decided)).is_ok();
     if appended {

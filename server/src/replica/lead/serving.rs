@@ -15,8 +15,10 @@ use crate::context::Context;
 use crate::limits::UNCOMMITTED_BYTES_MAX;
 use crate::mesh::lead::Lead;
 use crate::mesh::message::ForwardedHead;
+use crate::mesh::spread::Here;
 use crate::replica::Replication;
 use crate::replica::shard::Standing;
+use crate::replica::spread::verdict::Verdict;
 
 /// Why a write is refused where another node leads.
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -37,6 +39,8 @@ impl Replication {
             false => self.replicas.lead,
         };
         match lead.leader {
+            _ if self.is_spread() && self.spread.here(0) == Here::Serves => Serving::Everything,
+            _ if self.is_spread() && self.spread.here(0) == Here::Holds => Serving::Waits,
             _ if lead.is_own => Serving::Waits,
             None if self.handover.awaits_leader() => Serving::Waits,
             leader => Serving::AsReplica(leader),
@@ -66,7 +70,7 @@ impl Replication {
     /// Commands wait: whether this node may act as leader is not known now, or too much of what it
     /// has done is not committed.
     pub(crate) fn waits_for_group(&self) -> bool {
-        self.replicas.serving == Serving::Waits
+        self.replicas.serving == Serving::Waits && !self.is_spread()
             || is_taken(Point::UncommittedFull)
             || self.replicas.overall().uncommitted_bytes > UNCOMMITTED_BYTES_MAX
     }
@@ -81,6 +85,7 @@ impl Replication {
     /// only if it still holds now.
     pub(crate) fn withholds_replies(&self, context: &Context) -> bool {
         self.replicas.is_grouped()
+            && !self.is_spread()
             && !is_planted(Fault::RepliesUnleased)
             && matches!(self.replicas.serving, Serving::Everything | Serving::Waits)
             && {
@@ -107,9 +112,10 @@ impl Replication {
         }
     }
 
-    /// Whether this node decides what expires and what is evicted.
+    /// Whether this node decides what expires and what is evicted. Where leaders are spread it
+    /// does so in the shards that are not frozen.
     pub(crate) fn decides(&self, context: &Context) -> bool {
-        let serves = self.replicas.serving == Serving::Everything;
+        let serves = self.replicas.serving == Serving::Everything || self.is_spread();
         // Of a core that stops, what it began now might never be committed.
         let stops = context.draining && !is_planted(Fault::ExpiresStopping);
         serves && !self.handover.holds_commands() && !stops
@@ -120,6 +126,9 @@ impl Replication {
     #[inline]
     pub(crate) fn must_refuse(&self, head: &ForwardedHead) -> bool {
         self.replicas.is_grouped() && {
+            if self.is_spread() {
+                return self.verdict(head.shard, true) != Verdict::Run;
+            }
             let same = head.period == self.replicas.period && self.replicas.period.is_primary();
             let reads = head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
             !same && !reads && !is_planted(Fault::FollowerAnswers)
@@ -165,13 +174,16 @@ impl Replication {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        !matches!(self.replicas.serving, Serving::AsReplica(_))
+        !matches!(self.replicas.serving, Serving::AsReplica(_)) || self.is_spread()
     }
 
-    /// Whether nothing more may be executed here: the lead is lost, or handed over.
+    /// Whether nothing more may be executed here: the lead is lost, or handed over. Where leaders
+    /// are spread that is asked of each shard instead.
     pub(crate) fn has_left_lead(&self) -> bool {
         let replicas = &self.replicas;
-        replicas.is_grouped() && (!replicas.period.is_primary() || replicas.handed_over)
+        replicas.is_grouped()
+            && !replicas.is_spread
+            && (!replicas.period.is_primary() || replicas.handed_over)
     }
 
     /// Who leads, if that is known.

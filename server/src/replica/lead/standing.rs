@@ -158,7 +158,7 @@ impl Replication {
     }
 
     /// A shard's memory goes, in slices; what rests on it ends.
-    fn throw_away(
+    pub(crate) fn throw_away(
         &mut self,
         context: &Context,
         store: &mut Store,

@@ -1,6 +1,6 @@
 //! The members of the cluster, as a core knows them.
 //!
-//! - [`peers`]: the nodes. [`plan`]: they come and go. [`versions`]: their programs.
+//! - [`peers`]: the nodes. [`orders`], [`plan`]: they come and go. [`versions`]: their programs.
 //! - [`moves`], [`names`], [`entrances`]: their addresses. [`space`], [`hanging`]: their disks.
 //! - [`topology`]: the view of cluster and Sentinel clients.
 
@@ -8,6 +8,7 @@ pub mod entrances;
 pub mod hanging;
 pub mod moves;
 pub mod names;
+pub mod orders;
 pub mod peers;
 pub mod plan;
 pub mod space;
@@ -27,7 +28,7 @@ use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Outlook
 #[derive(Default)]
 pub struct Membership {
     /// The first core's word.
-    around: Around,
+    pub(crate) around: Around,
     /// The other cores have heard it since the start: those without a shard know nobody but whom
     /// the operator has named.
     around_told: bool,

@@ -32,6 +32,11 @@ impl Replication {
         &self.membership.around.entrances
     }
 
+    /// Gossip goes to the first core, so only that one can tell silence.
+    pub(crate) fn is_heard_by_first(&self, node: NodeId) -> bool {
+        self.membership.around.outlook.heard.contains(&node)
+    }
+
     pub fn roster(&self) -> &Roster {
         &self.membership.around.roster
     }
@@ -78,8 +83,9 @@ impl Replication {
             return;
         }
         let own = NodeId(context.node.node);
-        let rosters: Vec<Roster> =
-            self.replicas.iter().map(|(_, r)| roster_of(context, r)).collect();
+        // The roster of a shard that has moved away stays as it was.
+        let current = self.replicas.iter().filter(|(shard, _)| *shard == 0 || !self.is_spread());
+        let rosters: Vec<Roster> = current.map(|(_, r)| roster_of(context, r)).collect();
         let nodes: BTreeMap<NodeId, Known> = rosters
             .iter()
             .flat_map(|roster| &roster.nodes)
@@ -142,9 +148,11 @@ impl Replication {
         self.links.require(around.roster.version);
         self.links.set_pins(&around.roster);
         self.links.set_looked_up(around.named.clone());
+        self.spread.is_wanted = around.roster.layout.is_spread();
+        self.spread.has_news = true;
         self.membership.around = around;
         self.refresh_peers(context);
-        let reluctant = !self.may_lead(context, NodeId(context.node.node));
+        let reluctant = !self.is_willing(context, NodeId(context.node.node));
         self.for_each_replica(|_, _, replica| replica.group.set_reluctant(reluctant));
         if self.membership.around.removed {
             self.on_removed(context);
@@ -311,6 +319,7 @@ impl Replication {
             if self.links.is_linked(node) {
                 self.links.send(node, ShardId(first), &message);
                 self.say_entrance(context, node, first);
+                self.say_status(context, node, false);
             }
         }
     }

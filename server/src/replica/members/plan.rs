@@ -8,24 +8,20 @@
 //! ```
 //!
 //! Invariant: who votes in the first group votes in all. Its leader must be able to lead all.
-
-use std::net::SocketAddr;
+//! Where leaders are spread only the first group changes here, and the balancer does the rest.
 
 use replication::fault::{Fault, is_planted};
-use replication::group::roster::{Duty, Known, Roster, decode_address, encode_address, take};
+use replication::group::roster::{Duty, Layout, Leaders};
 use replication::group::{Members, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
-use replication::link::meeting::{self, Welcome};
 use replication::version::Version;
 
 use super::peers::roster_of;
-use crate::config::cluster::{Cluster, NODES_MAX};
 use crate::context::{COORDINATOR, Context};
 use crate::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
-use crate::mesh::kinds::JOIN;
 use crate::mesh::lead::Word;
-use crate::mesh::members::{Followed, MembersOrder, Plan, with_voter};
+use crate::mesh::members::{Followed, Plan, with_voter};
 use crate::mesh::message::Message;
 use crate::placement::add_shard;
 use crate::replica::Replication;
@@ -41,6 +37,13 @@ impl Replication {
         self.drive_peers(context, store);
         let acts = self.replicas.serving == Serving::Everything && !self.is_group_silent(context);
         if !acts || !self.handover.is_idle() {
+            return;
+        }
+        if self.is_spread() {
+            if context.is_coordinator() && self.spread.is_wanted {
+                self.take_next_step(context, store);
+                self.balance(context);
+            }
             return;
         }
         if self.is_as_planned(context) && !looks {
@@ -125,7 +128,11 @@ impl Replication {
     }
 
     /// Whether all groups of all cores are as the first one, and as it is now.
-    fn is_followed(&self) -> bool {
+    pub(super) fn is_followed(&self) -> bool {
+        if self.is_spread() {
+            // Each leader follows by itself.
+            return self.first_members().is_some_and(|first| first.roster == *self.roster());
+        }
         let Some(plan) = &self.membership.plan else { return false };
         let follows =
             |own: &Followed| own.period == self.replicas.period && own.number == plan.number;
@@ -135,8 +142,13 @@ impl Replication {
             && all.into_iter().all(|own| own.as_ref().is_some_and(follows))
     }
 
-    /// Whether a node lacks little of any group.
-    fn is_near(&self, node: NodeId) -> bool {
+    /// Whether a node lacks little of any group; where leaders are spread, of the first.
+    pub(super) fn is_near(&self, node: NodeId) -> bool {
+        if let Some(first) = self.replicas.get(FIRST.0).filter(|_| self.is_spread()) {
+            return first.group.leader() == Some(node)
+                || self.links.is_linked(node)
+                    && first.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
+        }
         let near = |own: &Followed| own.period == self.replicas.period && own.near.contains(&node);
         self.membership.followed.iter().all(|own| own.as_ref().is_some_and(near))
     }
@@ -152,15 +164,27 @@ impl Replication {
     fn take_next_step(&mut self, context: &mut Context, store: &mut Store) {
         let Some(members) = self.members_of_first(context) else { return };
         let own = NodeId(context.node.node);
-        let leaving = members.roster.nodes.iter().find(|known| known.duty == Duty::Leaving);
-        if let Some(known) = leaving.filter(|known| known.node != own) {
-            let without = without(&members, known.node);
-            if self.has_majority(&without) {
-                self.change_first(store, &without);
+        if members.roster.layout.leaders == Leaders::Spreading {
+            if context.now.mono_ns >= self.membership.next_drain_ns {
+                self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
+                self.drain_for_spread(context);
             }
             return;
         }
-        if !self.may_lead(context, own) && context.now.mono_ns >= self.membership.next_drain_ns {
+        let leaving = members.roster.nodes.iter().find(|known| known.duty == Duty::Leaving);
+        if let Some(known) = leaving.filter(|known| known.node != own) {
+            let without = without(&members, known.node);
+            let is_free = !self.is_spread() || self.is_followed() && self.is_emptied(known.node);
+            if is_free && self.has_majority(&without) {
+                self.change_first(store, &without);
+            }
+            // Its shards may have to wait for a node that joins.
+            if !self.is_spread() {
+                return;
+            }
+        }
+        let hands_over = !self.may_lead(context, own) && !self.is_spread();
+        if hands_over && context.now.mono_ns >= self.membership.next_drain_ns {
             self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
             if self.candidates(context).next().is_some() {
                 self.hand_over_all(context);
@@ -170,7 +194,8 @@ impl Replication {
         if self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal)) {
             return;
         }
-        match self.membership.plan.as_ref().and_then(|plan| plan.voting) {
+        let voting = self.membership.plan.as_ref().and_then(|plan| plan.voting);
+        match voting.filter(|_| !self.is_spread()) {
             Some(node) if self.is_near(node) => {
                 self.change_first(store, &with_voter(&members, node));
             }
@@ -178,8 +203,12 @@ impl Replication {
             None => {
                 let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
                 let ready = near.next();
-                if ready.is_some() && (near.next().is_some() || !is_growing(context, &members)) {
-                    self.make_plan(context, ready);
+                match ready.filter(|_| near.next().is_some() || !is_growing(context, &members)) {
+                    Some(node) if self.is_spread() => {
+                        self.change_first(store, &with_voter(&members, node));
+                    }
+                    Some(node) => self.make_plan(context, Some(node)),
+                    None => {}
                 }
             }
         }
@@ -207,7 +236,7 @@ impl Replication {
 
     /// The members of the first group, with the roster that holds and all that is known of it: what
     /// a change begins with.
-    fn members_of_first(&self, context: &Context) -> Option<Members> {
+    pub(super) fn members_of_first(&self, context: &Context) -> Option<Members> {
         let first = self.replicas.get(FIRST.0)?;
         let mut members = first.group.members().clone();
         members.roster = roster_of(context, first);
@@ -219,9 +248,12 @@ impl Replication {
         Some(members)
     }
 
-    fn change_first(&mut self, store: &mut Store, goal: &Members) -> bool {
+    pub(super) fn change_first(&mut self, store: &mut Store, goal: &Members) -> bool {
         let Some(mut replica) = self.replicas.take(FIRST.0) else { return false };
-        let changed = change_members(store, FIRST, &mut replica, goal);
+        let mut goal = goal.clone();
+        let layout = &mut goal.roster.layout;
+        layout.revision += u64::from(*layout != Layout::default());
+        let changed = change_members(store, FIRST, &mut replica, &goal);
         self.replicas.put(FIRST.0, replica);
         changed
     }
@@ -229,257 +261,15 @@ impl Replication {
     /// Whether those of these voters that lack little are a majority of them. One that would have
     /// to get a checkpoint first does not count: there may be none without it to commit what that
     /// has.
-    fn has_majority(&self, members: &Members) -> bool {
+    pub(super) fn has_majority(&self, members: &Members) -> bool {
         let near = members.voters.iter().filter(|node| self.is_near(**node)).count();
         near * 2 > members.voters.len() || is_planted(Fault::RemovesAnyway)
-    }
-
-    /// Begins what was asked for; the rest follows by itself. Returns the node that it is about.
-    pub fn obey_members(
-        &mut self,
-        context: &Context,
-        store: &mut Store,
-        order: MembersOrder,
-    ) -> Result<NodeId, String> {
-        self.check_primary()?;
-        let members = self.members_of_first(context).ok_or("this node has no cluster")?;
-        let mut goal = members.clone();
-        let node = match order {
-            MembersOrder::Add { address, directory } => {
-                let mut known = members.roster.nodes.iter();
-                if let Some(known) = known.find(|known| known.directory == directory) {
-                    return Ok(known.node);
-                }
-                self.check_join(context, &members, address)?;
-                let node = goal.roster.add(address, directory);
-                goal.learners.push(node);
-                node
-            }
-            MembersOrder::Remove(node) => {
-                self.check_removal(context, &members, node)?;
-                known_of(&mut goal.roster, node)?.duty = Duty::Leaving;
-                node
-            }
-            MembersOrder::Drain(node) => {
-                self.check_others_lead(context, &members, node)?;
-                known_of(&mut goal.roster, node)?.duty = Duty::Drained;
-                node
-            }
-            MembersOrder::Undrain(node) => {
-                known_of(&mut goal.roster, node)?.duty = Duty::Full;
-                node
-            }
-            MembersOrder::Move(node, address) => {
-                known_of(&mut goal.roster, node)?.address = address;
-                node
-            }
-            MembersOrder::Raise(asked) => {
-                goal.roster.version = self.check_raise(context, &members.roster, asked)?;
-                NodeId(context.node.node)
-            }
-        };
-        if goal == members {
-            return Ok(node);
-        }
-        if let Some(known) = members.roster.nodes.iter().find(|of| of.duty == Duty::Leaving)
-            && order != MembersOrder::Undrain(known.node)
-        {
-            return Err(format!("node {} is being removed; one at a time", known.node.0));
-        }
-        if !self.is_followed() || !self.change_first(store, &goal) {
-            return Err("another change is under way; ask again in a moment".into());
-        }
-        tracing::info!(
-            core = context.id,
-            change = order.name(),
-            node = node.0,
-            "the members change"
-        );
-        Ok(node)
-    }
-
-    /// A node that wants to join has asked here, and another one leads: that one hears of it.
-    pub(crate) fn pass_on_join(&mut self, address: SocketAddr, directory: DirectoryId) {
-        if let Serving::AsReplica(Some(leader)) = self.replicas.serving {
-            let mut message = directory.0.to_vec();
-            encode_address(&address, &mut message);
-            message.push(JOIN);
-            self.links.send(leader, FIRST, &message);
-        }
-    }
-
-    /// Another node was asked.
-    pub(crate) fn on_join_passed_on(
-        &mut self,
-        context: &Context,
-        store: &mut Store,
-        message: &[u8],
-    ) {
-        let mut rest = message;
-        let directory = take(&mut rest).map(DirectoryId);
-        if let (Some(directory), Some(address)) = (directory, decode_address(&mut rest)) {
-            // It asks again until it is in, and hears why not from whom it asks.
-            let _ = self.obey_members(context, store, MembersOrder::Add { address, directory });
-        }
-    }
-
-    fn check_primary(&self) -> Result<(), String> {
-        match self.replicas.serving {
-            _ if !self.replicas.is_grouped() => Err("this node is not part of a cluster".into()),
-            Serving::Everything if self.handover.is_idle() => Ok(()),
-            Serving::AsReplica(Some(NodeId(node))) => {
-                Err(format!("this node follows node {node}; ask that one"))
-            }
-            _ => Err("no node leads at the moment; ask again in a moment".into()),
-        }
-    }
-
-    /// Refuses a new machine at this address. Every node can tell that.
-    fn check_join(
-        &self,
-        context: &Context,
-        members: &Members,
-        address: SocketAddr,
-    ) -> Result<(), String> {
-        if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
-            let node = known.node.0;
-            return Err(format!(
-                "node {node} is at {address}, with another data directory. If that is lost, take \
-                 the node out first: remove-node {node}"
-            ));
-        }
-        if members.roster.nodes.len() >= NODES_MAX {
-            return Err(format!("a cluster has {NODES_MAX} nodes at most"));
-        }
-        match members.learners[..] {
-            [second] if is_growing(context, members) && self.is_near(second) => Ok(()),
-            [.., node] => Err(format!("node {} is joining; one at a time", node.0)),
-            [] => Ok(()),
-        }
-    }
-
-    fn check_removal(
-        &self,
-        context: &Context,
-        members: &Members,
-        node: NodeId,
-    ) -> Result<(), String> {
-        let rest = without(members, node);
-        if rest.voters.is_empty() {
-            return Err(format!("node {} is the last one", node.0));
-        }
-        if !self.has_majority(&rest) {
-            let own = NodeId(context.node.node);
-            let there = |voter: &&NodeId| **voter == own || self.links.is_linked(**voter);
-            let (count, all) = (rest.voters.iter().filter(there).count(), rest.voters.len());
-            return Err(match count * 2 > all {
-                true => "the other nodes lack too much for that now; ask again in a moment".into(),
-                false => format!(
-                    "without node {} only {count} of {all} nodes would be there, which is no \
-                     majority: nothing could be acknowledged. Start the others first",
-                    node.0
-                ),
-            });
-        }
-        // Without one that is lost nobody leads who did not before.
-        let is_there = node.0 == context.node.node || self.links.is_linked(node);
-        match members.voters.contains(&node) && is_there {
-            true => self.check_others_lead(context, members, node),
-            false => Ok(()),
-        }
-    }
-
-    /// Whether somebody may lead and is there, if not this node.
-    fn check_others_lead(
-        &self,
-        context: &Context,
-        members: &Members,
-        node: NodeId,
-    ) -> Result<(), String> {
-        let own = NodeId(context.node.node);
-        let can = |voter: &NodeId| {
-            *voter != node
-                && (*voter == own || self.links.is_linked(*voter))
-                && self.may_lead(context, *voter)
-        };
-        match members.voters.iter().any(can) {
-            true => Ok(()),
-            false => Err(format!("no other node than {} may lead and is there", node.0)),
-        }
-    }
-
-    /// The number that a directory has in this cluster.
-    pub fn number_of(&self, directory: DirectoryId) -> Option<NodeId> {
-        let nodes = &self.roster().nodes;
-        let known = nodes.iter().find(|known| match known.directory == DirectoryId::default() {
-            true => self.links.directory_of(known.node) == Some(directory),
-            false => known.directory == directory,
-        });
-        known.map(|known| known.node)
-    }
-
-    /// What a node with this directory starts with, if it has a number in this cluster.
-    pub fn welcome(&self, context: &Context, directory: DirectoryId) -> Option<Cluster> {
-        let (node, of) = (self.number_of(directory)?, context.config.cluster.as_ref()?);
-        let nodes = self.roster().nodes.iter();
-        let nodes = nodes.map(|known| (known.node, known.address)).collect();
-        let (founders, lost) = (of.founders.clone(), of.lost.clone());
-        let (founded, epoch) = (of.founded, of.epoch);
-        let keys = of.keys;
-        Some(Cluster { keys, founders, founded, epoch, lost, ..Cluster::of(of.id, node, nodes) })
-    }
-
-    /// A machine without a number asks at the port for nodes.
-    pub(crate) fn answer_meeting(
-        &mut self,
-        context: &Context,
-        store: &mut Store,
-        question: &meeting::Question,
-    ) -> meeting::Answer {
-        let shards = context.homes.len() as u16;
-        if question.shards != 0 && question.shards != shards {
-            let asked = question.shards;
-            return meeting::Answer::Wait(format!("the cluster has {shards} shards, not {asked}"));
-        }
-        let own_ms = context.config.election_timeout_ms as u16;
-        if let Some(why) = question.differs_in_timeout(own_ms) {
-            return meeting::Answer::Wait(why);
-        }
-        if let Some(why) = question.lacks_version(self.roster().version) {
-            return meeting::Answer::Wait(why);
-        }
-        if let Some(of) = self.welcome(context, question.directory) {
-            return meeting::Answer::Welcome(Welcome {
-                node: of.node,
-                epoch: of.epoch,
-                shards,
-                founded: of.founded,
-                founders: of.founders,
-                lost: of.lost,
-                roster: self.roster().clone(),
-            });
-        }
-        let (address, directory) = (question.address, question.directory);
-        match self.obey_members(context, store, MembersOrder::Add { address, directory }) {
-            Ok(NodeId(node)) => meeting::Answer::Wait(format!("it becomes node {node}")),
-            Err(why) => {
-                self.pass_on_join(address, directory);
-                let is_new = |members: &Members| {
-                    members.roster.nodes.iter().all(|known| known.directory != directory)
-                };
-                let members = self.members_of_first(context).filter(is_new);
-                let why = members
-                    .and_then(|members| self.check_join(context, &members, address).err())
-                    .unwrap_or(why);
-                meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
-            }
-        }
     }
 }
 
 /// Proposes the next step towards these members, if it would be taken now. Returns whether it
 /// was.
-fn change_members(
+pub(crate) fn change_members(
     store: &mut Store,
     shard: ShardId,
     replica: &mut Replica,
@@ -502,9 +292,9 @@ fn change_members(
 }
 
 /// The plan is what its members are.
-const FIRST: ShardId = ShardId(0);
+pub(super) const FIRST: ShardId = ShardId(0);
 
-fn without(members: &Members, node: NodeId) -> Members {
+pub(super) fn without(members: &Members, node: NodeId) -> Members {
     let mut rest = members.clone();
     rest.voters.retain(|voter| *voter != node);
     rest.learners.retain(|learner| *learner != node);
@@ -512,16 +302,8 @@ fn without(members: &Members, node: NodeId) -> Members {
     rest
 }
 
-fn known_of(roster: &mut Roster, node: NodeId) -> Result<&mut Known, String> {
-    let last = roster.last_node;
-    roster.get_mut(node).ok_or_else(|| match node.0 <= last {
-        true => format!("node {} was removed", node.0),
-        false => format!("there is no node {}", node.0),
-    })
-}
-
 /// Whether the only voter began as a lone server. Two voters would be weaker than this one, so the
 /// second node waits for the third.
-fn is_growing(context: &Context, members: &Members) -> bool {
+pub(super) fn is_growing(context: &Context, members: &Members) -> bool {
     context.config.has_grown() && members.voters.len() == 1
 }

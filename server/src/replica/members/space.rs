@@ -67,11 +67,15 @@ impl Replication {
         self.membership.fullness.nodes.iter().any(holds)
     }
 
+    /// On the first core.
+    pub(crate) fn is_own_full(&self) -> bool {
+        !self.membership.fullness.cores.is_empty()
+    }
+
     fn is_majority_full(&self, context: &Context) -> bool {
         let Some((_, first)) = self.replicas.iter().next() else { return false };
-        let own_is_full = !self.membership.fullness.cores.is_empty();
         let has_space = |node: &&NodeId| match node.0 == context.node.node {
-            true => !own_is_full,
+            true => !self.is_own_full(),
             false => !self.is_known_full(context, **node),
         };
         let voters = &first.group.members().voters;
@@ -99,7 +103,9 @@ impl Replication {
                 }
             }
         }
-        let leads = self.replicas.serving == Serving::Everything && self.handover.is_idle();
+        let leads = self.replicas.serving == Serving::Everything
+            && self.handover.is_idle()
+            && !self.is_spread();
         if !leads || now_ns < self.membership.fullness.next_try_ns {
             return;
         }

@@ -46,6 +46,8 @@ pub struct Topology {
     pub own: Endpoint,
     /// During an election, the leader before it.
     pub leader: Option<Endpoint>,
+    /// By shard, where leaders are spread: its last known leader.
+    pub shard_leaders: Option<Vec<Option<NodeId>>>,
     /// No election is under way.
     pub is_led: bool,
     pub has_majority: bool,
@@ -127,6 +129,9 @@ impl Replication {
         let outlook = &self.membership.around.outlook;
         Topology {
             leader: endpoints.iter().find(|endpoint| Some(endpoint.node) == leader).cloned(),
+            shard_leaders: self.is_spread().then(|| {
+                self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
+            }),
             endpoints,
             own,
             is_led: self.leader(context).is_some(),
@@ -197,8 +202,10 @@ impl Replication {
         let heard: BTreeSet<NodeId> = others.filter(|node| self.links.is_heard(*node)).collect();
         let voters = &first.group.members().voters;
         let is_there = |node: &&NodeId| node.0 == context.node.node || heard.contains(node);
+        let shunned = self.shunned(context);
         let outlook = &mut self.membership.outlook;
         outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
+        outlook.shunned = shunned;
         (outlook.heard, outlook.epoch) = (heard, first.group.term().0);
         outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));

@@ -65,7 +65,7 @@ pub fn ask(
     (operation, connection, stale): (Operation, u64, bool),
 ) -> Option<Option<usize>> {
     let (cut, ending) = (false, Ending::Unknown);
-    let bytes = operation.encode(rng);
+    let bytes = operation.encode(rng, false);
     let asked_ns = shared.now_ns();
     let record = Record { operation, asked_ns, node: None, connection, stale, cut, ending };
     let number = shared.history.lock().unwrap().ask(record);

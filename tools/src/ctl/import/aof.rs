@@ -13,6 +13,7 @@ use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};
 use super::source::{self, Source};
 use super::{Contents, Options, check, has_keys};
+use crate::ctl::masters::require_together;
 use crate::ctl::status::Server;
 
 pub fn is_aof(path: &Path) -> bool {
@@ -30,6 +31,9 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         !(options.replace || options.resume || options.destination.dir.is_some()),
         "the commands of an AOF need a running, empty server: no --replace, --resume or --dir"
     );
+    if !options.check {
+        require_together(server, "an AOF")?;
+    }
     ensure!(options.check || !has_keys(server)?, "the server has keys; an AOF needs an empty one");
     let (name, mut contents) = (options.file.display(), Contents::default());
     let (mut files, command_count) = match check_all(options, &mut contents, out) {

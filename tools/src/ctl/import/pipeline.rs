@@ -53,6 +53,8 @@ pub struct Pipeline {
     key_offset: u64,
     database: u64,
     megabytes_per_second: Option<NonZeroU32>,
+    /// Pipelines that share that rate.
+    share: u32,
     next_batch_at: Instant,
 }
 
@@ -60,6 +62,7 @@ impl Pipeline {
     pub fn open(
         server: &Server,
         megabytes_per_second: Option<NonZeroU32>,
+        share: u32,
         key_offset: u64,
     ) -> Result<Pipeline> {
         let stream = connect(server, ANSWER_WAIT)?;
@@ -72,6 +75,7 @@ impl Pipeline {
             key_offset,
             database: 0,
             megabytes_per_second,
+            share,
             next_batch_at: Instant::now(),
         };
         if let Some(login) = server.login() {
@@ -82,7 +86,12 @@ impl Pipeline {
 
     /// The server has acknowledged all keys before this offset.
     pub fn done_offset(&self) -> u64 {
-        self.unanswered.front().copied().unwrap_or(self.key_offset)
+        self.unanswered_offset().unwrap_or(self.key_offset)
+    }
+
+    /// The offset of the first key with a command that has no reply.
+    pub fn unanswered_offset(&self) -> Option<u64> {
+        self.unanswered.front().copied()
     }
 
     /// The first key that is not acknowledged, for errors.
@@ -130,11 +139,18 @@ impl Pipeline {
         self.flush(0)
     }
 
+    /// Waits until the server has answered all that was sent, or the connection fails.
+    pub fn close(mut self) {
+        if self.stream.get_mut().write_all(b"*1\r\n$4\r\nQUIT\r\n").is_ok() {
+            let _ = std::io::copy(&mut self.stream, &mut std::io::sink());
+        }
+    }
+
     fn flush(&mut self, count_max: usize) -> Result<()> {
         if let Some(rate) = self.megabytes_per_second {
             std::thread::sleep(self.next_batch_at.saturating_duration_since(Instant::now()));
-            self.next_batch_at =
-                Instant::now() + Duration::from_micros(self.batch.len() as u64) / rate.get();
+            let pause = Duration::from_micros(self.batch.len() as u64) * self.share / rate.get();
+            self.next_batch_at = Instant::now() + pause;
         }
         self.stream.get_mut().write_all(&self.batch).context("sending to the server")?;
         self.batch.clear();

@@ -1,0 +1,102 @@
+//! NODES SHARDS and NODES BALANCE PLAN: where the shards are, and where they are to go. The first
+//! core answers.
+
+use engine::reply::Reply;
+use engine::slot::first_slot_of;
+use replication::group::NodeId;
+use replication::group::roster::Leaders;
+
+use super::answers::refusal_of;
+use crate::context::Context;
+use crate::mesh::question::Answer;
+use crate::mesh::spread::{Goal, Report};
+use crate::replica::Replication;
+use crate::replica::spread::balancing::list;
+
+pub(crate) fn answer_shards(context: &Context, replication: &Replication, is_plan: bool) -> Answer {
+    match () {
+        () if !context.is_coordinator() => Answer::Done,
+        () if !replication.replicas.is_grouped() => refusal("this node is not part of a cluster"),
+        () if !is_plan => Answer::Text(describe_shards(context, replication)),
+        () if !replication.is_spread() => {
+            refusal("leaders are together: there is nothing to balance")
+        }
+        () => match replication.plan_moves(context) {
+            Some(goals) => {
+                Answer::Text(goals.iter().map(|it| describe_move(replication, it)).collect())
+            }
+            None => refusal("not all shards have reported yet; ask again in a moment"),
+        },
+    }
+}
+
+pub(crate) fn write_text(reply: &mut Reply<'_>, answers: &[Answer]) {
+    let text =
+        answers.iter().find_map(|it| if let Answer::Text(text) = it { Some(text) } else { None });
+    match refusal_of(answers) {
+        Some(why) => reply.error(format!("ERR {why}")),
+        None => reply.bulk(text.map_or("", String::as_str).as_bytes()),
+    }
+}
+
+fn refusal(why: &str) -> Answer {
+    Answer::Members(Err(why.into()))
+}
+
+/// A line of the cluster, one of each node, and one of each shard.
+fn describe_shards(context: &Context, replication: &Replication) -> String {
+    let (roster, count) = (replication.roster(), context.homes.len());
+    let (leaders, replicas) = match roster.layout.leaders {
+        Leaders::Together => ("together", roster.nodes.len()),
+        Leaders::Spreading => ("spreading", roster.nodes.len()),
+        Leaders::Spread => ("spread", roster.layout.replicas.into()),
+    };
+    let balance = if roster.layout.is_spread() && roster.layout.is_balanced { "on" } else { "off" };
+    let mut text = format!("leaders={leaders} replicas={replicas} balance={balance}\r\n");
+    let all: Vec<NodeId> = roster.nodes.iter().map(|known| known.node).collect();
+    for node in &all {
+        text += &format!(
+            "node={} zone={}\r\n",
+            node.0,
+            replication.zone_of(context, *node).unwrap_or("")
+        );
+    }
+    for shard in 0..count {
+        let (first, last) = (first_slot_of(shard, count), first_slot_of(shard + 1, count) - 1);
+        text += &format!("shard={shard} slots={first}-{last} ");
+        text += &match replication.report_of(shard as u16) {
+            _ if !roster.layout.is_spread() => {
+                let leader = replication.leader(context).map_or(0, |node| node.0);
+                format!("leader={leader} voters={} learners=", list(&all))
+            }
+            Some(report) => describe_report(context, replication, report),
+            None => "leader=0 voters= learners=".into(),
+        };
+        if let Some(goal) = replication.goal_of(shard as u16) {
+            text += &describe_goal(goal);
+        }
+        text += "\r\n";
+    }
+    text
+}
+
+fn describe_report(context: &Context, replication: &Replication, report: &Report) -> String {
+    let Report { claim, keys, bytes, load, .. } = report;
+    let is_there = claim.node.0 == context.node.node || replication.links.is_heard(claim.node);
+    let leader = if is_there && !claim.is_over { claim.node.0 } else { 0 };
+    let (voters, learners) = (list(&report.voters), list(&report.learners));
+    format!(
+        "leader={leader} voters={voters} learners={learners} keys={keys} bytes={bytes} load={load}"
+    )
+}
+
+fn describe_move(replication: &Replication, goal: &Goal) -> String {
+    let Some(report) = replication.report_of(goal.shard) else { return String::new() };
+    let (shard, leader, bytes) = (goal.shard, report.claim.node.0, report.bytes);
+    let (voters, goal) = (list(&report.voters), describe_goal(goal));
+    format!("shard={shard} leader={leader} voters={voters} bytes={bytes}{goal}\r\n")
+}
+
+fn describe_goal(goal: &Goal) -> String {
+    format!(" to_voters={} to_leader={}", list(&goal.voters), goal.leader.map_or(0, |node| node.0))
+}

@@ -1,0 +1,316 @@
+//! Admission where leaders are spread: a command runs if this node serves the shard of its slot,
+//! waits while nobody does, and gets MOVED otherwise (`docs/adr/0056`).
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
+use engine::command::keys::{KeyPositions, key_positions, needs_all_shards};
+use engine::command::place::Place;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{ADMIN, ALL_SHARDS, SHARD_CURSOR, SYSTEM};
+use engine::command::table::find_command;
+use engine::keyspace::Shard;
+use engine::slot::{shard_of_slot, slot_of};
+use engine::system::SYSTEM_SHARD;
+use replication::group::NodeId;
+
+use crate::clients::waiting_room::Parked;
+use crate::connection::Connection;
+use crate::connection::tunnel::Until;
+use crate::connection::waiting::Waiting;
+use crate::core::Core;
+use crate::mesh::message::ForwardedHead;
+use crate::mesh::spread::SpreadNews;
+use crate::replica::lead::Serving;
+use crate::replica::spread::reports::tell;
+use crate::replica::spread::verdict::Verdict;
+use crate::tunnel::follower::place_of;
+use crate::tunnel::redirect::{SHARD_DOWN, moved_to};
+
+pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const NOT_IN_TRANSACTIONS: &str =
+    "ERR Command not allowed inside a transaction while leaders are spread";
+const NEEDS_ALL: &str = "ERR This command needs all shards on one node, and leaders are spread";
+const SORT_PATTERN: &str = "ERR BY and GET options of SORT denied in Cluster mode when keys \
+                            formed by the pattern may be in different slots.";
+
+/// Why a command does not run now.
+enum Obstacle {
+    Wait,
+    Refusal(String),
+}
+
+impl From<&str> for Obstacle {
+    fn from(text: &str) -> Obstacle {
+        Obstacle::Refusal(text.into())
+    }
+}
+
+#[inline(never)]
+pub(super) fn run(
+    core: &mut Core,
+    connection: &mut Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) {
+    let Core { context, replication, waiting, tunnels, .. } = core;
+    let is_nodes = matches!(spec.run, Run::Server(ServerCommand::Nodes));
+    let first_leader = match replication.replicas.serving {
+        Serving::AsReplica(leader) => Some(leader),
+        Serving::Everything | Serving::Waits => None,
+    };
+    let is_for_first =
+        spec.has(SYSTEM) || is_nodes && (first_leader != Some(None) || args.len() > 1);
+    if is_for_first && first_leader.is_some() && connection.transaction.is_none() {
+        connection.closing |= connection.is_tunnelled();
+        if !connection.closing {
+            tunnels.pass_on(context, waiting, connection, spec, args);
+        }
+        return;
+    }
+    if let Some(tunnel) = &mut connection.tunnel {
+        tunnel.session_stale = true;
+        if connection.is_tunnel_busy() {
+            return waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
+        }
+    }
+    let stale = first_leader.filter(|_| place_of(connection, spec) != Place::Session);
+    let stale = stale.and_then(|_| replication.refuse_as_stale(context, spec));
+    match stale.map_or_else(|| examine(core, connection, spec, args), |text| Err(text.into())) {
+        Ok(()) if is_node_wide(spec) => {
+            // It is never forwarded: the shards that it means are those that this core knows of.
+            let needed = core.store.shards_needed(spec, args);
+            match core.store.holds_all(&needed) {
+                true => core.run_here(connection, spec, args, &needed),
+                false => core.gather(connection, needed, args),
+            }
+        }
+        Ok(()) if begins_scan(spec, args) && connection.transaction.is_none() => {
+            core.run_here(connection, spec, args, &[])
+        }
+        Ok(()) => core.admit(connection, spec, args),
+        Err(Obstacle::Wait) => {
+            core.waiting.enter(connection, Waiting::Lead { command: OwnedArgs::copy_of(args) });
+        }
+        Err(Obstacle::Refusal(text)) => {
+            core.context.measures.calls.reject(spec);
+            // As in Redis Cluster, EXEC gets this error itself, so that clients follow it.
+            if is_exec(spec) && connection.transaction.take().is_some() {
+                core.unwatch_all(connection);
+            }
+            core.refuse(connection, args, text.into_bytes().into());
+        }
+    }
+}
+
+fn examine(
+    core: &Core,
+    connection: &Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> Result<(), Obstacle> {
+    let in_multi = connection.transaction.is_some();
+    if is_node_wide(spec) || spec.has(SYSTEM) {
+        return match () {
+            () if in_multi => Err(NOT_IN_TRANSACTIONS.into()),
+            () if spec.has(SYSTEM) => judge(core, connection, SYSTEM_SHARD, None),
+            () if spec.has(ADMIN) && !spec.name.starts_with("export") => Err(NEEDS_ALL.into()),
+            () => {
+                let needed = core.store.shards_needed(spec, args);
+                needed.iter().try_for_each(|shard| judge(core, connection, *shard, None))
+            }
+        };
+    }
+    let mut key = None;
+    match connection.transaction.as_ref().filter(|it| is_exec(spec) && !it.failed) {
+        None if begins_scan(spec, args) && !in_multi => {}
+        None => join_keys(&mut key, spec, args)?,
+        Some(transaction) => {
+            for args in transaction.commands().iter().map(OwnedArgs::as_args) {
+                let Ok(spec) = find_command(args) else { continue };
+                if is_node_wide(spec) || spec.has(SYSTEM) {
+                    return Err(NOT_IN_TRANSACTIONS.into());
+                }
+                join_keys(&mut key, spec, args)?;
+            }
+            connection.watched.keys().try_for_each(|watched| join(&mut key, watched))?;
+        }
+    }
+    key.map_or(Ok(()), |key| {
+        judge(core, connection, core.store.shards.shard_of(key) as u16, Some(key))
+    })
+}
+
+/// `first` is the first key so far. All others must have its slot.
+fn join_keys<'a>(
+    first: &mut Option<&'a [u8]>,
+    spec: &CommandSpec,
+    args: Args<'a>,
+) -> Result<(), Obstacle> {
+    if needs_all_shards(spec, args) {
+        return Err(SORT_PATTERN.into());
+    }
+    let positions: KeyPositions = match spec.name {
+        _ if spec.names_keys() => key_positions(spec, args).unwrap_or_default(),
+        "ssubscribe" => (1..args.len() as u32).collect(),
+        "spublish" | "clusterscan" => [1].into_iter().collect(),
+        _ => KeyPositions::new(),
+    };
+    positions.into_iter().try_for_each(|at| join(first, args.at(at as usize)))
+}
+
+fn join<'a>(first: &mut Option<&'a [u8]>, key: &'a [u8]) -> Result<(), Obstacle> {
+    let first = *first.get_or_insert(key);
+    if first == key || slot_of(first) == slot_of(key) { Ok(()) } else { Err(CROSSSLOT.into()) }
+}
+
+fn judge(
+    core: &Core,
+    connection: &Connection,
+    shard: u16,
+    key: Option<&[u8]>,
+) -> Result<(), Obstacle> {
+    match (verdict(core, shard), key) {
+        (Verdict::Run, _) => Ok(()),
+        (Verdict::Moved(node), Some(key)) => Err(Obstacle::Refusal(moved_to(
+            &core.context,
+            &core.replication,
+            connection,
+            slot_of(key),
+            node,
+        ))),
+        (Verdict::Wait | Verdict::Moved(_), _) => Err(Obstacle::Wait),
+        (Verdict::Down, _) => Err(SHARD_DOWN.into()),
+    }
+}
+
+pub(super) fn verdict(core: &Core, shard: u16) -> Verdict {
+    let is_near = core.context.is_home(shard.into()) || core.store.shards.holds(shard.into());
+    core.replication.verdict(shard, is_near)
+}
+
+/// Whether these shards are in hand, and may be read and changed.
+pub(super) fn serves_all(core: &Core, shards: &[u16]) -> bool {
+    core.store.holds_all(shards) && shards.iter().all(|shard| verdict(core, *shard) == Verdict::Run)
+}
+
+/// A trip is back for a client. Unless its command can run with what has come, that is admitted
+/// anew once the trip is over.
+pub(super) fn admit_gathered(core: &mut Core, connection: &mut Connection) -> bool {
+    let Waiting::Trip { command, needed } = &connection.waiting else { return true };
+    let args = command.as_args();
+    let is_served = match find_command(args) {
+        Ok(spec) if is_node_wide(spec) => serves_all(core, &core.store.shards_needed(spec, args)),
+        _ => serves_all(core, needed),
+    };
+    if !is_served && let Waiting::Trip { command, .. } = core.waiting.leave(connection) {
+        core.waiting.enter(connection, Waiting::Lead { command });
+        core.waiting.wake(connection.id);
+    }
+    is_served
+}
+
+/// Shards come home, and one of them has lost its lead: the gathering's clients are in doubt.
+pub(super) fn tell_if_lost(
+    core: &mut Core,
+    shards: &[Box<Shard>],
+    origin: u16,
+    gathering: u64,
+) -> bool {
+    let is_lost = !shards.iter().all(|shard| core.replication.is_of_this_period(shard));
+    if is_lost {
+        tell(&mut core.context, origin, SpreadNews::InDoubt { gathering });
+    }
+    is_lost
+}
+
+/// Another core's command may not run now.
+#[cold]
+pub(super) fn hold_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
+    if core.replication.is_spread() {
+        core.waiting.park(head.shard, Parked::forwarded(from, *head, args));
+        return core.waiting.wake_line(head.shard);
+    }
+    // Leaders have come together since it was sent.
+    let leader = core.replication.leader(&core.context).unwrap_or(NodeId(core.context.node.node));
+    refuse_forwarded(core, from, (head, args), Some(leader));
+}
+
+/// Answers the commands in an own shard's line that cannot run here. False while they wait.
+pub(super) fn clear_line(core: &mut Core, shard: u16) -> bool {
+    let to = match verdict(core, shard) {
+        Verdict::Run => return true,
+        Verdict::Wait => {
+            core.turn_back_parked(shard);
+            return false;
+        }
+        Verdict::Moved(node) => Some(node),
+        Verdict::Down => None,
+    };
+    core.turn_back_parked(shard);
+    for parked in std::mem::take(core.waiting.line(shard)) {
+        match parked {
+            Parked::Forwarded { from, head, command } => {
+                refuse_forwarded(core, from, (&head, command.as_args()), to);
+            }
+            Parked::Client(conn) => core.run_waiting(conn),
+            other => core.waiting.park(shard, other),
+        }
+    }
+    true
+}
+
+fn refuse_forwarded(
+    core: &mut Core,
+    from: u16,
+    (head, args): (&ForwardedHead, Args<'_>),
+    to: Option<NodeId>,
+) {
+    let (context, count) = (&mut core.context, core.store.shards.count());
+    context.measures.calls.reject(head.spec);
+    let mut key = None;
+    let _ = join_keys(&mut key, head.spec, args);
+    let slot =
+        key.map(slot_of).filter(|slot| shard_of_slot(*slot, count) == usize::from(head.shard));
+    if let Some((slot, to)) = slot.zip(to) {
+        return tell(
+            context,
+            from,
+            SpreadNews::Moved { conn: head.conn, ticket: head.ticket, slot, to },
+        );
+    }
+    context.count_error(SHARD_DOWN.as_bytes());
+    context.outbox.add_answer(from, head, (format!("-{SHARD_DOWN}\r\n").as_bytes(), None));
+}
+
+/// The error for a script's call that would leave the shard of its first one.
+pub(super) fn refuse_call(
+    core: &Core,
+    touched: &[u16],
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> Option<&'static str> {
+    if is_node_wide(spec) || spec.has(SYSTEM) || needs_all_shards(spec, args) {
+        return Some("ERR This Redis command is not allowed from script while leaders are spread");
+    }
+    match core.store.shards_needed(spec, args)[..] {
+        [] => None,
+        [shard] if core.store.shards.is_hidden(shard.into()) => {
+            Some("ERR Script attempted to access a non local key in a cluster node script")
+        }
+        [shard] if touched.iter().all(|before| *before == shard) => None,
+        _ => Some("ERR Script attempted to access keys that do not hash to the same slot"),
+    }
+}
+
+/// It means the shards that this node leads.
+fn is_node_wide(spec: &CommandSpec) -> bool {
+    spec.has(ALL_SHARDS | SHARD_CURSOR)
+}
+
+fn is_exec(spec: &CommandSpec) -> bool {
+    matches!(spec.run, Run::Server(ServerCommand::Exec))
+}
+
+fn begins_scan(spec: &CommandSpec, args: Args<'_>) -> bool {
+    !spec.names_keys() && spec.name == "clusterscan" && args.at(1) == b"0"
+}

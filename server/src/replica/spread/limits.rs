@@ -1,0 +1,38 @@
+//! The bounds of a cluster whose leaders are spread.
+
+use crate::limits::GOSSIP_NS;
+
+/// The roster must fit the head of a checkpoint file, 4 KiB. A node takes up to 92 bytes of it.
+pub const SPREAD_NODES_MAX: usize = 32;
+
+/// A command waits so long for a leader of its shard, or three election timeouts if that is
+/// longer. Then it gets CLUSTERDOWN. Most clients give up after two seconds.
+pub const LEADER_WAIT_NS_MAX: u64 = 1_500_000_000;
+
+/// Commands wait so long for the first try of a shard's hand-over. Each further try gets twice as
+/// long, up to `HANDOVER_DRAIN_NS_MAX`.
+pub const HOLD_NS_MIN: u64 = 30_000_000;
+
+/// A follower's word that it has a shard in memory counts for some ticks.
+pub const READY_NS_MAX: u64 = 500_000_000;
+
+/// A follower with more to apply is not ready to lead: one turn applies so much.
+pub const READY_PENDING_BYTES_MAX: usize = crate::limits::APPLIED_BYTES_PER_TURN_MAX;
+
+/// A leader forgets a goal that the balancer has not repeated for so long.
+pub const GOAL_NS_MAX: u64 = 3 * GOSSIP_NS;
+
+/// The time between two rounds of the balancer.
+pub const BALANCE_PERIOD_NS: u64 = 200_000_000;
+
+/// A move without a copy is given up after so long.
+pub const LEAD_MOVE_NS_MAX: u64 = 10_000_000_000;
+
+/// Moves under way in the cluster. Each costs a pass over all shards to plan.
+pub const MOVES_MAX: usize = 32;
+
+/// Copies under way to one node, and from one. A core receives one checkpoint at a time.
+pub const COPIES_PER_NODE_MAX: usize = 2;
+
+/// Publishers wait while a link has so much to send: an eighth of what it takes.
+pub const LINK_PUBLISHED_BYTES_MAX: usize = replication::link::LINK_BYTES_MAX / 8;

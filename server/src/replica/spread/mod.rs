@@ -1,0 +1,118 @@
+//! Leaders spread: each shard has a leader of its own, and replicas on some of the nodes
+//! (`docs/adr/0056`). The first shard is on all. Its leader has the roster and the balancer.
+//!
+//! - [`tenure`]: a shard is served, handed over or lost. [`moves`]: its members change.
+//! - [`reports`]: leaders tell all nodes of their shards. [`verdict`]: the fate of a command.
+//! - [`balancer`]: the choice of moves. [`balancing`]: its rounds, and the operator's orders.
+//! - [`switch`]: from together to spread, and back.
+
+pub mod balancer;
+pub mod balancing;
+pub mod limits;
+pub mod moves;
+pub mod reports;
+pub mod switch;
+pub mod tenure;
+pub mod verdict;
+
+use std::collections::BTreeMap;
+
+use replication::group::NodeId;
+
+use crate::mesh::spread::{Claim, Goal, Here, Report, Status};
+
+/// A core's part of it.
+#[derive(Default)]
+pub struct Spread {
+    /// The first core's roster says so. The core follows once it can.
+    pub(crate) is_wanted: bool,
+    /// Read behind the last input. A lease that holds then covers all commands that have come.
+    pub(crate) checked_ns: u64,
+    /// By shard, of all cores.
+    pub(crate) leads: Vec<ShardLead>,
+    /// By shard; those of other cores stay unused.
+    tenures: Vec<Tenure>,
+    /// The groups have had a tick since the flows looked.
+    pub(crate) has_ticked: bool,
+    /// Own reports of this turn.
+    reports: Vec<Report>,
+    /// Claims have changed since the flows looked.
+    pub(crate) has_news: bool,
+    /// What other nodes' clients have published, as it came.
+    pub(crate) published: Vec<Vec<u8>>,
+    /// The node stops once this core has handed over, or then.
+    pub(crate) stop_until_ns: Option<u64>,
+
+    // On the first core.
+    /// The newest report of each shard.
+    known: Vec<Option<Report>>,
+    statuses: BTreeMap<NodeId, Status>,
+    moves: BTreeMap<u16, Move>,
+    next_round_ns: u64,
+}
+
+/// The lead of one shard, as any core knows it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ShardLead {
+    pub here: Here,
+    pub claim: Option<Claim>,
+    /// Of an own shard, or of one that is in hand.
+    pub leased_until_ns: u64,
+    /// The first tick at which commands had to wait.
+    waits_since_ns: Option<u64>,
+    is_down: bool,
+}
+
+/// The state of an own shard's lead.
+#[derive(Debug, Default)]
+struct Tenure {
+    hold: Option<Hold>,
+    /// Hand-overs that were given up in a row, and the earliest time for the next.
+    failures: u32,
+    not_before_ns: u64,
+    /// Followers that have the shard in memory, and until when that is believed.
+    ready: Vec<(NodeId, u64)>,
+    /// With the time at which it is forgotten.
+    goal: Option<(Goal, u64)>,
+    /// The next report, the last entry when its members were first seen, and its time.
+    report: Option<Report>,
+    since: u64,
+    due_ns: u64,
+    /// Reads and changes at the last report, and its time.
+    counted: (u64, u64),
+    /// Two checkpoints say that the replica is vacant, or soon will.
+    is_sealed: bool,
+}
+
+/// Commands wait, so that all that was executed is committed.
+#[derive(Clone, Copy, Debug)]
+enum Hold {
+    /// `None`: leaders come together again.
+    Draining { to: Option<NodeId>, until_ns: u64 },
+    /// The other node was told to stand. This term ends in any case.
+    Transferring,
+}
+
+/// A move that the balancer has begun.
+#[derive(Debug)]
+struct Move {
+    goal: Goal,
+    began_ns: u64,
+    /// The term of the leader that was told last, and when.
+    told: Option<(u64, u64)>,
+}
+
+impl Spread {
+    pub fn new(shard_count: usize) -> Spread {
+        Spread {
+            leads: vec![ShardLead::default(); shard_count],
+            tenures: (0..shard_count).map(|_| Tenure::default()).collect(),
+            known: vec![None; shard_count],
+            ..Spread::default()
+        }
+    }
+
+    pub fn here(&self, shard: u16) -> Here {
+        self.leads[usize::from(shard)].here
+    }
+}

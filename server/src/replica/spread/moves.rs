@@ -1,0 +1,177 @@
+//! The move of one shard. Its leader takes a step with each tick; a node that is left out drops its
+//! replica.
+//!
+//! ```text
+//! a learner ─ it lacks little → a voter → other voters go → the lead is handed over → it goes too
+//! ```
+//!
+//! A goal is kept in memory only. After a failover the balancer sees the members, and repeats it.
+
+use engine::keyspace::Shard;
+use replication::group::roster::Duty;
+use replication::group::{Members, NodeId, Role};
+use replication::ids::{Index, ShardId, Term};
+
+use super::limits::GOAL_NS_MAX;
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::mesh::members::with_voter;
+use crate::mesh::spread::{Goal, Here, Report};
+use crate::replica::Replication;
+use crate::replica::members::plan::change_members;
+use crate::replica::shard::{Replica, Standing};
+use crate::store::Store;
+
+enum Step {
+    Change(Box<Members>),
+    Promote(NodeId),
+    HandOver(Vec<NodeId>),
+}
+
+impl Replication {
+    pub(crate) fn on_goal(&mut self, context: &Context, goal: Goal) {
+        let place = usize::from(goal.shard);
+        if self.is_spread() && self.replicas.get(goal.shard).is_some_and(Replica::executes) {
+            self.spread.tenures[place].goal = Some((goal, context.now.mono_ns + GOAL_NS_MAX));
+        }
+    }
+
+    /// With each tick, for the shards that this core serves.
+    pub(crate) fn drive_moves(&mut self, context: &Context, store: &mut Store) {
+        let own = NodeId(context.node.node);
+        let sheds = !self.is_willing(context, own) || self.spread.stop_until_ns.is_some();
+        for shard in 0..store.shards.count() as u16 {
+            let serves = self.spread.here(shard) == Here::Serves && self.spread.is_wanted;
+            let tenure = &mut self.spread.tenures[usize::from(shard)];
+            tenure.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);
+            let is_free = serves && tenure.hold.is_none();
+            let Some(replica) = self.replicas.get(shard).filter(|_| is_free) else { continue };
+            if sheds {
+                let successors = self.successors(context, replica);
+                self.begin_hold(context, store, shard, &successors);
+            }
+            if self.spread.tenures[usize::from(shard)].hold.is_some() {
+                continue;
+            }
+            match self.next_step(context, shard) {
+                Some(Step::Change(members)) => self.with_replica(shard, |_, replica| {
+                    change_members(store, ShardId(shard), replica, &members);
+                }),
+                Some(Step::Promote(node)) if self.is_ready(context, shard, node) => {
+                    self.with_replica(shard, |_, replica| {
+                        let members = with_voter(replica.group.members(), node);
+                        change_members(store, ShardId(shard), replica, &members);
+                    });
+                }
+                Some(Step::HandOver(to)) => self.begin_hold(context, store, shard, &to),
+                Some(Step::Promote(_)) | None => {}
+            }
+        }
+    }
+
+    fn next_step(&self, context: &Context, shard: u16) -> Option<Step> {
+        let replica = self.replicas.get(shard)?;
+        let (own, members) = (NodeId(context.node.node), replica.group.members());
+        if shard != 0 && members.roster.layout.revision < self.roster().layout.revision {
+            let renewed = Members { roster: self.roster().clone(), ..members.clone() };
+            return Some(Step::Change(Box::new(renewed)));
+        }
+        let (goal, _) = self.spread.tenures[usize::from(shard)].goal.as_ref()?;
+        if goal.revision != members.roster.layout.revision {
+            return None;
+        }
+        if shard != 0 && !goal.is_placed(members, own) {
+            return self.next_change(replica, goal, own);
+        }
+        let mut to = self.successors(context, replica);
+        to.retain(|node| goal.voters.contains(node));
+        let stays = goal.voters.contains(&own);
+        match goal.leader {
+            Some(leader) if to.contains(&leader) => Some(Step::HandOver(vec![leader])),
+            _ => (!stays).then_some(Step::HandOver(to)),
+        }
+    }
+
+    /// The step that brings the members one node nearer to the goal.
+    fn next_change(&self, replica: &Replica, goal: &Goal, own: NodeId) -> Option<Step> {
+        let mut next = replica.group.members().clone();
+        if let Some(place) = next.learners.iter().position(|node| !goal.voters.contains(node)) {
+            next.learners.remove(place);
+        } else if let Some(&learner) = next.learners.first() {
+            return Some(Step::Promote(learner));
+        } else if let Some(&new) = goal.voters.iter().find(|node| !next.contains(**node)) {
+            next.roster.get(new).filter(|known| known.duty != Duty::Leaving)?;
+            next.learners.push(new);
+        } else {
+            // One that is away goes first: the rest is a majority sooner.
+            let extra = next.voters.iter().filter(|it| **it != own && !goal.voters.contains(it));
+            let gone = *extra.min_by_key(|node| self.links.is_linked(**node))?;
+            // Leaders may come together again at any time while every node is to hold every shard.
+            let is_everywhere = usize::from(next.roster.layout.replicas) >= next.roster.nodes.len();
+            if is_everywhere && next.roster.get(gone).is_some_and(|it| it.duty != Duty::Leaving) {
+                return None;
+            }
+            next.voters.retain(|node| *node != gone);
+        }
+        Some(Step::Change(Box::new(next)))
+    }
+
+    /// A leader says that its group lacks this node. The replica's memory goes, and two checkpoints
+    /// of nothing take the place of its files.
+    pub(crate) fn on_outside(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        report: Report,
+    ) {
+        let (shard, place) = (report.shard, usize::from(report.shard));
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let (group, is_vacant) = (&replica.group, replica.group.is_vacant());
+        let is_due = match is_vacant {
+            true => {
+                !self.spread.tenures[place].is_sealed
+                    && checkpoints.has(shard, group.last())
+                    && group.last().0 < report.index
+            }
+            false => group.last().0 > 0 || group.members().contains(NodeId(context.node.node)),
+        };
+        let at = (Term(report.claim.term), Index(report.index - u64::from(!is_vacant)));
+        let is_at_rest = replica.standing == Standing::Following
+            && group.role() != Role::Leader
+            && store.shards.holds(place)
+            && self.replicas.receiving.is_none()
+            && !checkpoints.has_behind(shard, at.1);
+        if !self.is_spread() || !is_due || !is_at_rest || !group.may_vacate(at) {
+            return;
+        }
+        let Report { voters, learners, .. } = report;
+        let members =
+            Members { voters, learners, roster: self.roster().clone(), ..Members::default() };
+        self.with_replica(shard, |this, replica| {
+            replica.group.vacate(at, members);
+            replica.drop_pending_through(at.1);
+            replica.writes.clear();
+            (replica.applied, replica.offered) = (at.1, None);
+            store.release.reset(ShardId(shard), at.1);
+            this.throw_away(context, store, checkpoints, ShardId(shard), at.1);
+        });
+        let mut empty = Box::new(Shard::new(shard, store.shards.hasher()));
+        empty.resume_after(at.1.0);
+        store.shards.put(empty);
+        checkpoints.ask_checkpoint_of(shard);
+        self.spread.tenures[place].is_sealed = is_vacant;
+        if !is_vacant {
+            tracing::info!(core = context.id, shard, "the shard has moved away: its data go");
+        }
+    }
+}
+
+impl Goal {
+    /// Whether the members are those of the goal, except for a leader that is yet to go.
+    fn is_placed(&self, members: &Members, leader: NodeId) -> bool {
+        members.learners.is_empty()
+            && self.voters.iter().all(|node| members.voters.contains(node))
+            && members.voters.iter().all(|node| *node == leader || self.voters.contains(node))
+    }
+}

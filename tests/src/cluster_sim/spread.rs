@@ -1,0 +1,157 @@
+//! An operator spreads the leaders, moves shards, and brings the leaders together again.
+
+use engine::rng::Rng;
+use replication::group::roster::{Duty, Leaders, Roster};
+use replication::group::{Members, NodeId};
+use server::config::cluster::NODES_MAX;
+use server::core::seen::Inspection;
+use server::mesh::members::MembersOrder;
+use server::replica::shard::Standing;
+
+use super::world::{Event, World};
+
+const PERIOD_NS: u64 = 500_000_000;
+/// Shards move one after the other, and a checkpoint that broke off is given up after 20 s.
+const PLACED_NS_MAX: u64 = 120_000_000_000;
+
+/// What the operator wants.
+pub struct Operator {
+    rng: Rng,
+    wants_together: bool,
+    /// It has stopped to give random orders, and sees to what it wants.
+    is_steady: bool,
+}
+
+impl Operator {
+    pub fn new(seed: u64) -> Operator {
+        Operator { rng: Rng::new(seed ^ 0x5B2E_AD00), wants_together: false, is_steady: false }
+    }
+}
+
+impl World {
+    pub fn operate(&mut self) {
+        let (shards, machines) = (u64::from(self.plan.shards), self.machines.len() as u64);
+        let layout = self.roster().map(|roster| roster.layout).unwrap_or_default();
+        let crowd = self.roster().and_then(|roster| Some(roster.nodes.get(NODES_MAX)?.node));
+        let Operator { rng, wants_together, is_steady } = &mut self.operator;
+        let is_free = !self.calm && !*is_steady;
+        let is_reached = *wants_together == (layout.leaders == Leaders::Together);
+        *wants_together ^=
+            is_free && is_reached && rng.below(if *wants_together { 2 } else { 12 }) == 0;
+        let (shard, [from, to]) =
+            (rng.below(shards) as u16, [(); 2].map(|()| NodeId(1 + rng.below(machines))));
+        let order = match (layout.is_spread(), rng.below(8)) {
+            (true, _) if *wants_together && *is_steady && crowd.is_some() => {
+                crowd.map(MembersOrder::Remove)
+            }
+            (true, _) if *wants_together && usize::from(layout.replicas) < NODES_MAX => {
+                Some(MembersOrder::Spread(NODES_MAX as u8))
+            }
+            _ if *wants_together => Some(MembersOrder::Together),
+            (false, _) => Some(MembersOrder::Spread(3)),
+            _ if !is_free => (!layout.is_balanced).then_some(MembersOrder::Balance(true)),
+            (true, 0) => Some(MembersOrder::Spread(3 + u8::from(rng.below(4) == 0))),
+            (true, 1) => Some(MembersOrder::Balance(rng.below(2) == 0)),
+            (true, 2 | 3) => Some(MembersOrder::MoveShard { shard, from: None, to }),
+            (true, _) => Some(MembersOrder::MoveShard { shard, from: Some(from), to }),
+        };
+        let delay_ns = rng.below(PERIOD_NS);
+        let is_done = order == Some(MembersOrder::Together) && layout.leaders == Leaders::Together;
+        self.outcome.spread += usize::from(layout.is_spread());
+        order.into_iter().filter(|_| !is_done).for_each(|order| self.order(order));
+        self.after(delay_ns, Event::Operate);
+    }
+
+    fn roster(&self) -> Option<&Roster> {
+        Some(self.see(self.newest_leader()?, 0)?.roster())
+    }
+
+    fn see(&self, machine: usize, shard: u16) -> Option<Inspection<'_>> {
+        let machine = &self.machines[machine];
+        Some(machine.node()?.core(machine.home_of(shard)).see())
+    }
+
+    /// The operator spreads the leaders, and leaves the rest to the balancer.
+    pub fn keep_spread(&mut self) {
+        (self.operator.is_steady, self.operator.wants_together) = (true, false);
+    }
+
+    /// The faults have ceased. The shards come to their places, are read there, also after a start
+    /// of all nodes, and then come together.
+    pub fn end_spread(&mut self) -> Result<(), String> {
+        self.keep_spread();
+        for is_again in [false, true] {
+            self.run_until(PLACED_NS_MAX, "shards in their places", World::is_placed)?;
+            let hold_ns = self.history.leases_hold_ns();
+            self.run_until(PLACED_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
+            self.audit_slots()?;
+            if !is_again {
+                let seen =
+                    self.members().into_iter().flat_map(|at| self.shards().map(move |it| (at, it)));
+                let vacant = seen
+                    .filter(|(at, it)| self.members_at(*at, *it).is_some_and(|it| it.is_vacant));
+                self.outcome.vacant += vacant.count();
+                self.start_all_again()?;
+            }
+        }
+        self.operator.wants_together = true;
+        self.run_until(PLACED_NS_MAX, "leaders together", |world| {
+            world.roster().is_some_and(|roster| roster.layout.leaders == Leaders::Together)
+        })
+    }
+
+    fn members_at(&self, machine: usize, shard: u16) -> Option<&Members> {
+        self.see(machine, shard)?.members(shard)
+    }
+
+    /// Nobody comes or goes, and each shard is as the roster wants it.
+    pub fn is_placed(&self) -> bool {
+        let Some(roster) =
+            self.roster().filter(|it| it.layout.is_spread() && it.layout.is_balanced)
+        else {
+            return false;
+        };
+        let stays = roster.nodes.iter().all(|known| known.duty != Duty::Leaving);
+        let is_full = roster.nodes.len() >= NODES_MAX;
+        stays
+            && (self.joining.is_none() || is_full)
+            && self.to_replace == 0
+            && self.shards().all(|shard| self.is_shard_placed(roster, shard).is_some())
+    }
+
+    /// It has its replicas, which are equal. The other nodes have nothing of it.
+    fn is_shard_placed(&self, roster: &Roster, shard: u16) -> Option<()> {
+        let all = self.members();
+        let serves = |machine: &usize| {
+            let seen = self.see(*machine, shard).and_then(|it| it.replica(shard));
+            seen.is_some_and(|seen| matches!(seen.standing, Standing::Serving { .. }))
+        };
+        let leader = self.see(all.iter().copied().find(serves)?, shard)?;
+        let (members, last) = (leader.members(shard)?, leader.replica(shard)?.last);
+        let wanted =
+            if shard == 0 { all.len() } else { all.len().min(roster.layout.replicas.into()) };
+        let is_moving = self.see(self.newest_leader()?, 0)?.is_moving(shard);
+        let is_whole = members.voters.len() == wanted && members.learners.is_empty();
+        (is_whole && members.roster == *roster && !is_moving).then_some(())?;
+        all.iter().try_for_each(|machine| {
+            let own = self.see(*machine, shard)?;
+            let seen = own.replica(shard)?;
+            match members.contains(NodeId(*machine as u64 + 1)) {
+                true => seen.applied == last && !own.members(shard)?.is_vacant,
+                false => seen.last.0 == 0 || own.members(shard)?.is_vacant,
+            }
+            .then_some(())
+        })
+    }
+}
+
+/// The words of an operation where leaders may be spread: the keys of one pair share a slot, and so
+/// do those of the tally.
+pub fn with_tags(words: &str) -> String {
+    let tag = |word: &str| match word {
+        "a1" | "b1" => format!("{{pair}}{word}"),
+        _ => word.replace("tally:", "{tally}:"),
+    };
+    let commands = words.split(';').map(|it| it.split(' ').map(tag).collect::<Vec<_>>().join(" "));
+    commands.collect::<Vec<_>>().join(";")
+}

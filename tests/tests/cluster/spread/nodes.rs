@@ -1,0 +1,218 @@
+//! A cluster whose nodes keep their ports for clients, and a client that follows MOVED.
+//!
+//! Nodes go by their numbers, from 1. Node 1 takes the operator's commands.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use engine::slot::{shard_of_slot, slot_of};
+use tempfile::TempDir;
+use tests::harness::cluster::{SHARDS, TOKEN};
+use tests::harness::ports::Port;
+use tests::harness::server::{binary, ctl};
+use tests::harness::{Client, Cluster, Server};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_PERIOD: Duration = Duration::from_millis(20);
+
+pub struct Nodes {
+    pub cluster: Cluster,
+    ports: Vec<Port>,
+    election_timeout_ms: &'static str,
+    /// The directory and the port for nodes of each one that has joined.
+    joined: Vec<(TempDir, Port)>,
+}
+
+/// A line of NODES SHARDS.
+#[derive(Debug)]
+pub struct Shard {
+    /// 0: none.
+    pub leader: usize,
+    pub voters: Vec<usize>,
+}
+
+pub struct Router {
+    first: SocketAddr,
+    clients: HashMap<SocketAddr, Client>,
+}
+
+#[track_caller]
+pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < PATIENCE, "awaited in vain: {what}");
+        std::thread::sleep(LOOK_PERIOD);
+    }
+}
+
+/// All keys of a shard have one slot.
+pub fn key_of(shard: usize, name: &str) -> String {
+    let mut keys = (0..).map(|tag| format!("{{{tag}}}{name}"));
+    keys.find(|key| shard_of_slot(slot_of(key.as_bytes()), SHARDS) == shard).unwrap()
+}
+
+impl Nodes {
+    /// With leaders together.
+    pub fn start(count: usize, election_timeout_ms: &'static str) -> Nodes {
+        let cluster = Cluster::prepare(count, &[]).unwrap();
+        let ports = (0..count).map(|_| Port::reserve().unwrap()).collect();
+        let mut nodes = Nodes { cluster, ports, election_timeout_ms, joined: Vec::new() };
+        (1..=count).for_each(|node| nodes.launch(node));
+        nodes.cluster.await_ready().unwrap();
+        nodes.cluster.await_pins().unwrap();
+        nodes.cluster.ask("FLUSHALL").unwrap();
+        nodes
+    }
+
+    /// With leaders spread, and the balancer off.
+    pub fn start_spread(count: usize, election_timeout_ms: &'static str, replicas: u8) -> Nodes {
+        let nodes = Nodes::start(count, election_timeout_ms);
+        nodes.order(&format!("leaders spread --replicas {replicas}"));
+        nodes.order("balance off");
+        nodes
+    }
+
+    pub fn restart(&mut self, node: usize) {
+        self.launch(node);
+        self.cluster.await_ready().unwrap();
+    }
+
+    /// Starts a new machine, which asks to be the next node.
+    pub fn join(&mut self) {
+        let (directory, peers) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());
+        self.ports.push(Port::reserve().unwrap());
+        let (own, first) = (peers.number, self.cluster.peer_port(0));
+        let flags = self.flags(self.ports.len())
+            + &format!(" --cores 1 --shards {SHARDS} --peer-port {own} --join 127.0.0.1:{first}");
+        let flags: Vec<&str> = flags.split(' ').chain(["--cluster-token", TOKEN]).collect();
+        self.cluster.servers.push(Some(Server::start_waiting(directory.path(), &flags).unwrap()));
+        self.joined.push((directory, peers));
+    }
+
+    pub fn address(&self, node: usize) -> SocketAddr {
+        ([127, 0, 0, 1], self.ports[node - 1].number).into()
+    }
+
+    pub fn client(&self, node: usize) -> Client {
+        Client::connect(self.address(node)).unwrap()
+    }
+
+    pub fn router(&self) -> Router {
+        Router { first: self.address(1), clients: HashMap::new() }
+    }
+
+    /// The reply of this node, once it is not CLUSTERDOWN.
+    pub fn ask(&self, node: usize, command: &str) -> String {
+        self.cluster.ask_at(node - 1, command).unwrap().flat()
+    }
+
+    pub fn await_reply(&self, node: usize, command: &str, part: &str) {
+        self.cluster.await_reply(node - 1, command, part).unwrap();
+    }
+
+    pub fn shards(&self) -> Vec<Shard> {
+        let text = self.cluster.ask_until(0, "NODES SHARDS", |it| it.starts_with("leaders="));
+        let shard = |line: &str| {
+            let field = |name| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap();
+            let voters = field("voters=").split(',').filter_map(|node| node.parse().ok());
+            Shard { leader: field("leader=").parse().unwrap(), voters: voters.collect() }
+        };
+        text.unwrap().flat().lines().filter(|line| line.starts_with("shard=")).map(shard).collect()
+    }
+
+    /// Whether `quoring-ctl` succeeds, and what it says.
+    pub fn ctl(&self, words: &str) -> (bool, String) {
+        let waits = ["leaders ", "move-shard ", "balance ", "drain "];
+        let wait = if waits.iter().any(|it| words.starts_with(it)) { " --wait 30" } else { "" };
+        let line = format!("{words}{wait} --at {}", self.address(1));
+        ctl(&line.split(' ').map(OsStr::new).collect::<Vec<_>>()).unwrap()
+    }
+
+    /// Repeats a command until it succeeds: a node that stands still counts as down for a moment.
+    #[track_caller]
+    pub fn order(&self, words: &str) -> String {
+        self.ctl_until(words, |is_done, _| is_done)
+    }
+
+    #[track_caller]
+    pub fn refuses(&self, words: &str, why: &str) {
+        self.ctl_until(words, |is_done, said| !is_done && said.contains(why));
+    }
+
+    #[track_caller]
+    pub fn move_lead(&self, shard: usize, to: usize) {
+        self.order(&format!("move-shard {shard} --to {to}"));
+    }
+
+    #[track_caller]
+    pub fn move_replica(&self, shard: usize, from: usize, to: usize) {
+        // A move that loses its balancer halfway is ended by the next, in either direction.
+        self.ctl_until(&format!("move-shard {shard} --from {from} --to {to}"), |is_done, _| {
+            let voters = self.shards().remove(shard).voters;
+            is_done || voters.contains(&to) && !voters.contains(&from)
+        });
+    }
+
+    #[track_caller]
+    fn ctl_until(&self, words: &str, fits: impl Fn(bool, &str) -> bool) -> String {
+        let began = Instant::now();
+        loop {
+            let (is_done, said) = self.ctl(words);
+            if fits(is_done, &said) {
+                return said;
+            }
+            eprintln!("{words}: {said}");
+            assert!(began.elapsed() < PATIENCE, "{words}: {:?}", self.shards());
+            std::thread::sleep(10 * LOOK_PERIOD);
+        }
+    }
+
+    fn launch(&mut self, node: usize) {
+        self.cluster.more = self.flags(node).split(' ').map(String::from).collect();
+        self.cluster.launch_node(node - 1, Command::new(binary().unwrap())).unwrap();
+    }
+
+    fn flags(&self, node: usize) -> String {
+        let (port, timeout) = (self.ports[node - 1].number, self.election_timeout_ms);
+        format!("--cluster-enabled yes --port {port} --election-timeout-ms {timeout}")
+    }
+}
+
+impl Router {
+    /// The first reply that is not MOVED. A lost connection reads as CLUSTERDOWN.
+    pub fn run(&mut self, command: &str) -> String {
+        let (began, mut at) = (Instant::now(), self.first);
+        loop {
+            let reply = self.run_at(at, command).unwrap_or_else(|why| format!("CLUSTERDOWN {why}"));
+            let Some(moved) = reply.strip_prefix("MOVED ") else { return reply };
+            assert!(began.elapsed() < PATIENCE, "{command}: {reply}");
+            at = moved.split_once(' ').unwrap().1.parse().unwrap();
+        }
+    }
+
+    /// Repeats a command through failovers, so it may run twice.
+    pub fn repeat(&mut self, command: &str) -> String {
+        let mut reply = String::new();
+        await_that(command, || {
+            reply = self.run(command);
+            !is_of_failover(&reply)
+        });
+        reply
+    }
+
+    fn run_at(&mut self, at: SocketAddr, command: &str) -> anyhow::Result<String> {
+        let mut client = self.clients.remove(&at).map_or_else(|| Client::connect(at), Ok)?;
+        let reply = client.run(command)?.flat();
+        self.clients.insert(at, client);
+        Ok(reply)
+    }
+}
+
+/// Whether this is an error that a cluster client may see while a node fails or starts.
+pub fn is_of_failover(reply: &str) -> bool {
+    let starts = ["CLUSTERDOWN ", "LOADING ", "ERR This node has lost the lead"];
+    starts.iter().any(|start| reply.starts_with(start))
+}

@@ -1,0 +1,64 @@
+//! The export of a cluster whose leaders are spread: one leader after the other.
+//!
+//! A shard counts as taken only once it is read to its end. A lead that moves before its shard's
+//! turn costs nothing. A transfer that breaks off has left keys in the file, which begins again.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use engine::slot::first_slot_of;
+
+use super::session::Session;
+use super::{Begun, Output, begin};
+use crate::ctl::masters::Masters;
+use crate::ctl::status::{Info, Server, command};
+
+/// Longer than an election with the longest timeout.
+const LEADER_WAIT: Duration = Duration::from_secs(30);
+const LOOK_PERIOD: Duration = Duration::from_millis(100);
+
+/// Takes the shards that are still missing, each from its leader.
+pub fn take_rest(server: &Server, output: &mut Output<'_>) -> Result<()> {
+    let cluster = data_id(server)?;
+    let mut taken_at = Instant::now();
+    while let Some(shard) = output.is_taken.iter().position(|is_taken| !is_taken) {
+        let why = match begin_at_leader(server, &cluster, shard, output.is_taken.len()) {
+            Ok((mut session, begun)) => {
+                output.take(&mut session, &begun)?;
+                if output.is_taken[shard] {
+                    taken_at = Instant::now();
+                    continue;
+                }
+                "the node that is named as its leader does not lead it".into()
+            }
+            Err(error) => format!("{error:#}"),
+        };
+        ensure!(
+            taken_at.elapsed() < LEADER_WAIT,
+            "shard {shard} has no leader that answers (see quoring-ctl shards): {why}"
+        );
+        std::thread::sleep(LOOK_PERIOD);
+    }
+    Ok(())
+}
+
+fn begin_at_leader(
+    server: &Server,
+    cluster: &str,
+    shard: usize,
+    shard_count: usize,
+) -> Result<(Session, Begun)> {
+    let masters = Masters::ask(server)?;
+    let leader = &masters.servers[masters.place_of_slot(first_slot_of(shard, shard_count))];
+    let name = format!("{}:{}", leader.host, leader.port);
+    // Seen from this machine, the address may be that of another server.
+    ensure!(data_id(leader)? == cluster, "{name} is not of this cluster");
+    let mut session = Session::open(leader)?;
+    let begun = begin(&mut session).with_context(|| name.clone())?;
+    ensure!(begun.shards.len() == shard_count, "{name} has another number of shards");
+    Ok((session, begun))
+}
+
+fn data_id(server: &Server) -> Result<String> {
+    Ok(Info::parse(&command(server, &["INFO", "replication"])?).data_id()?.into())
+}

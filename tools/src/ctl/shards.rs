@@ -1,0 +1,225 @@
+//! `quoring-ctl leaders`, `shards`, `move-shard` and `balance`; and `drain` and `remove-node` where
+//! leaders are spread. An order only begins a change, so each waits until that is done.
+//!
+//! - `placement`: the nodes and shards, as the server tells them. `table`: the same for a person.
+//! - `progress`: what a change still waits for.
+
+mod placement;
+mod progress;
+mod table;
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::status::{Info, Server, command};
+use placement::{Placement, Shard};
+
+const LOOK_PERIOD: Duration = Duration::from_millis(100);
+/// The least time between two lines of progress.
+const SAY_PERIOD: Duration = Duration::from_secs(1);
+/// An order that no leader takes for so long has failed.
+const LEADER_WAIT: Duration = Duration::from_secs(10);
+/// Leaders report once a second, so a new leader of shard 0 knows all shards by then.
+const REPORT_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(clap::Args, Clone, Copy)]
+pub struct Patience {
+    /// Exit with 1 if shards still move after so long; the change goes on
+    #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+    wait: u64,
+}
+
+/// One order, and the wait for its end. Its methods return false if the time to wait has run out.
+pub struct Change<'a, W> {
+    server: &'a Server,
+    out: &'a mut W,
+    patience: Duration,
+    began: Instant,
+    /// The last line of progress, and its time.
+    said: (String, Instant),
+}
+
+/// Returns false if a shard lacks a leader or a replica.
+pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
+    let placement = Placement::ask(server)?;
+    table::write_placement(&placement, out)?;
+    Ok(placement.shards.iter().all(|shard| placement.troubles(shard).is_empty()))
+}
+
+/// The moves that the balancer would begin next.
+pub fn print_plan(server: &Server, out: &mut impl Write) -> Result<bool> {
+    let began = Instant::now();
+    loop {
+        match ask_plan(server) {
+            Err(why) if asks_again(&why) && began.elapsed() < LEADER_WAIT => {
+                std::thread::sleep(LOOK_PERIOD);
+            }
+            plan => return table::write_plan(&plan?, out).map(|()| true),
+        }
+    }
+}
+
+impl<'a, W: Write> Change<'a, W> {
+    pub fn new(server: &'a Server, patience: Patience, out: &'a mut W) -> Self {
+        let (patience, began) = (Duration::from_secs(patience.wait), Instant::now());
+        Change { server, out, patience, began, said: (String::new(), began) }
+    }
+
+    /// Done once each shard has its replicas, and the balancer is at rest.
+    pub fn spread(self, replicas: Option<u8>) -> Result<bool> {
+        let order = replicas.map_or("SPREAD".into(), |count| format!("SPREAD {count}"));
+        self.run(&order, "leaders are spread", |server| {
+            let placement = Placement::ask(server)?;
+            let waits_for = progress::of_spread(&placement, replicas);
+            if waits_for.is_some() || !placement.is_balanced {
+                return Ok(waits_for);
+            }
+            let count = ask_plan(server)?.len();
+            Ok((count > 0).then(|| format!("moves that the balancer plans: {count}")))
+        })
+    }
+
+    pub fn together(self) -> Result<bool> {
+        self.run("TOGETHER", "leaders are together", |server| {
+            let info = Info::parse(&command(server, &["INFO"])?);
+            let is_done = !info.is_spread()
+                && info.text("quoring_ready")? == "1"
+                && Placement::ask(server)?.leaders == "together";
+            Ok((!is_done).then(|| "the leads gather at one node".into()))
+        })
+    }
+
+    pub fn balance(self, is_on: bool) -> Result<bool> {
+        let word = if is_on { "on" } else { "off" };
+        self.run(&format!("BALANCE {word}"), &format!("balancing is {word}"), |server| {
+            let is_done = Placement::ask(server)?.is_balanced == is_on;
+            Ok((!is_done).then(|| "the change is not committed".into()))
+        })
+    }
+
+    /// Moves a replica, or without `from` the lead. Returns false too if the move is given up.
+    pub fn move_shard(mut self, number: u16, from: Option<u64>, to: u64) -> Result<bool> {
+        let (order, done) = match from {
+            Some(from) => (
+                format!("MOVE {number} {from} {to}"),
+                format!("shard {number} has moved from node {from} to node {to}"),
+            ),
+            None => (format!("LEAD {number} {to}"), format!("node {to} leads shard {number}")),
+        };
+        if !self.order(&order)? {
+            return Ok(false);
+        }
+        let (mut moving_at, mut is_there) = (Instant::now(), false);
+        let has_ended = self.await_end(|server| {
+            let placement = Placement::ask(server)?;
+            let Some(shard) = placement.shards.get(usize::from(number)) else { return Ok(None) };
+            is_there = progress::has_moved(shard, from, to);
+            if shard.goal.is_some() || shard.leader.is_none() {
+                moving_at = Instant::now();
+            }
+            let goes_on = !is_there && moving_at.elapsed() < REPORT_WAIT;
+            Ok(goes_on.then(|| progress::of_move(shard)))
+        })?;
+        let failed = "the move was given up, or the balancer has undone it: see quoring-ctl \
+                      shards, and balance off";
+        if has_ended {
+            writeln!(self.out, "{}", if is_there { &done } else { failed })?;
+        }
+        Ok(is_there)
+    }
+
+    pub fn drain(self, node: u64) -> Result<bool> {
+        self.run(&format!("DRAIN {node}"), &format!("node {node} leads no shard"), |server| {
+            Ok(progress::of_drain(&Placement::ask(server)?, node))
+        })
+    }
+
+    pub fn remove(self, node: u64) -> Result<bool> {
+        self.run(&format!("REMOVE {node}"), &format!("node {node} is removed"), |server| {
+            match Placement::ask(server) {
+                // The node that was asked is out itself.
+                Err(why) if format!("{why:#}").contains("was removed from") => Ok(None),
+                placement => Ok(progress::of_removal(&placement?, node)),
+            }
+        })
+    }
+
+    fn run(
+        mut self,
+        order: &str,
+        done: &str,
+        look: impl FnMut(&Server) -> Result<Option<String>>,
+    ) -> Result<bool> {
+        let is_done = self.order(order)? && self.await_end(look)?;
+        if is_done {
+            writeln!(self.out, "{done}")?;
+        }
+        Ok(is_done)
+    }
+
+    /// Says NODES and these words, until they are taken.
+    fn order(&mut self, order: &str) -> Result<bool> {
+        let words: Vec<&str> = ["NODES"].into_iter().chain(order.split(' ')).collect();
+        let mut led_at = Instant::now();
+        while let Err(why) = command(self.server, &words) {
+            let text = why.root_cause().to_string();
+            let lacks_leader = text.contains("CLUSTERDOWN") || text.contains("ask that one");
+            if asks_again(&why) {
+                led_at = Instant::now();
+            } else if !lacks_leader || led_at.elapsed() > LEADER_WAIT {
+                return Err(why);
+            }
+            if !self.pause(&cause_of(&why)) {
+                writeln!(self.out, "nothing was changed: repeat the command")?;
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// `look` says what the change waits for. Its errors pass: the lead of shard 0 may be moving.
+    fn await_end(
+        &mut self,
+        mut look: impl FnMut(&Server) -> Result<Option<String>>,
+    ) -> Result<bool> {
+        while let Some(what) = look(self.server).unwrap_or_else(|why| Some(cause_of(&why))) {
+            if !self.pause(&what) {
+                writeln!(self.out, "the change goes on: quoring-ctl shards shows how far it is")?;
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Tells of a wait that lasts. Returns false if the time has run out.
+    fn pause(&mut self, what: &str) -> bool {
+        let goes_on = self.began.elapsed() < self.patience;
+        if self.said.0 != what && (self.said.1.elapsed() >= SAY_PERIOD || !goes_on) {
+            // A closed pipe must not pass for the end of the change.
+            let _ = writeln!(self.out, "waiting: {what}").and_then(|()| self.out.flush());
+            self.said = (what.into(), Instant::now());
+        }
+        if goes_on {
+            std::thread::sleep(LOOK_PERIOD);
+        }
+        goes_on
+    }
+}
+
+fn ask_plan(server: &Server) -> Result<Vec<Shard>> {
+    command(server, &["NODES", "BALANCE", "PLAN"])?.lines().map(Shard::parse).collect()
+}
+
+/// An error as something to wait for.
+fn cause_of(why: &anyhow::Error) -> String {
+    match why.root_cause().to_string().strip_prefix("the server says: ERR ") {
+        Some(text) => text.trim_end_matches("; ask again in a moment").into(),
+        None => format!("{why:#}"),
+    }
+}
+
+fn asks_again(why: &anyhow::Error) -> bool {
+    why.root_cause().to_string().contains("ask again")
+}
