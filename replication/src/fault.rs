@@ -83,6 +83,8 @@ pub enum Fault {
     SpreadUnsettled,
     /// A watch outlives the lead of its shard.
     ShardWatchKept,
+    /// Replies leave during a cut over spread leaders.
+    CutUnheld,
     /// A node whose disk is full goes on leading although another one has space.
     FullKeepsLead,
     /// A gathering takes a shard past what waits for it.
@@ -331,13 +333,14 @@ impl Fault {
     ];
 
     /// Of clusters whose leaders are spread.
-    pub const OF_SPREAD: [Fault; 6] = [
+    pub const OF_SPREAD: [Fault; 7] = [
         Fault::VacantTakesEntries,
         Fault::ShardUnleased,
         Fault::ShardDoubtForgotten,
         Fault::ShardAnswersKept,
         Fault::SpreadUnsettled,
         Fault::ShardWatchKept,
+        Fault::CutUnheld,
     ];
 
     /// Of nodes with replicas.

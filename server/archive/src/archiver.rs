@@ -7,6 +7,7 @@ pub use crate::base::Need;
 use crate::catalogue::{Catalogue, log_name};
 use crate::draft::Draft;
 use crate::node::{NodeFiles, Situation};
+use crate::spread::{Spread, WaitingCuts};
 use crate::store::ObjectStore;
 use crate::{Result, expiry, object};
 
@@ -22,14 +23,16 @@ pub struct Archiver {
     pub written: Written,
     /// The operator has asked for a whole base.
     pub wants_base: bool,
+    pub cuts: WaitingCuts,
     /// `stored` was fetched during this lead.
-    is_current: bool,
-    draft: Option<Draft>,
+    pub(crate) is_current: bool,
+    pub(crate) draft: Option<Draft>,
+    pub(crate) spread: Spread,
     /// The draft as it was sent. After an error the same bytes go again.
     unsent: Option<Vec<u8>>,
     /// Name and first bytes of the last object written.
     stamp: Option<(String, Vec<u8>)>,
-    is_swept: bool,
+    pub(crate) is_swept: bool,
 }
 
 /// Log objects of this process.
@@ -40,6 +43,14 @@ pub struct Written {
     pub stored_bytes: u64,
 }
 
+impl Written {
+    pub(crate) fn count(&mut self, body: &[u8], object: &[u8]) {
+        self.objects += 1;
+        self.entry_bytes += body.len() as u64;
+        self.stored_bytes += object.len() as u64;
+    }
+}
+
 impl Archiver {
     /// The node's lead has changed.
     pub fn reset(&mut self) {
@@ -47,6 +58,7 @@ impl Archiver {
             stored: self.stored.take(),
             written: self.written,
             wants_base: self.wants_base,
+            cuts: std::mem::take(&mut self.cuts),
             ..Archiver::default()
         };
     }
@@ -58,6 +70,10 @@ impl Archiver {
         files: &mut dyn NodeFiles,
         now: &Situation,
     ) -> Result<(Need, bool)> {
+        if let Some(share) = now.share {
+            return self.step_spread(store, files, now, share);
+        }
+        self.cuts = WaitingCuts::default();
         if now.cores.is_empty() || !self.is_current || self.is_other_store(store)? {
             self.fetch(store, now)?;
             return Ok((Need::Nothing, self.is_current));
@@ -79,9 +95,7 @@ impl Archiver {
                 return Ok((Need::Nothing, true));
             }
             self.stamp = Some((name, bytes[..STAMP_BYTES].to_vec()));
-            self.written.objects += 1;
-            self.written.stored_bytes += bytes.len() as u64;
-            self.written.entry_bytes += std::mem::take(&mut draft.body).len() as u64;
+            self.written.count(&std::mem::take(&mut draft.body), bytes);
             let before = self.stored.replace(draft.head.catalogue.clone());
             self.is_swept &=
                 before.is_some_and(|before| before.bases == draft.head.catalogue.bases);
@@ -102,19 +116,21 @@ impl Archiver {
         Ok((need, has_more))
     }
 
+    pub(crate) fn keep(&mut self, newest: Catalogue) {
+        self.is_swept &= self.stored.as_ref().is_some_and(|before| before.bases == newest.bases);
+        self.stored = Some(newest);
+    }
+
     /// As when a volume was mounted over it, or it was emptied.
     fn is_other_store(&self, store: &dyn ObjectStore) -> Result<bool> {
         let Some((name, stamp)) = &self.stamp else { return Ok(false) };
         Ok(!store.get(name, Some(STAMP_BYTES as u64))?.is_some_and(|it| it.starts_with(stamp)))
     }
 
-    fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
+    pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
         self.reset();
         let newest = Catalogue::fetch(store)?;
-        let own = (&format!("{:032x}", now.cluster), now.shard_count);
-        if newest.as_ref().is_some_and(|newest| (&newest.cluster, newest.shards.len()) != own) {
-            return Err("the archive belongs to other data. Give --archive a new prefix".into());
-        }
+        newest.iter().try_for_each(|newest| newest.check_owner(now))?;
         self.stored = newest;
         if !now.cores.is_empty() && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
             return Err(

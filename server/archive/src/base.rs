@@ -1,19 +1,18 @@
 //! The upload of a base, a part a step.
 //!
 //! A shard that has changed little gets the parts of the last base and its entries since. Any other
-//! gets a checkpoint, which is checked as it is read.
+//! gets a checkpoint.
 //!
 //! Invariant: each entry behind a shard's image is in the base's first object or a later one.
 
-use replication::checkpoint::CheckpointReader;
 use replication::fault::{Fault, is_planted};
-use replication::ids::{Index, ShardId};
 
 use crate::Result;
-use crate::catalogue::{Base, Catalogue, Cut, Image, Point};
+use crate::catalogue::{Base, Catalogue, Cut, Image, Point, base_name};
+use crate::image::ImageReader;
 use crate::limits::{INCREMENTS_BYTES_MAX, INCREMENTS_MAX, OBJECT_BYTES};
-use crate::node::{NodeFiles, OpenCheckpoint, Situation};
-use crate::object::{self, Kind, Record};
+use crate::node::{NodeFiles, Situation};
+use crate::object::{self, Record};
 use crate::store::ObjectStore;
 
 #[derive(Default)]
@@ -42,7 +41,7 @@ struct Upload {
     wanted: Vec<(u64, Option<Vec<u8>>)>,
     images: Vec<Image>,
     /// The checkpoint of the last image, until its end.
-    reader: Option<CheckpointReader<OpenCheckpoint>>,
+    reader: Option<ImageReader>,
     part_count: usize,
     unsent: Option<(String, Vec<u8>)>,
     has_manifest: bool,
@@ -81,9 +80,7 @@ impl Bases {
         next: &Catalogue,
         now: &Situation,
     ) -> Result<Need> {
-        let is_young =
-            |base: &Base| next.age_ms().saturating_sub(base.from.age_ms) < now.policy.base_every_ms;
-        let is_due = !next.is_whole() || !next.bases.last().is_some_and(is_young);
+        let is_due = next.is_base_due(now.policy.base_every_ms);
         if std::mem::take(&mut self.is_wanted) || self.upload.is_none() && is_due {
             let new = vec![Some(Vec::new()); now.shard_count];
             self.upload =
@@ -111,7 +108,7 @@ impl Bases {
 
 impl Upload {
     fn new(next: &Catalogue, nonce: u64, mut increments: Vec<Option<Vec<u8>>>) -> Upload {
-        let name = format!("base/{:016x}-{nonce:016x}", next.object);
+        let name = base_name(next.object, nonce);
         increments.resize(next.shards.len(), None);
         Upload {
             base: Base { name, first_object: next.object, bytes: 0, from: Point::default() },
@@ -160,7 +157,7 @@ impl Upload {
         Ok(None)
     }
 
-    /// False if there is none yet. One that is damaged is not opened again.
+    /// False if there is none yet.
     fn read_checkpoint(
         &mut self,
         files: &mut dyn NodeFiles,
@@ -168,34 +165,18 @@ impl Upload {
         body: &mut Vec<u8>,
         now: &Situation,
     ) -> Result<bool> {
-        let least = &mut self.wanted[usize::from(shard)].0;
-        let damage = |error| format!("the checkpoint of shard {shard} is damaged: {error}");
-        let mut reader = match self.reader.take() {
+        let reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let Some((Index(index), file)) =
-                    files.open_checkpoint(ShardId(shard), Index(*least))?
-                else {
+                let wanted = (shard, &mut self.wanted[usize::from(shard)].0);
+                let Some((reader, image)) = ImageReader::open(files, wanted, body, now)? else {
                     return Ok(false);
                 };
-                *least = index + 1;
-                let reader = CheckpointReader::open(file, &now.keyring).map_err(damage)?;
-                let summary = reader.summary();
-                Record { kind: Kind::Contents, shard, index, bytes: &summary.contents }.put(body);
-                self.images.push(Image {
-                    index,
-                    payload_bytes: summary.payload_bytes,
-                    ..Image::default()
-                });
+                self.images.push(image);
                 reader
             }
         };
-        let Index(index) = reader.summary().identity.index;
-        while body.len() < now.policy.object_bytes {
-            let Some(bytes) = reader.next_payload().map_err(damage)? else { return Ok(true) };
-            Record { kind: Kind::Block, shard, index, bytes }.put(body);
-        }
-        self.reader = Some(reader);
+        self.reader = reader.read(body, now)?;
         Ok(true)
     }
 }

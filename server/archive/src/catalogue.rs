@@ -1,10 +1,12 @@
 //! The heads of log objects and manifests. `FORMAT.md` explains each field.
 
+use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_planted};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::limits::{MARKS_MAX, NUMBER_MAX};
+use crate::limits::{AGE_STEP_MS_MAX, MARKS_MAX, NUMBER_MAX};
+use crate::node::Situation;
 use crate::object::{DAMAGED, fetch_head};
 use crate::store::ObjectStore;
 
@@ -25,6 +27,17 @@ pub struct Catalogue {
     pub ranges: Vec<Range>,
     pub bases: Vec<Base>,
     pub marks: Vec<(String, Point)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<Request>,
+}
+
+/// A base that the leaders of a spread cluster are to upload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    pub first_object: u64,
+    pub nonce: u64,
+    /// By shard: the least index of its image.
+    pub indexes: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +52,9 @@ pub struct Cut {
     pub indexes: Vec<u64>,
     pub keys: Vec<u64>,
     pub mark: String,
+    /// It stands in no log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_spread: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +120,8 @@ impl Head {
 
     /// Readers count up to these numbers, the writer adds to them, and a sweep deletes by them.
     fn is_sound(&self) -> bool {
-        let Catalogue { object, shards, last_cut, ranges, bases, marks, .. } = &self.catalogue;
+        let Catalogue { object, shards, last_cut, ranges, bases, marks, request, .. } =
+            &self.catalogue;
         let fits = |point: Point| {
             let largest = point.number.max(point.age_ms).max(point.time_ms.unsigned_abs());
             point.object <= *object && largest <= NUMBER_MAX
@@ -113,9 +130,22 @@ impl Head {
             && shards.iter().all(|shard| shard.index <= NUMBER_MAX)
             && self.cuts.iter().chain(last_cut).all(|cut| fits(cut.point))
             && ranges.iter().all(|range| fits(range.first) && fits(range.last))
+            && request
+                .iter()
+                .all(|it| it.first_object <= *object && it.indexes.len() == shards.len())
             && marks.iter().all(|(_, point)| fits(*point))
             && bases.iter().all(|base| fits(base.from) && base.first_object <= base.from.object)
     }
+}
+
+impl Request {
+    pub fn base_name(&self) -> String {
+        base_name(self.first_object, self.nonce)
+    }
+}
+
+pub(crate) fn base_name(first_object: u64, nonce: u64) -> String {
+    format!("base/{first_object:016x}-{nonce:016x}")
 }
 
 impl Base {
@@ -150,7 +180,7 @@ impl Catalogue {
     }
 
     /// An older catalogue never stands in by itself: the latest cut would go back unnoticed.
-    fn fetch_newest(store: &dyn ObjectStore, number: u64) -> Result<Catalogue> {
+    pub(crate) fn fetch_newest(store: &dyn ObjectStore, number: u64) -> Result<Catalogue> {
         Head::fetch(store, number).map(|head| head.catalogue).map_err(|error| {
             match error.contains(DAMAGED) {
                 true => {
@@ -168,6 +198,35 @@ impl Catalogue {
 
     pub fn age_ms(&self) -> u64 {
         self.last_cut.as_ref().map_or(0, |cut| cut.point.age_ms)
+    }
+
+    pub(crate) fn check_owner(&self, now: &Situation) -> Result<()> {
+        let own = (&format!("{:032x}", now.cluster), now.shard_count);
+        match (&self.cluster, self.shards.len()) == own {
+            true => Ok(()),
+            false => Err("the archive belongs to other data. Give --archive a new prefix".into()),
+        }
+    }
+
+    pub(crate) fn is_base_due(&self, every_ms: u64) -> bool {
+        let is_young = |base: &Base| self.age_ms().saturating_sub(base.from.age_ms) < every_ms;
+        !self.is_whole() || !self.bases.last().is_some_and(is_young)
+    }
+
+    /// Takes the positions of the shards in which the other one is further.
+    pub(crate) fn advance_to(&mut self, other: &Catalogue) {
+        for (own, other) in self.shards.iter_mut().zip(&other.shards) {
+            if other.index > own.index {
+                *own = *other;
+            }
+        }
+    }
+
+    pub(crate) fn next_cut(&self, CutEffect { mark, time_ms, indexes, keys }: CutEffect) -> Cut {
+        let last = self.last_cut.as_ref().map_or(Point::default(), |cut| cut.point);
+        let age_ms = last.age_ms + (time_ms - last.time_ms).clamp(0, AGE_STEP_MS_MAX) as u64;
+        let point = Point { number: last.number + 1, object: self.object, time_ms, age_ms };
+        Cut { point, indexes, keys, mark, is_spread: false }
     }
 
     /// `base` serves from this cut on.

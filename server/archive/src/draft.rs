@@ -9,9 +9,9 @@ use replication::log::record::RecordKind;
 
 use crate::Result;
 use crate::base::Bases;
-use crate::catalogue::{Catalogue, Cut, End, Head, Point, Position};
+use crate::catalogue::{Catalogue, End, Head, Position};
 use crate::decided::Entries;
-use crate::limits::{AGE_STEP_MS_MAX, OBJECT_CUTS_MAX};
+use crate::limits::OBJECT_CUTS_MAX;
 use crate::node::{CoreView, NodeFiles, Situation};
 use crate::object::{Kind, Record};
 use crate::tail::{Found, Tail};
@@ -24,6 +24,8 @@ pub struct Draft {
     pub body: Vec<u8>,
     /// Its catalogue is worth an object even without entries.
     pub has_news: bool,
+    /// Entries were skipped. Where leaders are spread, the next head has yet to say so.
+    pub has_gap: bool,
     pub bases: Bases,
     tails: Vec<Tail>,
     entries: Vec<Entries>,
@@ -35,7 +37,9 @@ pub struct Draft {
 impl Draft {
     pub fn new(stored: Option<&Catalogue>, now: &Situation) -> Draft {
         let catalogue = match stored {
-            Some(stored) => Catalogue { object: stored.object + 1, ..stored.clone() },
+            Some(stored) => {
+                Catalogue { object: stored.object + 1, request: None, ..stored.clone() }
+            }
             None => Catalogue {
                 cluster: format!("{:032x}", now.cluster),
                 parent: now.policy.parent.clone(),
@@ -51,6 +55,7 @@ impl Draft {
             head: Head { cuts: Vec::new(), catalogue },
             body: Vec::new(),
             has_news: false,
+            has_gap: false,
             bases: Bases::default(),
             tails: now.cores.iter().map(|view| Tail::new(view, &now.keyring)).collect(),
             entries: (0..now.shard_count).map(|_| Entries::default()).collect(),
@@ -66,12 +71,18 @@ impl Draft {
         self.body.len() >= now.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
     }
 
+    /// Entries that other nodes have stored are left out.
+    pub fn skip_stored(&mut self, stored: &Catalogue) {
+        self.head.catalogue.advance_to(stored);
+    }
+
     /// Reads on until the object is full or the logs end. The cuts set the pace of the cores.
     pub fn fill(&mut self, files: &mut dyn NodeFiles, now: &Situation) -> Result<()> {
         for (tail, view) in self.tails.iter_mut().zip(&now.cores) {
             tail.refresh(files, view)?;
         }
-        let mut unread: Vec<&CoreView> = now.cores.iter().collect();
+        let mut unread: Vec<&CoreView> =
+            now.cores.iter().filter(|it| !it.points.is_empty()).collect();
         while !self.is_full(now) && !self.has_other_history {
             let is_wanted = |view: &&CoreView| {
                 let lags = |&(shard, _): &(u16, u64)| self.lags(shard.into());
@@ -140,7 +151,10 @@ impl Draft {
                 continue;
             }
             let mut changes = !effects.is_empty();
-            if let Some((cut, has_more)) = CutEffect::of_entry(&effects) {
+            // Spread leaders leave out the last cuts of the time before.
+            if let Some((cut, has_more)) =
+                CutEffect::of_entry(&effects).filter(|_| now.share.is_none())
+            {
                 (self.awaited, changes) = (Some(cut.clone()), has_more);
                 if (1..now.shard_count).any(|other| self.lags(other)) {
                     return self.entries[shard].decided.push_front((index, effects));
@@ -163,19 +177,17 @@ impl Draft {
     fn contradicts(&self, shard: usize, index: u64, effects: &[u8]) -> bool {
         let Catalogue { shards, last_cut, .. } = &self.head.catalogue;
         let (last_index, checksum) = shards[shard].last;
-        let cut =
-            last_cut.as_ref().filter(|cut| shard == 0 && cut.indexes.first() == Some(&(index - 1)));
+        let cut = last_cut.as_ref().filter(|cut| {
+            shard == 0 && !cut.is_spread && cut.indexes.first() == Some(&(index - 1))
+        });
         let own_time_ms = || CutEffect::of_entry(effects).map(|(own, _)| own.time_ms);
         index == last_index && crc32c(effects) != checksum
             || cut.is_some_and(|cut| own_time_ms() != Some(cut.point.time_ms))
     }
 
-    fn add_cut(&mut self, CutEffect { mark, time_ms, indexes, keys }: CutEffect) {
+    fn add_cut(&mut self, effect: CutEffect) {
         let catalogue = &mut self.head.catalogue;
-        let last = catalogue.last_cut.as_ref().map_or(Point::default(), |cut| cut.point);
-        let age_ms = last.age_ms + (time_ms - last.time_ms).clamp(0, AGE_STEP_MS_MAX) as u64;
-        let point = Point { number: last.number + 1, object: catalogue.object, time_ms, age_ms };
-        let cut = Cut { point, indexes, keys, mark };
+        let cut = catalogue.next_cut(effect);
         catalogue.add_cut(&cut, self.bases.take_finished(&cut));
         self.head.cuts.push(cut);
         (self.awaited, self.has_news) = (None, true);
@@ -189,6 +201,7 @@ impl Draft {
         }
         if !is_planted(Fault::GapUnrecorded) {
             self.head.catalogue.end_range(End::Gap);
+            self.has_gap = true;
         }
         (self.bases, self.awaited, self.has_news) = (Bases::default(), None, true);
     }

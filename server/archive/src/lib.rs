@@ -6,6 +6,7 @@
 //! # Layout
 //! - [`store`]: the four requests. [`object`]: the container. [`catalogue`]: the heads.
 //! - [`archiver`]: the writer's steps, with `draft` for a log object and `base` for a base.
+//! - [`spread`], `joint_base`: the same where leaders are spread. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
 //! - [`plan`]: the objects of a restore. [`replay`]: shards from them.
 //! - [`expiry`]: the window, and holds. [`limits`]: the bounds.
@@ -16,11 +17,14 @@ pub mod catalogue;
 mod decided;
 mod draft;
 pub mod expiry;
+mod image;
+mod joint_base;
 pub mod limits;
 pub mod node;
 pub mod object;
 pub mod plan;
 pub mod replay;
+pub mod spread;
 pub mod store;
 mod tail;
 

@@ -12,6 +12,9 @@ pub const HEAD_BYTES: u64 = 32 << 10;
 /// Cuts of one object, after an outage of the store.
 pub const OBJECT_CUTS_MAX: usize = 600;
 
+/// Cuts that wait in memory where leaders are spread: an hour, 15 MB with 256 shards.
+pub const WAITING_CUTS_MAX: usize = 3600;
+
 /// Read from a log at once: short enough not to hold up its writes.
 pub const LOG_PIECE_BYTES: usize = 128 << 10;
 

@@ -35,7 +35,7 @@ pub struct CoreView {
     pub segment: u64,
     pub durable: Lsn,
     pub appended: Lsn,
-    /// Each own shard, and up to where the records through `appended` are decided.
+    /// Each own shard that it leads, and up to where the records through `appended` are decided.
     pub points: Vec<(u16, u64)>,
 }
 
@@ -48,6 +48,15 @@ pub struct Policy {
     pub parent: String,
 }
 
+/// A node's part in the archive where leaders are spread.
+#[derive(Clone, Copy, Debug)]
+pub struct Share {
+    /// It leads the first shard, and so sees to bases and to the window.
+    pub is_first: bool,
+    /// The period between two of its log objects has passed.
+    pub is_due: bool,
+}
+
 /// The input of one step.
 #[derive(Clone, Debug)]
 pub struct Situation {
@@ -56,6 +65,8 @@ pub struct Situation {
     pub is_grouped: bool,
     /// By core, each taken after the end of the step before. Empty at a follower.
     pub cores: Vec<CoreView>,
+    /// `None` while leaders are together.
+    pub share: Option<Share>,
     /// Of the node's files.
     pub keyring: Keyring,
     pub policy: Policy,

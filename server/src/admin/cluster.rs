@@ -245,15 +245,16 @@ impl View {
     }
 
     fn info(&self) -> String {
-        let Topology { has_majority, epoch, .. } = &self.topology;
-        let (state, served) = if *has_majority { ("ok", SLOT_COUNT) } else { ("fail", 0) };
+        let Topology { slots_down, epoch, .. } = &self.topology;
+        let served = SLOT_COUNT - slots_down;
+        // As with `cluster-require-full-coverage no`: some clients use no slot after "fail".
+        let state = if served > 0 { "ok" } else { "fail" };
         format!(
             "cluster_state:{state}\r\ncluster_slots_assigned:{SLOT_COUNT}\r\n\
-             cluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\n\
+             cluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:{slots_down}\r\n\
              cluster_known_nodes:{}\r\ncluster_size:{}\r\ncluster_current_epoch:{epoch}\r\n\
              cluster_my_epoch:{epoch}\r\ncluster_stats_messages_sent:0\r\n\
              cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",
-            SLOT_COUNT - served,
             self.all().len(),
             self.with_slots().count(),
         )

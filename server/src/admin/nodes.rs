@@ -78,7 +78,7 @@ pub(crate) fn describe_nodes(
             Duty::Leaving => "leaving",
         };
         let link = match () {
-            () if node == own || replication.links.is_heard(node) => "up",
+            () if node == own || is_heard(replication, groups, node) => "up",
             () if replication.links.is_linked(node) => "silent",
             () => "down",
         };
@@ -113,6 +113,11 @@ pub(crate) fn describe_nodes(
     text
 }
 
+/// Only the first core can tell silence.
+fn is_heard(replication: &Replication, groups: &GroupsSeen, node: NodeId) -> bool {
+    replication.links.is_linked(node) && !groups.silent.contains(&node.0)
+}
+
 /// How this node protects its links with programs that can encrypt.
 pub(crate) fn own_protection(context: &Context) -> &'static str {
     match context.config.has_port_for_nodes() {
@@ -131,7 +136,7 @@ fn describe_lack(context: &Context, replication: &Replication, groups: &GroupsSe
     let voters = replication.roster().nodes.iter().map(|known| known.node);
     let voters: Vec<_> = voters.filter(|node| groups.votes_in_all(*node)).collect();
     let is_there =
-        |node: &&NodeId| node.0 == context.node.node || replication.links.is_heard(**node);
+        |node: &&NodeId| node.0 == context.node.node || is_heard(replication, groups, **node);
     let reached = voters.iter().filter(is_there).count();
     let needed = voters.len() / 2 + 1;
     format!("no leader: {reached} of {} voters reached, {needed} needed\r\n", voters.len())
@@ -177,7 +182,12 @@ fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
     let shard = || u16::try_from(number(2)?).ok();
     Some(match (&args.at(1).to_ascii_lowercase()[..], args.len()) {
         (b"spread", 2) => MembersOrder::Spread(0),
-        (b"spread", 3) => MembersOrder::Spread(number(2).filter(|it| *it > 0)?.min(255) as u8),
+        (b"spread", 3) => {
+            // The leader refuses what is out of range, and names the range.
+            MembersOrder::Spread(
+                u8::try_from(number(2)?).ok().filter(|it| *it > 0).unwrap_or(u8::MAX),
+            )
+        }
         (b"together", 2) => MembersOrder::Together,
         (b"balance", 3) if args.is(2, "on") || args.is(2, "off") => {
             MembersOrder::Balance(args.is(2, "on"))

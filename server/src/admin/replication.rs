@@ -133,9 +133,11 @@ pub(super) fn info_replication(
     text += &format!("quoring_link_protection:{}\r\n", super::nodes::own_protection(context));
     let served = groups.shards.values().filter(|line| line.contains("standing=serving")).count();
     text += &format!(
-        "quoring_leaders:{}\r\nquoring_shards_led:{served}\r\nquoring_shards_held:{}\r\n",
+        "quoring_leaders:{}\r\nquoring_shards_led:{served}\r\nquoring_shards_held:{}\r\n\
+         quoring_shards_down:{}\r\n",
         if replication.is_spread() { "spread" } else { "together" },
         groups.shards.len(),
+        replication.shards_down().count(),
     );
     text += &info_history(context);
     text.extend(groups.shards.values().map(String::as_str));

@@ -5,9 +5,11 @@
 use std::collections::VecDeque;
 
 use archive::archiver::Need;
-use archive::node::{CoreView, Situation};
+use archive::node::{CoreView, Share, Situation};
+use archive::spread::WaitingCuts;
 use replication::ids::{Index, ShardId};
 
+use super::cutting::Cutting;
 use crate::context::Context;
 use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use crate::machine::io::Output;
@@ -29,12 +31,17 @@ pub struct Archiving {
     pub poll: Option<Poll>,
     pub marks: VecDeque<(String, Asker)>,
     pub wants_base: bool,
+    /// Where leaders are spread: the cut under way, and those since the last step.
+    pub cutting: Cutting,
+    pub cuts: WaitingCuts,
 
     /// The archiver between its steps, and the lead of its last one.
     idle: Option<Box<ArchiveStep>>,
     lead: Option<Period>,
     is_stepping: bool,
     next_step_ns: u64,
+    /// Where leaders are spread the steps of a base write no log objects of their own.
+    next_object_ns: u64,
     need: Need,
     rehearsed_ns: u64,
 
@@ -102,10 +109,11 @@ impl Archiving {
         self.need == Need::Cut || !self.marks.is_empty()
     }
 
+    /// `is_first`: this node leads the first shard.
     pub fn start_step(
         &mut self,
         context: &mut Context,
-        lead: Option<Period>,
+        (lead, is_first): (Option<Period>, bool),
         cores: Vec<CoreView>,
     ) {
         let (mut archiver, store) =
@@ -116,7 +124,14 @@ impl Archiving {
         }
         archiver.wants_base |= std::mem::take(&mut self.wants_base);
         let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());
+        archiver.cuts.take_from(&mut self.cuts);
+        let is_due = context.now.mono_ns >= self.next_object_ns;
+        if is_due {
+            self.next_object_ns = context.now.mono_ns + settings.every_ms * 1_000_000;
+        }
+        let share = (lead == Some(Period::SPREAD)).then_some(Share { is_first, is_due });
         let situation = Situation {
+            share,
             cluster: context.node.cluster,
             shard_count: context.homes.len(),
             is_grouped: context.config.cluster.is_some(),
@@ -131,6 +146,9 @@ impl Archiving {
             .now
             .mono_ns
             .saturating_add((settings.every_ms * 1_000_000).saturating_mul(steps));
+        if share.is_some() {
+            self.next_step_ns = self.next_object_ns;
+        }
         self.is_stepping = true;
         let step = ArchiveStep {
             archiver,
@@ -167,7 +185,7 @@ impl Archiving {
     }
 
     /// False if one is under way, or has failed at once.
-    pub fn start_rehearsal(&mut self, context: &mut Context) -> bool {
+    pub fn start_rehearsal(&mut self, context: &mut Context, lacks: impl Fn(u16) -> bool) -> bool {
         if let Some(error) = self.figures.error.clone().filter(|_| !self.figures.rehearses) {
             self.on_rehearsed(context, Err(error));
             return false;
@@ -175,9 +193,9 @@ impl Archiving {
         // The archive must reach the new checkpoints, and data that rests gets a cut a minute.
         self.changes = None;
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
-        context
-            .outputs
-            .extend(starts.then(|| Output::Log(StorageOperation::Rehearse(self.archived.clone()))));
+        let least = |shard| if lacks(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
+        let least = (0..context.homes.len() as u16).map(least).collect();
+        context.outputs.extend(starts.then_some(Output::Log(StorageOperation::Rehearse(least))));
         starts
     }
 

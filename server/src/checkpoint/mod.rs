@@ -6,6 +6,7 @@
 //!   the log's files are still there. [`archiving`]: the schedule of the archive.
 
 pub mod archiving;
+pub mod cutting;
 pub mod drive;
 pub mod pinned;
 pub mod presence;

@@ -1,24 +1,26 @@
 //! The flows of the archive: polls of all cores, cuts, and the results of steps (ADR 47).
 //!
 //! A cut is a gathering of all shards. It sets out only once every core has answered a poll, so a
-//! core in a long turn does not hold up the shards of the others.
+//! core in a long turn does not hold up the shards of the others. Where leaders are spread,
+//! `cuts` makes them, and every node writes.
 
 use archive::archiver::Need;
 use archive::node::CoreView;
+use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use super::Core;
+use super::{Core, cuts};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
+use crate::mesh::lead::Period;
 use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
 use crate::storage::orders::ArchiveStep;
 
-const NOT_SERVING: &str = "no cut: this node does not lead, or its lead changes";
-const SPREAD: &str = "no cut: the archive needs leaders together";
+pub(super) const NOT_SERVING: &str = "no cut: this node does not lead, or its lead changes";
 const NO_ROOM: &str = "no cut: the log takes no writes";
-const OCCUPIED: &str = "no cut: a long script holds a shard";
+pub(super) const OCCUPIED: &str = "no cut: a long script holds a shard";
 const AWAITS_VERSION: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 
 #[cold]
@@ -30,10 +32,20 @@ pub(super) fn drive(core: &mut Core) {
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
-    let lead = (!replication.has_left_lead() && !replication.is_spread())
-        .then_some(replication.replicas.period);
+    let is_spread = replication.is_spread();
+    let lead = (is_spread || !replication.has_left_lead()).then_some(replication.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
     match lead {
+        Some(period) if is_spread => {
+            if is_for_step {
+                own.poll =
+                    Some(Poll { period, is_for_step, is_for_cut: false, answers: Vec::new() });
+                tell_all(core, &ArchiveNews::Poll);
+            }
+            if is_for_cut {
+                cuts::begin(core);
+            }
+        }
         Some(period) if is_for_step || is_for_cut => {
             own.poll = Some(Poll { period, is_for_step, is_for_cut, answers: Vec::new() });
             tell_all(core, &ArchiveNews::Poll);
@@ -41,10 +53,9 @@ pub(super) fn drive(core: &mut Core) {
         Some(_) => {}
         None => {
             if is_for_step {
-                own.start_step(context, None, Vec::new());
+                own.start_step(context, (None, false), Vec::new());
             }
-            let why = if replication.is_spread() { SPREAD } else { NOT_SERVING };
-            leave_cut_out(core, why);
+            leave_cut_out(core, NOT_SERVING);
         }
     }
 }
@@ -106,7 +117,12 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
 }
 
 fn rehearse(core: &mut Core) {
-    if core.checkpoints.archiving.start_rehearsal(&mut core.context) {
+    let (own, replication) = (NodeId(core.context.node.node), &core.replication);
+    let lacks = |shard| {
+        replication.is_spread()
+            && !replication.report_of(shard).is_some_and(|it| it.voters.contains(&own))
+    };
+    if core.checkpoints.archiving.start_rehearsal(&mut core.context, lacks) {
         tell_all(core, &ArchiveNews::AllCheckpointsWanted);
     }
 }
@@ -142,6 +158,10 @@ pub(crate) fn on_trip(core: &mut Core, gather: Gather) {
 fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled> {
     let log = store.log.as_ref().filter(|_| replication.decides(context))?;
     let own = (0..store.shards.count() as u16).filter(|shard| context.is_home((*shard).into()));
+    let is_spread = replication.is_spread();
+    let own = own.filter(|shard| !is_spread || replication.replicas.executes(*shard));
+    // A leader that was replaced lacks entries that the archive may have.
+    own.clone().all(|shard| !is_spread || replication.is_leased(shard)).then_some(())?;
     let view = CoreView {
         log: replication::log::LogIdentity { core: context.id, ..context.node },
         segment: log.current_segment().unwrap_or(0),
@@ -158,13 +178,17 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
     let answers = answers.into_iter().collect::<Option<Vec<Polled>>>();
     let Some(mut answers) = answers.filter(|_| period == core.replication.period()) else {
         own.pause(&core.context);
-        return leave_cut_out(core, NOT_SERVING);
+        if period != Period::SPREAD {
+            leave_cut_out(core, NOT_SERVING);
+        }
+        return;
     };
     own.due_ns = 0;
     answers.sort_by_key(|answer| answer.view.log.core);
     if is_for_step {
         let views = answers.iter().map(|answer| answer.view.clone()).collect();
-        own.start_step(&mut core.context, Some(period), views);
+        let is_first = core.replication.replicas.executes(0);
+        own.start_step(&mut core.context, (Some(period), is_first), views);
     }
     match () {
         () if !is_for_cut || !own.wants_cut(answers.iter().map(|it| it.changes).sum()) => {}
@@ -179,9 +203,9 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
     }
 }
 
-fn leave_cut_out(core: &mut Core, why: &'static str) {
+pub(super) fn leave_cut_out(core: &mut Core, why: &'static str) {
     let own = &mut core.checkpoints.archiving;
-    own.figures.obstacle = [NO_ROOM, AWAITS_VERSION, SPREAD].contains(&why).then_some(why);
+    own.figures.obstacle = (why != NOT_SERVING && why != OCCUPIED).then_some(why);
     for (_, asker) in std::mem::take(&mut own.marks) {
         core.tell_asker(asker, Answer::Members(Err(why.into())));
     }

@@ -6,12 +6,14 @@
 //! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
 //! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
+//!   `cuts`: a cut where leaders are spread.
 //! - [`seen`]: the view of a simulation.
 //! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
 //!
 //! The flows of commands are in `dispatch`.
 
 pub mod archive;
+mod cuts;
 mod growth;
 pub mod lead;
 pub mod seen;

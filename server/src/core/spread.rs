@@ -6,15 +6,16 @@
 
 use engine::slot::{shard_of_slot, slot_of};
 use replication::fault::{Fault, is_planted};
-use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use super::Core;
 use super::lead::IN_DOUBT;
+use super::{Core, cuts};
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
+use crate::links::Links;
 use crate::machine::io::ConnId;
+use crate::mesh::cuts::Reason;
 use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
@@ -32,7 +33,7 @@ pub(super) fn drive(core: &mut Core) {
     let Core { context, store, replication, .. } = core;
     let has_ticked = std::mem::take(&mut replication.spread.has_ticked);
     if has_ticked {
-        replication.drive_moves(context, store);
+        replication.drive_moves(context, store, &core.checkpoints.archiving);
         replication.time_waits(context);
         replication.drive_stirred(context, store, &mut core.checkpoints);
     }
@@ -43,13 +44,29 @@ pub(super) fn drive(core: &mut Core) {
     if !replication.spread.is_wanted && !replication.replicas.iter().any(|(_, it)| it.executes()) {
         switch(core, false);
     }
+    core.memory.account.set_part_count(core.replication.held_max());
     core.replication.send_reports(&mut core.context);
     take_own_news(core);
+    if core.checkpoints.archiving.cutting.is_active() {
+        cuts::drive(core);
+        take_own_news(core);
+    }
     if std::mem::take(&mut core.replication.spread.has_news) || has_ticked {
         core.waiting.wake_for_leads();
     }
+    let mut is_whole = true;
     for body in std::mem::take(&mut core.replication.spread.published) {
-        core.pubsub.on_node_published(&mut core.context, &body);
+        is_whole &= core.pubsub.on_node_published(&mut core.context, &body);
+    }
+    if !is_whole {
+        tracing::info!(core = core.context.id, "messages are lost: subscribers are disconnected");
+        for other in core.context.other_cores() {
+            tell(&mut core.context, other, SpreadNews::MessagesLost);
+        }
+        dismiss_deprived(core);
+    }
+    if has_ticked && !core.replication.spread.have_missed.is_empty() {
+        send_publications(core);
     }
 }
 
@@ -91,6 +108,7 @@ fn say_here(core: &mut Core, shard: u16, here: Here) {
 
 /// Writes that are not committed may or may not be: their clients are told so.
 fn end_lead(core: &mut Core, shard: u16) {
+    cuts::decline(core, Reason::LeadEnds);
     let Core { context, store, clients, .. } = core;
     let released = store.released[usize::from(shard)];
     for waiter in store.gate.forget_shard(shard, released) {
@@ -145,6 +163,8 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
             answers.push(conn, ticket, (format!("-{text}\r\n").as_bytes(), None));
             core.on_answers(&answers);
         }
+        SpreadNews::Cut(from, message) => cuts::on_message(core, from, message),
+        SpreadNews::MessagesLost => dismiss_deprived(core),
         SpreadNews::InDoubt { gathering } => {
             let waiting = core.gatherings.unreleased.remove(&gathering).into_iter();
             waiting.flat_map(|it| it.replies).for_each(|(conn, _)| core.close_in_doubt(conn));
@@ -222,6 +242,9 @@ fn switch(core: &mut Core, is_spread: bool) {
     if core.replication.replicas.period.is_primary() {
         core.end_period(true);
     }
+    cuts::decline(core, Reason::LeadEnds);
+    cuts::give_up(core, Reason::LeadEnds);
+    core.checkpoints.archiving.due_ns = 0;
     tracing::info!(core = core.context.id, is_spread, "the leaders change their layout");
     core.replication.set_spread(is_spread);
     core.pubsub.is_spread = is_spread;
@@ -266,16 +289,34 @@ pub(super) fn send_publications(Core { context, replication, pubsub, .. }: &mut 
     let own = shards_of(context.id, context.homes.len(), context.config.cores);
     // Always the same link, so the order holds.
     let shard = ShardId(if own.is_empty() { 0 } else { own.start });
-    let is_there =
-        |node: &NodeId| replication.is_heard_by_first(*node) && replication.links.is_linked(*node);
-    let nodes: Vec<NodeId> =
-        replication.other_nodes().map(|(node, _)| node).filter(is_there).collect();
     let mut message = std::mem::take(&mut pubsub.outgoing);
-    if !message.is_empty() {
-        message.push(PUBLISHED);
-        nodes.iter().for_each(|node| _ = replication.links.send(*node, shard, &message));
+    message.push(PUBLISHED);
+    let (had_missed, mut are_busy) = (std::mem::take(&mut replication.spread.have_missed), false);
+    for (node, _) in replication.other_nodes().collect::<Vec<_>>() {
+        let (is_heard, links) = (replication.is_heard_by_first(node), &mut replication.links);
+        let is_busy =
+            |links: &mut Links| links.queued_bytes(node, shard) > LINK_PUBLISHED_BYTES_MAX;
+        // A silent node holds up no publisher. It gets what its link takes.
+        let is_open = links.is_linked(node) && (is_heard || !is_busy(links));
+        let mut send = |message: &[u8]| is_open && links.send(node, shard, message);
+        let knows = !had_missed.contains(&node) || send(&[PUBLISHED]);
+        if !knows || message.len() > 1 && !send(&message) {
+            replication.spread.have_missed.insert(node);
+        }
+        are_busy |= is_heard && is_busy(&mut replication.links);
     }
-    let is_busy =
-        |node: &NodeId| replication.links.queued_bytes(*node, shard) > LINK_PUBLISHED_BYTES_MAX;
-    pubsub.set_links_busy(nodes.iter().any(is_busy));
+    pubsub.set_links_busy(are_busy);
+}
+
+/// Messages of another node are lost. Subscribers learn that from the end of their connection.
+fn dismiss_deprived(core: &mut Core) {
+    let listens = |it: &&Connection| {
+        it.subscription_count(Kind::Channel) + it.subscription_count(Kind::Pattern) > 0
+    };
+    let deprived = core.clients.connections.iter().filter(listens).filter(|it| !it.is_sentinel);
+    for conn in deprived.map(|it| it.id).collect::<Vec<_>>() {
+        let Some(mut connection) = core.clients.connections.take(conn) else { continue };
+        connection.closing = true;
+        core.settle(connection);
+    }
 }

@@ -319,7 +319,9 @@ impl Core {
             return Some(self.context.now.mono_ns);
         }
         let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
-        let archive_ns = self.checkpoints.archiving.due_ns.max(self.context.now.mono_ns);
+        let archiving = &self.checkpoints.archiving;
+        let archive_ns =
+            archiving.due_ns.min(archiving.cutting.wake_ns()).max(self.context.now.mono_ns);
         Some(
             self.wake_times_ns()
                 .iter()

@@ -443,7 +443,9 @@ impl Core {
             log_durable: store.log.as_ref().map_or(0, |log| log.durable().0),
             log_written_bytes: store.log.as_ref().map_or(0, LogWriter::written_bytes),
             log_payload_bytes: store.log.as_ref().map_or(0, LogWriter::payload_bytes),
-            used_bytes: memory.account.own_bytes(),
+            used_bytes: memory.account.used_bytes(),
+            counted_bytes: memory.account.own_bytes(),
+            room_bytes: memory.account.room_bytes(),
             used_peak_bytes: memory.account.peak_bytes(),
             empty_bytes: context.homes.iter().filter(|home| **home == context.id).count() as u64
                 * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,

@@ -58,8 +58,12 @@ pub(super) fn run(
         Serving::AsReplica(leader) => Some(leader),
         Serving::Everything | Serving::Waits => None,
     };
+    // Without that leader a node says what it knows itself.
+    let only_asks = || args.len() == 1 || args.is(1, "shards");
+    let is_order = matches!(spec.run, Run::Server(ServerCommand::Archive))
+        && place_of(connection, spec) == Place::Primary;
     let is_for_first =
-        spec.has(SYSTEM) || is_nodes && (first_leader != Some(None) || args.len() > 1);
+        spec.has(SYSTEM) || is_order || is_nodes && (first_leader != Some(None) || !only_asks());
     if is_for_first && first_leader.is_some() && connection.transaction.is_none() {
         connection.closing |= connection.is_tunnelled();
         if !connection.closing {
@@ -114,6 +118,8 @@ fn examine(
             () if in_multi => Err(NOT_IN_TRANSACTIONS.into()),
             () if spec.has(SYSTEM) => judge(core, connection, SYSTEM_SHARD, None),
             () if spec.has(ADMIN) && !spec.name.starts_with("export") => Err(NEEDS_ALL.into()),
+            // Clients add up the nodes' answers, and a shard between two leaders is in none.
+            () if spec.has(ALL_SHARDS) && is_any_awaited(core) => Err(Obstacle::Wait),
             () => {
                 let needed = core.store.shards_needed(spec, args);
                 needed.iter().try_for_each(|shard| judge(core, connection, *shard, None))
@@ -186,6 +192,10 @@ fn judge(
 pub(super) fn verdict(core: &Core, shard: u16) -> Verdict {
     let is_near = core.context.is_home(shard.into()) || core.store.shards.holds(shard.into());
     core.replication.verdict(shard, is_near)
+}
+
+fn is_any_awaited(core: &Core) -> bool {
+    (0..core.store.shards.count() as u16).any(|shard| verdict(core, shard) == Verdict::Wait)
 }
 
 /// Whether these shards are in hand, and may be read and changed.

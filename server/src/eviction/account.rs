@@ -1,5 +1,9 @@
 //! This core's share of the memory that all cores share (`maxmemory`), and what it knows of the
 //! others. Plain numbers; lives on its core. See `docs/adr/0007`.
+//!
+//! Where leaders are spread a node cannot evict from the shards that it follows. So `maxmemory` is
+//! cut into equal parts, one for each shard of the node that holds most. The shards that a node
+//! leads share their parts, and only they count.
 
 use crate::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 use crate::mesh::message::MemoryReport;
@@ -8,6 +12,14 @@ use crate::mesh::message::MemoryReport;
 pub struct Account {
     /// `maxmemory`; 0 for none. While there is none, nothing is noted and nobody is told.
     limit_bytes: u64,
+    /// The part of it that the counted shards and clients may take.
+    room_bytes: u64,
+    /// 0 while leaders are together.
+    part_count: u16,
+    /// Shards that this core leads, and that the others do.
+    led: (u16, u16),
+    /// Followed shards, and their part of the clients.
+    uncounted_bytes: u64,
     /// Of each own shard, as last noted: what it takes, and what of that is garbage.
     shards: Vec<(u64, u64)>,
     shards_sum: (u64, u64),
@@ -25,6 +37,7 @@ impl Account {
     pub fn new(shard_count: usize, cores: usize, limit_bytes: u64) -> Account {
         Account {
             limit_bytes,
+            room_bytes: limit_bytes,
             shards: vec![(0, 0); shard_count],
             others: vec![MemoryReport::default(); cores],
             ..Account::default()
@@ -38,7 +51,25 @@ impl Account {
     pub fn set_limit(&mut self, limit_bytes: u64) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
-            self.told = None;
+            (self.room_bytes, self.told) = (self.led_part_of(limit_bytes), None);
+        }
+    }
+
+    pub fn room_bytes(&self) -> u64 {
+        self.room_bytes
+    }
+
+    pub fn set_part_count(&mut self, part_count: u16) {
+        if std::mem::replace(&mut self.part_count, part_count) != part_count {
+            self.room_bytes = self.led_part_of(self.limit_bytes);
+        }
+    }
+
+    fn led_part_of(&self, bytes: u64) -> u64 {
+        let led = self.led.0 + self.led.1;
+        match led < self.part_count {
+            true => (u128::from(bytes) * u128::from(led) / u128::from(self.part_count)) as u64,
+            false => bytes,
         }
     }
 
@@ -51,9 +82,14 @@ impl Account {
         self.shards_sum.1 = self.shards_sum.1 + now.1 - before.1;
     }
 
-    pub fn note_clients(&mut self, bytes: usize) {
-        self.client_bytes = bytes as u64;
-        self.peak_bytes = self.peak_bytes.max(self.own_bytes());
+    /// Notes what there is beside the shards that count.
+    pub fn note_rest(&mut self, led: u16, followed_bytes: usize, client_bytes: usize) {
+        if std::mem::replace(&mut self.led.0, led) != led {
+            self.room_bytes = self.led_part_of(self.limit_bytes);
+        }
+        self.client_bytes = self.led_part_of(client_bytes as u64);
+        self.uncounted_bytes = (followed_bytes + client_bytes) as u64 - self.client_bytes;
+        self.peak_bytes = self.peak_bytes.max(self.used_bytes());
     }
 
     pub fn note_can_evict(&mut self, can_evict: bool) {
@@ -65,9 +101,16 @@ impl Account {
         self.others_bytes = self.others_bytes + report.bytes - before.bytes;
         self.others_garbage_bytes =
             self.others_garbage_bytes + report.garbage_bytes - before.garbage_bytes;
+        self.led.1 = self.led.1 + report.led - before.led;
+        self.room_bytes = self.led_part_of(self.limit_bytes);
     }
 
     /// What this core's shards and clients take.
+    pub fn used_bytes(&self) -> u64 {
+        self.own_bytes() + self.uncounted_bytes
+    }
+
+    /// The part of that which counts.
     pub fn own_bytes(&self) -> u64 {
         self.shards_sum.0 + self.client_bytes
     }
@@ -86,7 +129,7 @@ impl Account {
     pub fn excess_bytes(&self) -> u64 {
         let used = self.own_bytes() + self.others_bytes;
         let garbage = self.shards_sum.1 + self.others_garbage_bytes;
-        if self.limit_bytes == 0 { 0 } else { (used - garbage).saturating_sub(self.limit_bytes) }
+        if self.limit_bytes == 0 { 0 } else { (used - garbage).saturating_sub(self.room_bytes) }
     }
 
     /// The part of the excess that falls to this core: all of it if no other can evict, else by
@@ -114,10 +157,11 @@ impl Account {
             bytes: self.own_bytes(),
             garbage_bytes: self.shards_sum.1,
             can_evict: self.can_evict,
+            led: self.led.0,
         };
         let step = self.step_bytes();
         let same = self.told.is_some_and(|told| {
-            told.can_evict == report.can_evict
+            (told.can_evict, told.led) == (report.can_evict, report.led)
                 && told.bytes.abs_diff(report.bytes) < step
                 && told.garbage_bytes.abs_diff(report.garbage_bytes) < step
         });
@@ -171,7 +215,7 @@ mod tests {
         let mut account = Account::new(1, 2, 1000);
         account.note_shard(0, 900, 0);
         assert_eq!(account.excess_bytes(), 0);
-        let other = MemoryReport { bytes: 300, garbage_bytes: 0, can_evict: false };
+        let other = MemoryReport { bytes: 300, ..MemoryReport::default() };
         account.note_other(1, other);
         assert_eq!((account.excess_bytes(), account.own_excess_bytes()), (200, 200));
         account.note_other(1, MemoryReport { can_evict: true, ..other });
@@ -180,8 +224,21 @@ mod tests {
         account.note_shard(0, 900, 150);
         account.note_other(1, MemoryReport { garbage_bytes: 50, ..other });
         assert_eq!(account.excess_bytes(), 0);
-        account.note_clients(70);
+        account.note_rest(1, 0, 70);
         assert_eq!((account.excess_bytes(), account.own_bytes()), (70, 970));
         assert_eq!(account.peak_bytes(), 970);
+    }
+
+    #[test]
+    fn the_shards_that_a_node_leads_share_their_parts() {
+        let mut account = Account::new(2, 2, 1000);
+        account.set_part_count(5);
+        account.note_shard(0, 250, 0);
+        account.note_rest(1, 600, 50);
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 900));
+        account.note_other(1, MemoryReport { bytes: 100, led: 1, ..MemoryReport::default() });
+        assert_eq!((account.excess_bytes(), account.room_bytes()), (0, 400));
+        account.set_part_count(0);
+        assert_eq!(account.room_bytes(), 1000);
     }
 }

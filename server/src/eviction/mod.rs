@@ -61,10 +61,17 @@ impl Memory {
         store: &Store,
         client_bytes: usize,
     ) {
-        for shard in 0..store.shards.count() as u16 {
-            self.note_shard(context, store, shard);
+        let (mut led, mut followed_bytes) = (0, 0);
+        for place in (0..store.shards.count()).filter(|place| context.is_home(*place)) {
+            if store.shards.is_hidden(place) {
+                followed_bytes += store.shards.get(place).map_or(0, |held| held.memory_bytes());
+                self.account.note_shard(place, 0, 0);
+            } else {
+                led += 1;
+                self.note_shard(context, store, place as u16);
+            }
         }
-        self.account.note_clients(client_bytes);
+        self.account.note_rest(led, followed_bytes, client_bytes);
     }
 
     /// Before a command that may need memory, over the limit. False if nothing more can go.

@@ -212,6 +212,8 @@ pub struct Outlook {
     pub(crate) heard: BTreeSet<NodeId>,
     /// Where leaders are spread: nodes that stop or lack space, this one included.
     pub(crate) shunned: BTreeSet<NodeId>,
+    /// Where leaders are spread: the most shards that a node holds.
+    pub(crate) held_max: u16,
     /// With this one they are a majority of the voters.
     pub(crate) has_majority: bool,
     /// The term of the first shard.

@@ -289,6 +289,8 @@ pub struct MemoryReport {
     pub garbage_bytes: u64,
     /// It has keys that the policy may take.
     pub can_evict: bool,
+    /// Shards that it leads. Others are not in `bytes`.
+    pub led: u16,
 }
 
 /// A shard on its way to a client that waits for one of its keys.

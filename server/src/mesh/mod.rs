@@ -5,6 +5,7 @@
 //! - [`kinds`]: the kinds of those that come from other nodes.
 
 pub mod archive;
+pub mod cuts;
 pub mod growth;
 pub mod kinds;
 pub mod lead;

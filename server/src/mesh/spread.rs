@@ -11,6 +11,7 @@
 use replication::group::NodeId;
 use replication::group::roster::take;
 
+use super::cuts::CutMessage;
 use super::kinds::{GOAL, REPORTS};
 use crate::machine::io::ConnId;
 
@@ -77,6 +78,8 @@ pub enum SpreadNews {
     /// From the first core to the home of shards whose groups lack this node.
     Outside(Vec<Report>),
     Goal(Goal),
+    /// With the node that has sent it.
+    Cut(NodeId, CutMessage),
     /// A forwarded command was not run: its client is to ask that node.
     Moved {
         conn: ConnId,
@@ -84,6 +87,8 @@ pub enum SpreadNews {
         slot: u16,
         to: NodeId,
     },
+    /// Publications of another node have not all come.
+    MessagesLost,
     /// What a gathering left in a shard may never be committed.
     InDoubt {
         gathering: u64,
@@ -91,8 +96,12 @@ pub enum SpreadNews {
 }
 
 impl Report {
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
     pub fn has(&self, node: NodeId) -> bool {
-        self.voters.contains(&node) || self.learners.contains(&node)
+        self.members().any(|member| member == node)
     }
 
     /// Later reports have a higher one.

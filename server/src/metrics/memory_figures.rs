@@ -25,6 +25,8 @@ pub struct Figures {
     /// Of the process. How much of it the allocator has, it does not say.
     pub resident: u64,
     max: u64,
+    /// What counts for the limit, and the limit, of the shards that this node leads.
+    led: (u64, u64),
     policy: &'static str,
 }
 
@@ -43,6 +45,7 @@ impl Figures {
             unfreed_count: sum.unfreed as u64,
             resident: process::resident_bytes(),
             max: config.maxmemory_bytes,
+            led: (sum.counted_bytes, sum.room_bytes),
             policy: config.eviction.policy.name(),
         }
     }
@@ -89,6 +92,8 @@ impl Figures {
         fields.extend(both("total_system_memory", process::system_bytes()));
         fields.extend(both("maxmemory", self.max));
         fields.push(("maxmemory_policy".into(), self.policy.into()));
+        fields.push(plain("used_memory_led", self.led.0));
+        fields.push(plain("maxmemory_led", self.led.1));
         fields.extend(compared("allocator_frag", self.resident, self.used));
         fields.extend(compared("allocator_rss", self.resident, self.resident));
         fields.extend(compared("rss_overhead", self.resident, self.resident));

@@ -41,6 +41,9 @@ pub struct Snapshot {
     /// What data and clients take now, and the most that they ever took.
     pub used_bytes: u64,
     pub used_peak_bytes: u64,
+    /// What counts for `maxmemory`, and how much of that the node may have.
+    pub counted_bytes: u64,
+    pub room_bytes: u64,
     /// What shards without a key take.
     pub empty_bytes: u64,
     /// What clients, the log with the effects on their way to it, and the tables of each database
@@ -113,6 +116,8 @@ impl Snapshot {
         self.client_bytes += other.client_bytes;
         self.used_bytes += other.used_bytes;
         self.used_peak_bytes += other.used_peak_bytes;
+        self.counted_bytes += other.counted_bytes;
+        self.room_bytes = self.room_bytes.max(other.room_bytes);
         self.empty_bytes += other.empty_bytes;
         self.log_bytes += other.log_bytes;
         self.unfreed += other.unfreed;

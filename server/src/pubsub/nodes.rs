@@ -2,7 +2,8 @@
 //! PUBLISH goes to all nodes, and a shard channel belongs to the leader of its slot.
 //!
 //! A message between nodes has any number of publications: the lengths of the channel and of the
-//! payload (u32 each, little-endian), then both.
+//! payload (u32 each, little-endian), then both. One without any says that the sender has dropped
+//! some.
 
 use engine::reply::Reply;
 
@@ -37,14 +38,17 @@ impl Pubsub {
         self.awaits_links = are_busy;
     }
 
-    /// Clients of another node have published. They cannot be held, so a backlog drops it.
-    pub(crate) fn on_node_published(&mut self, context: &mut Context, mut rest: &[u8]) {
+    /// Clients of another node have published. They cannot be held, so a backlog drops it. False
+    /// if any are lost.
+    pub(crate) fn on_node_published(&mut self, context: &mut Context, mut rest: &[u8]) -> bool {
+        let is_notice = rest.is_empty();
         while let Some((channel, payload)) = take_publication(&mut rest) {
             if self.undelivered_bytes > 4 * ANNOUNCED_BYTES_MAX {
-                return tracing::debug!(core = context.id, "messages of another node are dropped");
+                return false;
             }
             self.send_publication(context, Publication::of_parts(&[channel, payload]));
         }
+        !is_notice
     }
 
     /// This node leads an own shard no more. Its open events may never have happened, and nothing

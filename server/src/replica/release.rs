@@ -81,24 +81,31 @@ impl Replication {
             }
         }
         while let Some((shard, Index(index))) = store.release.poll_advanced() {
-            let place = usize::from(shard.0);
             if !self.replicas.executes(shard.0) {
                 // Memory follows as it is applied.
                 continue;
             }
-            store.released[place] = store.released[place].max(index);
             // Unless it is that one whose entries are being taken, which sees to it itself.
             if let Some(replica) = self.replicas.get_mut(shard.0) {
                 replica.applied = Index(index);
             }
-            // An entry that was released before it was durable has others behind it by now.
-            if let Some(held) = store.shards.get_mut(place) {
-                held.release_up_to(index);
+            if !self.spread.holds_replies {
+                release_through(store, shard.0, index);
             }
         }
         let released = &store.released;
         store.gate.tell_released(&mut store.told, |shard| released[usize::from(shard)]);
         store.notify_waiters(context);
+    }
+
+    /// Releases what was decided during a cut.
+    pub(crate) fn end_reply_hold(&mut self, context: &mut Context, store: &mut Store) {
+        if std::mem::take(&mut self.spread.holds_replies) {
+            for (shard, _) in self.replicas.iter().filter(|(_, replica)| replica.executes()) {
+                release_through(store, shard, store.release.point(ShardId(shard)).0);
+            }
+            self.release_decided(context, store);
+        }
     }
 
     /// Appends the entry of one shard to its group's log; what the core's log has to hold of it,
@@ -126,5 +133,15 @@ impl Replication {
         }
         // Whether it could be appended or not: who waits for it is told or closed.
         store.gate.add_entry(shard.0, index.0, Lsn(0));
+    }
+}
+
+#[inline]
+fn release_through(store: &mut Store, shard: u16, index: u64) {
+    let place = usize::from(shard);
+    store.released[place] = store.released[place].max(index);
+    // An entry that was released before it was durable has others behind it by now.
+    if let Some(held) = store.shards.get_mut(place) {
+        held.release_up_to(index);
     }
 }

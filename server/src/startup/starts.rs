@@ -74,7 +74,7 @@ pub fn deal_out(
                     group.forget_lone();
                 }
                 group.lost = config.cluster.as_ref().map_or(Vec::new(), |of| of.lost.clone());
-                if is_lacked_by_survivor(&replayed.groups[0], &group, log_identity) {
+                if is_lacked_by_survivor(&group, log_identity) {
                     let core = id;
                     tracing::error!(core, shard, "this node went on alone, and lacks the shard");
                     group.lost.clear();
@@ -101,17 +101,13 @@ pub fn deal_out(
         .collect()
 }
 
-/// Where leaders are spread, a node that goes on alone must not lead a shard that it had not held.
-/// That would be empty, or old.
-fn is_lacked_by_survivor(
-    first: &GroupStart,
-    group: &GroupStart,
-    identity: Option<LogIdentity>,
-) -> bool {
+/// Where leaders are spread, a node that goes on alone must not lead a shard that it does not hold.
+fn is_lacked_by_survivor(group: &GroupStart, identity: Option<LogIdentity>) -> bool {
     let survivor = (1..).map(NodeId).find(|node| !group.lost.contains(node));
     let own = survivor.filter(|node| identity.is_some_and(|identity| identity.node == node.0));
-    first.base.members.roster.layout.is_spread()
+    (group.base.members.is_vacant || group.base.index == 0 && group.entries.is_empty())
         && own.is_some_and(|own| !group.base.members.voters.contains(&own))
+        && !group.lost.is_empty()
         && group.base.members.voters.iter().all(|voter| group.lost.contains(voter))
 }
 

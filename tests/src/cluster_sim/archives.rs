@@ -1,19 +1,23 @@
 //! The archive at the end of a run: it has reached the present, and every cut in it is restored.
 //!
 //! A restored shard is what the nodes had at that index. Keys that are written together are equal.
+//! No write is there without those that were answered before it.
+
+use std::collections::BTreeSet;
 
 use archive::catalogue::{Catalogue, End};
 use archive::node::Policy;
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
 use engine::hash::Hasher64;
-use engine::keyspace::Shards;
 use engine::keyspace::digest::{digest_of_database, digest_of_value};
+use engine::keyspace::{Shards, ValueRef};
 use engine::rng::Rng;
 use engine::settings::Settings;
 use server::config::archive::Archive;
 
-use super::operation::PAIRS;
+use super::operation::{LISTS, PAIRS, REGISTERS};
+use super::spread::with_tags;
 use super::world::World;
 
 const LOOK_NS: u64 = 200_000_000;
@@ -45,16 +49,7 @@ impl World {
         if !self.plan.archives {
             return Ok(());
         }
-        // A cluster of older programs makes no cuts.
-        let mut looks = 0..LOOKS_MAX;
-        while !self.plan.upgrades && !self.is_archived()? {
-            if looks.next().is_none() {
-                let nodes = self.machines.iter().filter_map(|machine| machine.node());
-                let figures: Vec<_> = nodes.map(|node| node.core(0).see().archive()).collect();
-                return Err(format!("the archive stays behind: {figures:?}"));
-            }
-            self.run_for(LOOK_NS)?;
-        }
+        self.await_archive()?;
         let store = &self.hosts.store().inner;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
         for range in &catalogue.ranges {
@@ -71,6 +66,21 @@ impl World {
                 }
                 self.outcome.restored += 1;
             }
+        }
+        Ok(())
+    }
+
+    /// Until the latest cut has what the nodes have.
+    pub fn await_archive(&mut self) -> Result<(), String> {
+        // A cluster of older programs makes no cuts.
+        let mut looks = 0..LOOKS_MAX;
+        while self.plan.archives && !self.plan.upgrades && !self.is_archived()? {
+            if looks.next().is_none() {
+                let nodes = self.machines.iter().filter_map(|machine| machine.node());
+                let figures: Vec<_> = nodes.map(|node| node.core(0).see().archive()).collect();
+                return Err(format!("the archive stays behind: {figures:?}"));
+            }
+            self.run_for(LOOK_NS)?;
         }
         Ok(())
     }
@@ -100,17 +110,38 @@ impl World {
             }
             shards.put(shard);
         }
-        let value = |key: &[u8]| {
-            shards
-                .get(shards.shard_of(key))?
-                .live_value(0, shards.hash(key), key, 0)
-                .map(digest_of_value)
+        self.history.check_causes(&values_of(&shards))?;
+        let half = |name: String| {
+            let key = if self.plan.spreads { with_tags(&name) } else { name };
+            value_of(&shards, &key).map(digest_of_value)
         };
-        match (0..PAIRS)
-            .find(|n| value(format!("a{n}").as_bytes()) != value(format!("b{n}").as_bytes()))
-        {
+        match (0..PAIRS).find(|n| half(format!("a{n}")) != half(format!("b{n}"))) {
             Some(pair) => Err(format!("half of a transaction on pair {pair} is restored")),
             None => Ok(shards),
         }
     }
+}
+
+fn value_of<'s>(shards: &'s Shards, key: &str) -> Option<ValueRef<'s>> {
+    let key = key.as_bytes();
+    shards.get(shards.shard_of(key))?.live_value(0, shards.hash(key), key, 0)
+}
+
+/// The numbers in all registers and lists.
+fn values_of(shards: &Shards) -> BTreeSet<u64> {
+    let number = |text: &[u8]| {
+        let digits = text.split(|byte| *byte == b':').next()?;
+        std::str::from_utf8(digits).ok()?.parse::<u64>().ok()
+    };
+    let registers = (0..REGISTERS).map(|key| format!("r{key}"));
+    let mut values = BTreeSet::new();
+    for key in registers.chain((0..LISTS).map(|key| format!("l{key}"))) {
+        match value_of(shards, &key) {
+            Some(ValueRef::List(list)) => values.extend(list.iter().filter_map(|it| number(&it))),
+            Some(ValueRef::Embedded(text)) => values.extend(number(text)),
+            Some(ValueRef::Raw(text)) => values.extend(number(text)),
+            _ => {}
+        }
+    }
+    values
 }

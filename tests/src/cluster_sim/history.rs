@@ -213,6 +213,25 @@ impl History {
         &self.records[number]
     }
 
+    /// A state with these values of registers and lists has every push that was answered before
+    /// one of them was asked for.
+    pub fn check_causes(&self, values: &BTreeSet<u64>) -> Result<(), String> {
+        let is_there = |record: &&Record| match record.operation {
+            Operation::Set { value, .. }
+            | Operation::Push { value, .. }
+            | Operation::Tell { value, .. } => values.contains(&value),
+            _ => false,
+        };
+        let newest = self.records.iter().filter(is_there).max_by_key(|record| record.asked_ns);
+        let Some(newest) = newest.filter(|_| self.leaseless.is_empty()) else { return Ok(()) };
+        let pushes =
+            self.records.iter().filter(|it| matches!(it.operation, Operation::Push { .. }));
+        match pushes.filter(|it| answered_ns(it) < newest.asked_ns).find(|it| !is_there(it)) {
+            Some(cause) => Err(format!("{newest:?} is there without {cause:?}")),
+            None => Ok(()),
+        }
+    }
+
     /// A listener has heard that this list has this value.
     pub fn hear(&mut self, list: u64, value: u64, at_ns: u64) {
         self.heard.push((list, value, at_ns));

@@ -72,7 +72,6 @@ impl Plan {
             upgrades: false,
             waits: false,
             caches: false,
-            archives: false,
             transactions_percent: self.transactions_percent.min(25),
             ..self
         }

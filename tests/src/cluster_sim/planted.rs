@@ -74,6 +74,7 @@ planted! {
     shard_answers_kept ShardAnswersKept 0
     spread_unsettled SpreadUnsettled 0
     shard_watch_kept ShardWatchKept 0
+    cut_unheld CutUnheld 0
 }
 
 /// Kinds of troubles that there were when the first seeds here were found.
@@ -242,6 +243,9 @@ fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
             transactions_percent: 75,
             ..usual
         },
+        Fault::CutUnheld => {
+            Plan { archives: true, shards: 5, only: Some(Trouble::PartitionsEnd), ..usual }
+        }
         Fault::ShardWatchKept => Plan { only: Some(Trouble::Drain), buggify: true, ..usual },
         _ => Plan { only: Some(Trouble::Isolation), ..usual },
     }

@@ -85,6 +85,7 @@ impl World {
             let hold_ns = self.history.leases_hold_ns();
             self.run_until(PLACED_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
             self.audit_slots()?;
+            self.await_archive()?;
             if !is_again {
                 let seen =
                     self.members().into_iter().flat_map(|at| self.shards().map(move |it| (at, it)));

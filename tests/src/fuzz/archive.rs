@@ -179,8 +179,13 @@ fn sample() -> (Objects, Vec<Vec<Digest>>) {
         }
         digests.push(shards.held().map(digest).collect::<Vec<_>>());
         let keys = shards.held().map(Shard::key_count).collect();
-        let cut =
-            Cut { point, indexes: vec![index; SHARDS.into()], keys, mark: number.to_string() };
+        let cut = Cut {
+            point,
+            indexes: vec![index; SHARDS.into()],
+            keys,
+            mark: number.to_string(),
+            is_spread: false,
+        };
         catalogue.marks.push((cut.mark.clone(), point));
         catalogue.ranges = vec![Range { first: Point::default(), last: point, end: End::Open }];
         (catalogue.object, catalogue.last_cut) = (number, Some(cut.clone()));

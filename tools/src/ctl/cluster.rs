@@ -58,10 +58,11 @@ pub fn is_spread(info: &Fields) -> bool {
     info.get("quoring_leaders").is_some_and(|leaders| leaders == "spread")
 }
 
-/// Of the shards that this node holds.
+/// A node sees it sooner in the shards that it holds.
 fn leaderless_count(info: &Fields) -> usize {
     let shards = info.iter().filter(|(name, _)| name.starts_with("quoring_shard"));
-    shards.filter(|(_, line)| parts(line).get("leader").is_some_and(|node| node == "0")).count()
+    let held = shards.filter(|(_, line)| parts(line).get("leader").is_some_and(|node| node == "0"));
+    held.count().max(info.get("quoring_shards_down").and_then(|it| it.parse().ok()).unwrap_or(0))
 }
 
 fn is_linked(peer: &Fields) -> bool {

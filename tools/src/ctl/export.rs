@@ -50,6 +50,9 @@ pub struct Options {
     /// Fetch at most so many megabytes a second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
+    /// Only these shards, by number and with commas: for a cluster that has lost others
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    only_shards: Vec<usize>,
 }
 
 /// The instant that the server holds.
@@ -66,7 +69,7 @@ struct Output<'a> {
     writer: FileWriter,
     bar: ProgressBar,
     megabytes_per_second: Option<NonZeroU32>,
-    /// By shard: all its keys are in the file.
+    /// By shard: all its keys are in the file, or none is wanted.
     is_taken: Vec<bool>,
 }
 
@@ -151,6 +154,8 @@ fn write_once(
     begun: &Begun,
     file: &mut File,
 ) -> Result<Counts> {
+    let (only, count) = (&options.only_shards, begun.shards.len());
+    ensure!(only.iter().all(|shard| *shard < count), "the shards are 0 to {}", count - 1);
     // The sizes are hints to the loader, so those of the first node will do.
     let mut sizes = Contents::default();
     for shard in begun.shards.iter().flatten() {
@@ -162,7 +167,7 @@ fn write_once(
         writer: FileWriter::new(options.format, begun.at_ms, sizes),
         bar: ProgressBar::new(0).with_style(style),
         megabytes_per_second: options.rate,
-        is_taken: vec![false; begun.shards.len()],
+        is_taken: (0..count).map(|shard| !only.is_empty() && !only.contains(&shard)).collect(),
     };
     output.take(&mut session, begun)?;
     drop(session);

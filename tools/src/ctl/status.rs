@@ -128,7 +128,11 @@ fn refusal(info: &Info) -> Option<&'static str> {
         return Some("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
     }
     let evicts = info.fields.get("maxmemory_policy").is_none_or(|policy| policy != "noeviction");
-    if number("maxmemory") > 0 && number("used_memory") > number("maxmemory") && !evicts {
+    let [used, max] = match info.is_spread() {
+        true => ["used_memory_led", "maxmemory_led"].map(number),
+        false => ["used_memory", "maxmemory"].map(number),
+    };
+    if max > 0 && used > max && !evicts {
         return Some("REFUSED: maxmemory is reached; deletions are taken");
     }
     match info.fields.get("writes_refused")?.as_str() {

@@ -14,8 +14,8 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
-    ANNOUNCEMENT, CLIENTS, CORE_PORTS, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP,
-    PIECE, PROGRESS, READY, REMOVED, REPORTS, ROSTER, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP,
+    PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -70,7 +70,7 @@ impl Replication {
         if (SYSTEM_REPORT..=SYSTEM_PIECE).contains(kind) {
             return self.on_system_message(context, from, *kind, body);
         }
-        if (REPORTS..=READY).contains(kind) {
+        if (REPORTS..=CUT).contains(kind) {
             return self.on_spread_message(context, (from, shard), *kind, body);
         }
         if *kind == TLS_PORT {

@@ -106,6 +106,8 @@ impl Replication {
             return Some("this node was removed from the cluster");
         }
         match self.replicas.serving {
+            // Without the first shard the others are still served.
+            _ if self.is_any_led() => None,
             Serving::AsReplica(None) => Some("no node leads"),
             Serving::Waits => Some("this node cannot tell whether it still leads"),
             Serving::Everything | Serving::AsReplica(Some(_)) => None,

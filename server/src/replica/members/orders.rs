@@ -184,6 +184,12 @@ impl Replication {
         if rest.voters.is_empty() {
             return Err(format!("node {} is the last one", node.0));
         }
+        if let Some(shard) = self.shards_down().next() {
+            return Err(format!(
+                "shard {shard} has no leader, and a removal changes every shard. Start a majority \
+                 of its replicas first"
+            ));
+        }
         if !self.has_majority(&rest) {
             let own = NodeId(context.node.node);
             let there = |voter: &&NodeId| **voter == own || self.links.is_linked(**voter);

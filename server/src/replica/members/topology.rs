@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use engine::slot::shard_of_slot;
+use engine::slot::{SLOT_COUNT, first_slot_of, shard_of_slot};
 use replication::group::NodeId;
 
 use crate::context::Context;
@@ -51,6 +51,8 @@ pub struct Topology {
     /// No election is under way.
     pub is_led: bool,
     pub has_majority: bool,
+    /// Slots whose commands get CLUSTERDOWN.
+    pub slots_down: u32,
     pub epoch: u64,
     /// 32 hexadecimal digits.
     cluster_id: String,
@@ -127,7 +129,21 @@ impl Replication {
         endpoints.sort_by_key(|endpoint| endpoint.node);
         let leader = if is_alone { Some(node) } else { self.membership.last_leader };
         let outlook = &self.membership.around.outlook;
+        let has_majority =
+            !self.takes_no_part() && (outlook.has_majority || self.leader(context).is_some());
+        let slots_of = |shard: u16| {
+            let [first, end] =
+                [shard, shard + 1].map(|it| first_slot_of(it.into(), context.homes.len()));
+            u32::from(end - first)
+        };
         Topology {
+            slots_down: match () {
+                () if self.is_spread() && !self.takes_no_part() => {
+                    self.shards_down().map(slots_of).sum()
+                }
+                () if has_majority => 0,
+                () => SLOT_COUNT,
+            },
             leader: endpoints.iter().find(|endpoint| Some(endpoint.node) == leader).cloned(),
             shard_leaders: self.is_spread().then(|| {
                 self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
@@ -135,8 +151,7 @@ impl Replication {
             endpoints,
             own,
             is_led: self.leader(context).is_some(),
-            has_majority: !self.takes_no_part()
-                && (outlook.has_majority || self.leader(context).is_some()),
+            has_majority,
             epoch: outlook.epoch,
             cluster_id: match context.public_id() {
                 0 => context.config.run_id[..32].into(),
@@ -205,7 +220,7 @@ impl Replication {
         let shunned = self.shunned(context);
         let outlook = &mut self.membership.outlook;
         outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
-        outlook.shunned = shunned;
+        (outlook.shunned, outlook.held_max) = (shunned, self.spread.held_max);
         (outlook.heard, outlook.epoch) = (heard, first.group.term().0);
         outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));

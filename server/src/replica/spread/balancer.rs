@@ -167,6 +167,10 @@ impl Balancer {
         self.nodes[at].is_up && self.nodes[at].may_lead
     }
 
+    fn can_be_led(&self, voters: &[usize]) -> bool {
+        voters.iter().any(|at| self.nodes[*at].may_lead)
+    }
+
     fn may_copy(&self, from: usize, to: usize) -> bool {
         self.copies[from].max(self.copies[to]) < self.copies_max
     }
@@ -185,7 +189,8 @@ impl Balancer {
             let is_sound = place.voters.len() == self.replicas
                 && place.learners.is_empty()
                 && !place.has_strangers
-                && place.voters.iter().all(|at| !self.nodes[*at].is_leaving);
+                && place.voters.iter().all(|at| !self.nodes[*at].is_leaving)
+                && self.can_be_led(&place.voters);
             if is_sound && self.zone_count(&place.voters) >= zones {
                 return None;
             }
@@ -279,12 +284,21 @@ impl Balancer {
         choices.max().map(|(_, shard, voters)| (shard, voters, Some(to)))
     }
 
-    /// The voters with one in the place of another, unless that costs a zone.
+    /// The voters with one in the place of another, unless that costs a zone or the only leader.
     fn replace(&self, place: &Place, from: usize, to: usize) -> Option<Vec<usize>> {
         let voters: Vec<usize> =
             place.voters.iter().map(|at| if *at == from { to } else { *at }).collect();
         let keeps_zones = self.zone_count(&voters) >= self.zone_count(&place.voters);
-        (!place.voters.contains(&to) && keeps_zones).then_some(voters)
+        (!place.voters.contains(&to) && keeps_zones && self.can_be_led(&voters)).then_some(voters)
+    }
+
+    /// Whether a repair would follow an operator's move, for the sake of zones.
+    pub fn lacks_zones(&self, voters: &[NodeId]) -> bool {
+        let all = 0..self.nodes.len();
+        let voters: Vec<usize> =
+            all.clone().filter(|at| voters.contains(&self.nodes[*at].id)).collect();
+        let takers: Vec<usize> = all.filter(|at| self.takes(*at)).collect();
+        self.zone_count(&voters) < self.zone_count(&takers).min(voters.len())
     }
 }
 

@@ -190,6 +190,9 @@ impl Replication {
         let swap = |node: &NodeId| if Some(*node) == from { to } else { *node };
         let mut voters: Vec<NodeId> = report.voters.iter().map(swap).collect();
         voters.sort_unstable();
+        if from.is_some() && self.balancer(context).is_some_and(|it| it.lacks_zones(&voters)) {
+            return Err(format!("shard {shard} would have fewer zones than it can have"));
+        }
         let leader = from.is_none_or(|from| from == report.claim.node).then_some(to);
         let goal = Goal { shard, revision: 0, voters, leader };
         self.spread.moves.insert(shard, Move { goal, began_ns: context.now.mono_ns, told: None });

@@ -9,6 +9,9 @@ pub const SPREAD_NODES_MAX: usize = 32;
 /// longer. Then it gets CLUSTERDOWN. Most clients give up after two seconds.
 pub const LEADER_WAIT_NS_MAX: u64 = 1_500_000_000;
 
+/// A line of the log names so many shards.
+pub const LOGGED_SHARDS_MAX: usize = 16;
+
 /// Commands wait so long for the first try of a shard's hand-over. Each further try gets twice as
 /// long, up to `HANDOVER_DRAIN_NS_MAX`.
 pub const HOLD_NS_MIN: u64 = 30_000_000;
@@ -33,6 +36,17 @@ pub const MOVES_MAX: usize = 32;
 
 /// Copies under way to one node, and from one. A core receives one checkpoint at a time.
 pub const COPIES_PER_NODE_MAX: usize = 2;
+
+/// A cut holds replies so long at most: two hops between zones, and a busy turn at each end. A cut
+/// that was late doubles it for the next, up to so many times.
+pub const CUT_HOLD_MS_MIN: u8 = 10;
+pub const CUT_DOUBLINGS_MAX: u32 = 3;
+
+/// A cut whose answers have not all come by then is given up.
+pub const CUT_NS_MAX: u64 = 900_000_000;
+
+/// A learner waits so many periods of the archive for that to reach its log.
+pub const ARCHIVE_WAITS_MAX: u64 = 12;
 
 /// Publishers wait while a link has so much to send: an eighth of what it takes.
 pub const LINK_PUBLISHED_BYTES_MAX: usize = replication::link::LINK_BYTES_MAX / 8;

@@ -15,7 +15,7 @@ pub mod switch;
 pub mod tenure;
 pub mod verdict;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use replication::group::NodeId;
 
@@ -40,6 +40,10 @@ pub struct Spread {
     pub(crate) has_news: bool,
     /// What other nodes' clients have published, as it came.
     pub(crate) published: Vec<Vec<u8>>,
+    /// For a cut: clients hear of no further entry of this core's shards.
+    pub(crate) holds_replies: bool,
+    /// Nodes that have not got all that this core's clients have published, and do not know.
+    pub(crate) have_missed: BTreeSet<NodeId>,
     /// The node stops once this core has handed over, or then.
     pub(crate) stop_until_ns: Option<u64>,
 
@@ -49,6 +53,10 @@ pub struct Spread {
     statuses: BTreeMap<NodeId, Status>,
     moves: BTreeMap<u16, Move>,
     next_round_ns: u64,
+    /// The most shards that a node holds.
+    pub(crate) held_max: u16,
+    /// How many shards the log has as down.
+    logged_down: usize,
 }
 
 /// The lead of one shard, as any core knows it.
@@ -72,6 +80,8 @@ struct Tenure {
     not_before_ns: u64,
     /// Followers that have the shard in memory, and until when that is believed.
     ready: Vec<(NodeId, u64)>,
+    /// A learner that has caught up, the last entry then, and until when it waits for the archive.
+    arrival: Option<(NodeId, u64, u64)>,
     /// With the time at which it is forgotten.
     goal: Option<(Goal, u64)>,
     /// The next report, the last entry when its members were first seen, and its time.

@@ -12,8 +12,9 @@ use replication::group::roster::Duty;
 use replication::group::{Members, NodeId, Role};
 use replication::ids::{Index, ShardId, Term};
 
-use super::limits::GOAL_NS_MAX;
+use super::limits::{ARCHIVE_WAITS_MAX, GOAL_NS_MAX};
 use crate::checkpoint::Checkpoints;
+use crate::checkpoint::archiving::Archiving;
 use crate::context::Context;
 use crate::mesh::members::with_voter;
 use crate::mesh::spread::{Goal, Here, Report};
@@ -37,7 +38,12 @@ impl Replication {
     }
 
     /// With each tick, for the shards that this core serves.
-    pub(crate) fn drive_moves(&mut self, context: &Context, store: &mut Store) {
+    pub(crate) fn drive_moves(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        archiving: &Archiving,
+    ) {
         let own = NodeId(context.node.node);
         let sheds = !self.is_willing(context, own) || self.spread.stop_until_ns.is_some();
         for shard in 0..store.shards.count() as u16 {
@@ -54,10 +60,14 @@ impl Replication {
                 continue;
             }
             match self.next_step(context, shard) {
-                Some(Step::Change(members)) => self.with_replica(shard, |_, replica| {
+                Some(Step::Change(members)) => self.with_replica(shard, |this, replica| {
+                    this.spread.tenures[usize::from(shard)].arrival = None;
                     change_members(store, ShardId(shard), replica, &members);
                 }),
-                Some(Step::Promote(node)) if self.is_ready(context, shard, node) => {
+                Some(Step::Promote(node))
+                    if self.is_ready(context, shard, node)
+                        && self.is_archived(context, archiving, shard, node) =>
+                {
                     self.with_replica(shard, |_, replica| {
                         let members = with_voter(replica.group.members(), node);
                         change_members(store, ShardId(shard), replica, &members);
@@ -67,6 +77,25 @@ impl Replication {
                 Some(Step::Promote(_)) | None => {}
             }
         }
+    }
+
+    /// Whether the archive has all that a learner's log lacks. As a leader it would leave a gap.
+    fn is_archived(
+        &mut self,
+        context: &Context,
+        archiving: &Archiving,
+        shard: u16,
+        node: NodeId,
+    ) -> bool {
+        let (archive, now_ns) = (&context.config.archive, context.now.mono_ns);
+        let Some(replica) = self.replicas.get(shard).filter(|_| archive.is_on()) else {
+            return true;
+        };
+        let arrival = &mut self.spread.tenures[usize::from(shard)].arrival;
+        arrival.take_if(|(learner, ..)| *learner != node);
+        let until_ns = now_ns + ARCHIVE_WAITS_MAX * archive.every_ms * 1_000_000;
+        let (_, index, until_ns) = *arrival.get_or_insert((node, replica.group.last().0, until_ns));
+        archiving.archived(ShardId(shard)).0 >= index || now_ns >= until_ns
     }
 
     fn next_step(&self, context: &Context, shard: u16) -> Option<Step> {

@@ -10,7 +10,8 @@ use replication::ids::ShardId;
 
 use crate::context::{COORDINATOR, Context};
 use crate::limits::GOSSIP_NS;
-use crate::mesh::kinds::{GOAL, PUBLISHED, READY};
+use crate::mesh::cuts::CutMessage;
+use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY};
 use crate::mesh::message::Message;
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
 use crate::replica::Replication;
@@ -110,7 +111,7 @@ impl Replication {
         Status { is_stopping: self.handover.stops(), zone: context.config.discovery.zone.clone() }
     }
 
-    /// Reports, a goal or publications of another node.
+    /// Reports, a goal, a step of a cut or publications of another node.
     pub(crate) fn on_spread_message(
         &mut self,
         context: &mut Context,
@@ -121,6 +122,8 @@ impl Replication {
         let is_read = match kind {
             GOAL => Goal::decode(shard.0, body).map(|goal| self.on_goal(context, goal)),
             READY => body.first().map(|says| self.on_ready(context, (from, shard), *says != 0)),
+            CUT => CutMessage::decode(body)
+                .map(|message| tell(context, context.id, SpreadNews::Cut(from, message))),
             PUBLISHED => self.is_spread().then(|| self.spread.published.push(body.to_vec())),
             _ => Status::decode(from, body).filter(|_| context.is_coordinator()).map(
                 |(status, reports)| {
@@ -134,6 +137,7 @@ impl Replication {
 
     fn take_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
         let (mut claims, mut outside) = (Vec::new(), BTreeMap::<u16, Vec<Report>>::new());
+        let mut has_moved = false;
         for report in reports {
             let place = usize::from(report.shard);
             let Some(known) = self.spread.known.get_mut(place) else { continue };
@@ -146,7 +150,14 @@ impl Replication {
             if !report.has(NodeId(context.node.node)) && !report.claim.is_over && place != 0 {
                 outside.entry(context.homes[place]).or_default().push(report.clone());
             }
+            has_moved |= known.as_ref().is_none_or(|known| !known.members().eq(report.members()));
             *known = Some(report);
+        }
+        if has_moved {
+            let mut held = BTreeMap::<NodeId, u16>::new();
+            let all = self.spread.known.iter().flatten().flat_map(Report::members);
+            all.for_each(|node| *held.entry(node).or_default() += 1);
+            self.spread.held_max = held.into_values().max().unwrap_or(0);
         }
         for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
             tell(context, core, SpreadNews::Claims(claims.clone()));

@@ -45,9 +45,6 @@ impl Replication {
         Err(match mute {
             _ if members.roster.version < Version::SPREAD => AWAITS_VERSION.into(),
             _ if context.homes.len() == 1 => "the cluster has only one shard".into(),
-            _ if context.config.archive.is_on() => {
-                "the archive needs leaders together: its cuts are over all shards".into()
-            }
             _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
             Some(_) if !context.config.discovery.cluster_enabled => NEEDS_PROTOCOL.into(),
             Some(known) => format!("node {} is down, or lacks --cluster-enabled yes", known.node.0),

@@ -3,7 +3,7 @@
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
-use super::limits::LEADER_WAIT_NS_MAX;
+use super::limits::{LEADER_WAIT_NS_MAX, LOGGED_SHARDS_MAX};
 use crate::context::Context;
 use crate::mesh::lead::Period;
 use crate::mesh::spread::{Claim, Here};
@@ -50,6 +50,12 @@ impl Replication {
         }
     }
 
+    /// Whether no other node can have led an own shard since the last input came.
+    pub(crate) fn is_leased(&self, shard: u16) -> bool {
+        let replica = self.replicas.get(shard).filter(|replica| replica.executes());
+        replica.is_some_and(|replica| self.spread.checked_ns < replica.group.leased_until_ns())
+    }
+
     /// With each tick: commands do not wait for ever.
     pub(crate) fn time_waits(&mut self, context: &Context) {
         let (now_ns, timeout_ns) = (context.now.mono_ns, context.config.election_timeout_ns());
@@ -60,6 +66,39 @@ impl Replication {
             lead.waits_since_ns = waits.then(|| lead.waits_since_ns.unwrap_or(now_ns));
             let waited_ns = now_ns.saturating_sub(lead.waits_since_ns.unwrap_or(now_ns));
             lead.is_down = waited_ns > LEADER_WAIT_NS_MAX.max(3 * timeout_ns);
+        }
+        if context.is_coordinator() {
+            self.log_shards_down();
+        }
+    }
+
+    /// Shards whose commands get CLUSTERDOWN.
+    pub(crate) fn shards_down(&self) -> impl Iterator<Item = u16> {
+        let is_down =
+            |shard: &u16| self.is_spread() && self.spread.leads[usize::from(*shard)].is_down;
+        (0..self.spread.leads.len() as u16).filter(is_down)
+    }
+
+    /// Whether any shard has a leader, here or elsewhere.
+    pub(crate) fn is_any_led(&self) -> bool {
+        let is_led = |shard| matches!(self.verdict(shard, false), Verdict::Run | Verdict::Moved(_));
+        self.is_spread() && (0..self.spread.leads.len() as u16).any(is_led)
+    }
+
+    /// The number of parts of `maxmemory`; 0 while leaders are together.
+    pub(crate) fn held_max(&self) -> u16 {
+        if self.is_spread() { self.membership.around.outlook.held_max } else { 0 }
+    }
+
+    fn log_shards_down(&mut self) {
+        let count = self.shards_down().count();
+        match (std::mem::replace(&mut self.spread.logged_down, count), count) {
+            (1.., 0) => tracing::info!("every shard has a leader again"),
+            (before, _) if before < count => {
+                let shards: Vec<u16> = self.shards_down().take(LOGGED_SHARDS_MAX).collect();
+                tracing::warn!(count, ?shards, "shards have no leader: see quoring-ctl shards");
+            }
+            _ => {}
         }
     }
 

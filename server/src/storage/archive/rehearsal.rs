@@ -29,7 +29,8 @@ use crate::config::Config;
 use crate::runtime::secrets::forbid_core_dumps;
 use crate::storage::keys::unlock;
 
-/// Set for the scratch process: the index that each shard's checkpoint must reach.
+/// Set for the scratch process: the index that each shard's checkpoint must reach. The highest
+/// number stands for a shard that the node does not hold.
 pub const VARIABLE: &str = "QUORING_REHEARSAL";
 
 /// The seconds to wait for a checkpoint, and then for the archive to reach it.
@@ -68,6 +69,9 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
     let (settings, mut least) = (Settings::default(), least.split(' ').flat_map(str::parse::<u64>));
     for (shard, image) in (0..).zip(plan.images.clone()) {
         let least = Index(least.next().unwrap_or(0).max(image.index));
+        if least == Index(u64::MAX) {
+            continue;
+        }
         let own = wait(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), least))?;
         let (Index(index), file) = own.ok_or(format!("no checkpoint of shard {shard} has come"))?;
         let reaches = |newest: &Catalogue| {
@@ -93,7 +97,7 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
             random_hasher(),
         )
         .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
-        if restored != summary(&own) {
+        if own.is_some_and(|own| restored != summary(&own)) {
             return Err(format!("shard {shard} is restored with other data than this node has"));
         }
     }
@@ -110,20 +114,24 @@ fn wait<T>(seconds: u32, mut look: impl FnMut() -> Result<Option<T>>) -> Result<
     Ok(None)
 }
 
+/// `None` if the shard has moved away meanwhile.
 fn load(
     file: OpenCheckpoint,
     keyring: &Keyring,
     shard_count: usize,
     hasher: Hasher64,
-) -> std::result::Result<Box<Shard>, Box<dyn std::error::Error>> {
+) -> std::result::Result<Option<Box<Shard>>, Box<dyn std::error::Error>> {
     let mut reader = CheckpointReader::open(file, keyring)?;
     let (found, limits) = (reader.summary(), Settings::default().encoding);
+    if found.group.members.is_vacant {
+        return Ok(None);
+    }
     let (shard, contents) = (found.identity.shard.0, Contents::decode(&found.contents)?);
     let mut loader = Loader::new(shard, shard_count, hasher, limits, contents, found.payload_bytes);
     while let Some(block) = reader.next_payload()? {
         loader.load(block)?;
     }
-    Ok(loader.finish(0)?)
+    Ok(Some(loader.finish(0)?))
 }
 
 fn summary(shard: &Shard) -> ([Digest; DATABASE_COUNT], Records) {

@@ -24,9 +24,11 @@ use crate::differential::random::Random;
 use crate::fuzz::damage::{contains, damaged, damaged_in_place, pieces};
 use crate::fuzz::memory::within;
 use crate::sim::disk::Disk;
-use crate::sim::node::{Effect, IDENTITY, Node, TurnClock, Waiting};
+use crate::sim::node::{Effect, Node, TurnClock, Waiting};
 
 const KEY: Key = Key([7; 32]);
+/// A small number would be found in a greeting: its nonce is followed by zeros.
+const CLUSTER: u128 = u128::from_le_bytes([0xc1; 16]);
 const DIRECTORY: DirectoryId = DirectoryId([0xd1; 16]);
 const BINDING: Binding = Binding([9; 32]);
 const CONN: ConnId = ConnId { index: 0, generation: 1 };
@@ -119,7 +121,7 @@ fn body(kind: u8, random: &mut Random) -> Vec<u8> {
 
 /// Of node 1 to node 2.
 fn hello() -> Hello {
-    let (cluster, directories) = (IDENTITY.cluster.to_le_bytes(), (DirectoryId([1; 16]), None));
+    let (cluster, directories) = (CLUSTER.to_le_bytes(), (DirectoryId([1; 16]), None));
     Hello {
         election_timeout_ms: ELECTION_TIMEOUT_MS as u16,
         founded: Version::NEWEST,
@@ -148,7 +150,7 @@ impl Port {
     fn open(random: &mut Random) -> Port {
         let address = |node: u8| SocketAddr::from(([10, 0, 0, node], 16_379));
         let nodes = (1..=3).map(|node| (NodeId(node.into()), address(node))).collect();
-        let cluster = Cluster::of(IDENTITY.cluster, NodeId(2), nodes);
+        let cluster = Cluster::of(CLUSTER, NodeId(2), nodes);
         let config = Config {
             cores: 1,
             shards: Some(1),

@@ -137,6 +137,16 @@ fn a_node_that_leaves_keeps_its_replicas_while_no_other_can_take_them() {
 }
 
 #[test]
+fn the_only_replica_of_a_shard_leaves_a_drained_node() {
+    let mut model = Model::new(4, 12, 0);
+    model.replicas = 1;
+    model.settle(true);
+    model.nodes[2].may_lead = false;
+    model.settle(true);
+    assert!(model.reports[1..].iter().all(|report| !report.has(NodeId(3))));
+}
+
+#[test]
 fn a_hot_shard_gets_a_node_of_its_own() {
     let mut model = Model::new(3, 9, 0);
     model.reports[4].load = 1_000_000;

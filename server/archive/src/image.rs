@@ -1,0 +1,56 @@
+//! A shard's checkpoint as the records of a base. It is checked as it is read.
+
+use replication::checkpoint::CheckpointReader;
+use replication::ids::{Index, ShardId};
+
+use crate::Result;
+use crate::catalogue::Image;
+use crate::node::{NodeFiles, OpenCheckpoint, Situation};
+use crate::object::{Kind, Record};
+
+pub struct ImageReader {
+    pub shard: u16,
+    reader: CheckpointReader<OpenCheckpoint>,
+}
+
+impl ImageReader {
+    /// Begins `body`. `None` if no checkpoint reaches `least`, which then rises: one that is
+    /// damaged is not opened again.
+    pub fn open(
+        files: &mut dyn NodeFiles,
+        (shard, least): (u16, &mut u64),
+        body: &mut Vec<u8>,
+        now: &Situation,
+    ) -> Result<Option<(ImageReader, Image)>> {
+        let Some((Index(index), file)) = files.open_checkpoint(ShardId(shard), Index(*least))?
+        else {
+            return Ok(None);
+        };
+        *least = index + 1;
+        let reader = CheckpointReader::open(file, &now.keyring).map_err(|it| damage(shard, it))?;
+        let summary = reader.summary();
+        // The shard has moved away since the cores were asked.
+        if summary.group.members.is_vacant {
+            return Ok(None);
+        }
+        Record { kind: Kind::Contents, shard, index, bytes: &summary.contents }.put(body);
+        let image = Image { index, payload_bytes: summary.payload_bytes, ..Image::default() };
+        Ok(Some((ImageReader { shard, reader }, image)))
+    }
+
+    /// Fills the body of a part. `None` behind the checkpoint's end.
+    pub fn read(mut self, body: &mut Vec<u8>, now: &Situation) -> Result<Option<ImageReader>> {
+        let (shard, Index(index)) = (self.shard, self.reader.summary().identity.index);
+        while body.len() < now.policy.object_bytes {
+            match self.reader.next_payload().map_err(|it| damage(shard, it))? {
+                Some(bytes) => Record { kind: Kind::Block, shard, index, bytes }.put(body),
+                None => return Ok(None),
+            }
+        }
+        Ok(Some(self))
+    }
+}
+
+fn damage(shard: u16, error: impl std::fmt::Display) -> String {
+    format!("the checkpoint of shard {shard} is damaged: {error}")
+}

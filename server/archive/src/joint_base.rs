@@ -1,0 +1,133 @@
+//! A base where leaders are spread. The catalogue asks for it, each leader uploads the images of
+//! its shards, and the first shard's leader joins them in a manifest.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use crate::Result;
+use crate::base::Need;
+use crate::catalogue::{Base, Cut, Image, Point, Request};
+use crate::image::ImageReader;
+use crate::node::{NodeFiles, Situation};
+use crate::object::{self, fetch_head};
+use crate::store::ObjectStore;
+
+/// This node's part in one base.
+pub struct JointBase {
+    pub request: Request,
+    /// By shard: the index that its checkpoint must reach.
+    least: Vec<u64>,
+    upload: Option<(ImageReader, Upload)>,
+    unsent: VecDeque<(String, Vec<u8>)>,
+    /// With the indexes of its images, once the manifest is in the store.
+    finished: Option<(Base, Vec<u64>)>,
+}
+
+struct Upload {
+    image: Image,
+    stored_bytes: u64,
+    /// Two leaders of a shard may upload it at once.
+    nonce: u64,
+}
+
+impl JointBase {
+    pub fn new(request: &Request) -> JointBase {
+        let (request, least) = (request.clone(), request.indexes.clone());
+        JointBase { request, least, upload: None, unsent: VecDeque::new(), finished: None }
+    }
+
+    /// The base, if it is whole in the store and has nothing from behind this cut.
+    pub fn finished_before(&self, cut: &Cut) -> Option<Base> {
+        let (base, indexes) = self.finished.as_ref()?;
+        indexes.iter().zip(&cut.indexes).all(|(image, cut)| image <= cut).then(|| base.clone())
+    }
+
+    /// Uploads at most one part.
+    pub fn step(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        now: &Situation,
+        is_first: bool,
+    ) -> Result<Need> {
+        if self.unsent.is_empty() {
+            let mut body = Vec::new();
+            let (reader, upload) = match self.upload.take() {
+                Some(under_way) => under_way,
+                None => {
+                    let stored = self.stored_shards(store, now)?;
+                    let mut own = now.points().map(|(shard, _)| shard);
+                    let Some(place) = own.find(|shard| !stored.contains(shard)) else {
+                        let joins = is_first && stored.len() == now.shard_count;
+                        return if joins { self.join(store, now) } else { Ok(Need::Nothing) };
+                    };
+                    let wanted = (place as u16, &mut self.least[place]);
+                    let Some((reader, image)) = ImageReader::open(files, wanted, &mut body, now)?
+                    else {
+                        return Ok(Need::Checkpoint(place as u16));
+                    };
+                    (reader, Upload { image, stored_bytes: 0, nonce: now.nonce })
+                }
+            };
+            self.prepare_part(reader, upload, body, now)?;
+        }
+        while let Some((name, bytes)) = self.unsent.front() {
+            // Of two images of a shard the first one counts.
+            store.create(name, bytes)?;
+            self.unsent.pop_front();
+        }
+        Ok(Need::Step)
+    }
+
+    fn prepare_part(
+        &mut self,
+        reader: ImageReader,
+        mut upload: Upload,
+        mut body: Vec<u8>,
+        now: &Situation,
+    ) -> Result<()> {
+        let shard = reader.shard;
+        let rest = reader.read(&mut body, now)?;
+        if !body.is_empty() {
+            let (base, number) = (self.request.base_name(), upload.image.parts.len());
+            let name = format!("{base}/{shard:05}-{:016x}-{number:06}", upload.nonce);
+            let bytes = object::seal(&name, &(), &body);
+            upload.stored_bytes += bytes.len() as u64;
+            upload.image.parts.push(name.clone());
+            self.unsent.push_back((name, bytes));
+        }
+        if rest.is_none() {
+            let name = format!("{}{shard}", self.image_prefix());
+            let bytes = object::seal(&name, &(&upload.image, upload.stored_bytes), &[]);
+            self.unsent.push_back((name, bytes));
+        }
+        self.upload = rest.map(|reader| (reader, upload));
+        Ok(())
+    }
+
+    fn image_prefix(&self) -> String {
+        format!("{}/image-", self.request.base_name())
+    }
+
+    fn stored_shards(&self, store: &dyn ObjectStore, now: &Situation) -> Result<BTreeSet<usize>> {
+        let (folder, prefix) = (self.request.base_name() + "/", self.image_prefix());
+        let names = store.list(&folder, &prefix, usize::MAX)?;
+        let shards = names.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok());
+        Ok(shards.filter(|shard| *shard < now.shard_count).collect())
+    }
+
+    fn join(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<Need> {
+        if self.finished.is_none() {
+            let fetch = |shard| fetch_head(store, &format!("{}{shard}", self.image_prefix()));
+            let all: Vec<(Image, u64)> = (0..now.shard_count).map(fetch).collect::<Result<_>>()?;
+            let bytes = all.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
+            let images: Vec<Image> = all.into_iter().map(|(image, _)| image).collect();
+            let (name, first_object) = (self.request.base_name(), self.request.first_object);
+            let base = Base { name, first_object, bytes, from: Point::default() };
+            let name = base.manifest_name();
+            // An earlier leader of the first shard may have written the same.
+            store.create(&name, &object::seal(&name, &images, &[]))?;
+            self.finished = Some((base, images.iter().map(|image| image.index).collect()));
+        }
+        Ok(Need::Cut)
+    }
+}

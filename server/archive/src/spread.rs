@@ -1,0 +1,221 @@
+//! The writer of one node where leaders are spread (`docs/adr/0058`). All nodes continue the same
+//! row of log objects, each with the entries of the shards that it leads.
+//!
+//! Invariant: an object's catalogue is that of the object before, and what this object adds. So a
+//! writer that finds its name taken keeps its entries, and makes only the head anew.
+
+use std::collections::VecDeque;
+
+use engine::effect::cut::CutEffect;
+
+use crate::Result;
+use crate::archiver::{Archiver, Need};
+use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
+use crate::draft::Draft;
+use crate::joint_base::JointBase;
+use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
+use crate::node::{NodeFiles, Share, Situation};
+use crate::store::ObjectStore;
+use crate::{expiry, object};
+
+#[derive(Default)]
+pub struct Spread {
+    /// The shards of which the draft has seen every record.
+    shards: Vec<usize>,
+    /// An object is to be written, if there is anything for it.
+    is_due: bool,
+    base: Option<JointBase>,
+}
+
+/// Cuts that this node has made, until all their entries are in the store.
+#[derive(Default)]
+pub struct WaitingCuts(VecDeque<CutEffect>);
+
+impl WaitingCuts {
+    /// While the store is away they thin out. Marks stay.
+    pub fn push(&mut self, cut: CutEffect) {
+        if self.0.len() >= WAITING_CUTS_MAX {
+            let mut is_kept = true;
+            self.0.retain(|cut| {
+                is_kept = !is_kept;
+                is_kept || !cut.mark.is_empty()
+            });
+            self.0.drain(..self.0.len().saturating_sub(WAITING_CUTS_MAX - 1));
+        }
+        self.0.push_back(cut);
+    }
+
+    pub fn take_from(&mut self, later: &mut WaitingCuts) {
+        later.0.drain(..).for_each(|cut| self.push(cut));
+    }
+}
+
+impl Archiver {
+    pub(crate) fn step_spread(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        now: &Situation,
+        share: Share,
+    ) -> Result<(Need, bool)> {
+        if !self.is_current {
+            self.fetch(store, now)?;
+            self.spread.is_due = true;
+            return Ok((Need::Nothing, true));
+        }
+        self.spread.is_due |= share.is_due;
+        let shards: Vec<usize> = now.points().map(|(shard, _)| shard).collect();
+        let is_known = shards.iter().all(|shard| self.spread.shards.binary_search(shard).is_ok());
+        self.spread.shards = shards;
+        // Of a catalogue from before the cores were asked: they have all that it has.
+        let draft = self.draft.take().filter(|_| is_known);
+        self.draft = Some(draft.unwrap_or_else(|| Draft::new(self.stored.as_ref(), now)));
+        self.refresh(store, now)?;
+        let Some(draft) = &mut self.draft else { return Ok((Need::Nothing, true)) };
+        self.stored.iter().for_each(|stored| draft.skip_stored(stored));
+        draft.fill(files, now)?;
+        let is_full = draft.is_full(now);
+        self.spread.is_due |= is_full || draft.has_gap || self.wants_base;
+        if self.spread.is_due {
+            self.spread.is_due = !self.append(store, now, share.is_first)?;
+        }
+        let need = self.step_base(store, files, now, share.is_first)?;
+        let has_more = is_full || self.spread.is_due || need == Need::Step;
+        if let Some(stored) = self.stored.as_ref().filter(|_| share.is_first && !self.is_swept)
+            && !has_more
+        {
+            self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
+        }
+        Ok((need, has_more))
+    }
+
+    /// Reads what the other nodes have written. A store that has lost objects drops the draft.
+    fn refresh(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
+        let known = self.stored.as_ref().map(|stored| stored.object);
+        match Catalogue::newest_number(store)? {
+            newest if newest == known => {}
+            Some(number) if Some(number) > known => {
+                let newest = Catalogue::fetch_newest(store, number)?;
+                newest.check_owner(now)?;
+                self.keep(newest);
+            }
+            _ => self.reset(),
+        }
+        Ok(())
+    }
+
+    /// False if another node was first.
+    fn append(&mut self, store: &dyn ObjectStore, now: &Situation, is_first: bool) -> Result<bool> {
+        let Some(mut head) = self.next_head() else { return Ok(true) };
+        let cut_count = self.add_cuts(&mut head);
+        let next = &mut head.catalogue;
+        let lacks_base = next.request.is_none() && next.is_base_due(now.policy.base_every_ms);
+        if self.wants_base || is_first && lacks_base {
+            let indexes = next.shards.iter().map(|position| position.index).collect();
+            next.request = Some(Request { first_object: next.object, nonce: now.nonce, indexes });
+        }
+        if is_first {
+            next.window_ms = now.policy.window_ms;
+            next.expire(now.policy.window_ms);
+        }
+        let is_same =
+            |stored: &Catalogue| Catalogue { object: next.object, ..stored.clone() } == *next;
+        let draft = self.draft.as_mut().expect("the head is of it");
+        let is_news = !self.stored.as_ref().is_some_and(is_same);
+        if is_news {
+            let name = log_name(next.object);
+            let bytes = object::seal(&name, &head, &draft.body);
+            if !store.create(&name, &bytes)? {
+                return Ok(false);
+            }
+            self.written.count(&draft.body, &bytes);
+        }
+        (draft.body, draft.has_gap) = (Vec::new(), false);
+        if is_news {
+            self.keep(head.catalogue);
+        }
+        self.cuts.0.drain(..cut_count);
+        self.wants_base = false;
+        Ok(true)
+    }
+
+    /// The newest catalogue, with the entries of the draft.
+    fn next_head(&self) -> Option<Head> {
+        let draft = self.draft.as_ref()?;
+        let mut catalogue = match &self.stored {
+            Some(stored) => Catalogue { object: stored.object + 1, ..stored.clone() },
+            None => draft.head.catalogue.clone(),
+        };
+        catalogue.advance_to(&draft.head.catalogue);
+        if draft.has_gap {
+            catalogue.end_range(End::Gap);
+            catalogue.request = None;
+        }
+        Some(Head { cuts: Vec::new(), catalogue })
+    }
+
+    /// Returns the number of waiting cuts that this head settles.
+    fn add_cuts(&self, Head { cuts, catalogue }: &mut Head) -> usize {
+        let positions: Vec<u64> = catalogue.shards.iter().map(|position| position.index).collect();
+        let covered = self.cuts.0.iter().take_while(|cut| reaches(&positions, &cut.indexes));
+        let mut count = 0;
+        for effect in covered.take(OBJECT_CUTS_MAX) {
+            count += 1;
+            let cut = Cut { is_spread: true, ..catalogue.next_cut(effect.clone()) };
+            let is_asked = |base: &&JointBase| catalogue.request.as_ref() == Some(&base.request);
+            let base = self.spread.base.as_ref().filter(is_asked);
+            let base = base.and_then(|base| base.finished_before(&cut));
+            if is_news(catalogue, &cut, base.is_some()) {
+                catalogue.request.take_if(|_| base.is_some());
+                catalogue.add_cut(&cut, base);
+                cuts.push(cut);
+            }
+        }
+        count
+    }
+
+    fn step_base(
+        &mut self,
+        store: &dyn ObjectStore,
+        files: &mut dyn NodeFiles,
+        now: &Situation,
+        is_first: bool,
+    ) -> Result<Need> {
+        let request = self.stored.as_ref().and_then(|stored| stored.request.as_ref());
+        self.spread.base.take_if(|base| request != Some(&base.request));
+        let Some(request) = request else { return Ok(Need::Nothing) };
+        let base = self.spread.base.get_or_insert_with(|| JointBase::new(request));
+        base.step(store, files, now, is_first)
+    }
+}
+
+fn reaches(indexes: &[u64], wanted: &[u64]) -> bool {
+    indexes.iter().zip(wanted).all(|(index, wanted)| index >= wanted)
+}
+
+/// False for a cut that another leader has overtaken, or that a write without a reply has stored.
+fn is_news(catalogue: &Catalogue, cut: &Cut, has_base: bool) -> bool {
+    let Some(last) = &catalogue.last_cut else { return true };
+    let is_stored =
+        |(name, point): &(String, Point)| (name, point.time_ms) == (&cut.mark, cut.point.time_ms);
+    let is_new_mark = !cut.mark.is_empty() && !catalogue.marks.iter().any(is_stored);
+    let is_later = cut.indexes != last.indexes || cut.point.time_ms > last.point.time_ms;
+    reaches(&cut.indexes, &last.indexes) && (is_later || is_new_mark || has_base)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cuts_that_wait_thin_out_and_keep_marks_and_the_newest() {
+        let (mut cuts, count) = (WaitingCuts::default(), 5 * WAITING_CUTS_MAX as i64);
+        for time_ms in 0..count {
+            let mark = if time_ms == 4 { "kept" } else { "" }.into();
+            cuts.push(CutEffect { mark, time_ms, indexes: Vec::new(), keys: Vec::new() });
+        }
+        assert!((WAITING_CUTS_MAX / 2..=WAITING_CUTS_MAX).contains(&cuts.0.len()));
+        assert!(cuts.0.iter().is_sorted_by_key(|cut| cut.time_ms));
+        assert_eq!((cuts.0[0].mark.as_str(), cuts.0.back().unwrap().time_ms), ("kept", count - 1));
+    }
+}

@@ -1,0 +1,71 @@
+//! The state of a cut where leaders are spread. `core/cuts.rs` has the flow.
+
+use replication::group::NodeId;
+
+use crate::mesh::cuts::Note;
+
+#[derive(Default)]
+pub struct Cutting {
+    /// This core's part in the newest cut that it has heard of.
+    pub part: Option<Part>,
+    /// On the first core of the first shard's leader.
+    pub attempt: Option<Attempt>,
+    /// Attempts in a row in which a core was late.
+    pub late_count: u32,
+}
+
+pub struct Part {
+    pub id: u64,
+    pub asker: NodeId,
+    /// Replies are held until then at most. `None` behind the release.
+    pub held_until_ns: Option<u64>,
+    pub notes: Vec<Note>,
+}
+
+pub struct Attempt {
+    pub id: u64,
+    pub until_ns: u64,
+    /// It began after the oldest waiting mark was asked for.
+    pub has_mark: bool,
+    /// By shard: the first note, its node, and whether that has confirmed it.
+    pub notes: Vec<Option<(Note, NodeId, bool)>>,
+    /// The wall clock when the last note came.
+    pub time_ms: Option<i64>,
+}
+
+impl Cutting {
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.part.is_some() || self.attempt.is_some()
+    }
+
+    #[inline]
+    pub fn wake_ns(&self) -> u64 {
+        let held = self.part.as_ref().and_then(|part| part.held_until_ns);
+        held.unwrap_or(u64::MAX).min(self.attempt.as_ref().map_or(u64::MAX, |it| it.until_ns))
+    }
+}
+
+impl Attempt {
+    pub fn take_notes(&mut self, from: NodeId, notes: &[Note]) {
+        for note in notes {
+            let known = self.notes.get_mut(usize::from(note.shard));
+            known.into_iter().for_each(|known| _ = known.get_or_insert((*note, from, false)));
+        }
+    }
+
+    /// Only a note that had come before the release counts.
+    pub fn confirm(&mut self, from: NodeId, notes: &[Note]) {
+        for note in notes.iter().filter(|_| self.time_ms.is_some()) {
+            if let Some(Some((known, node, is_confirmed))) =
+                self.notes.get_mut(usize::from(note.shard))
+            {
+                *is_confirmed |= (*known, *node) == (*note, from);
+            }
+        }
+    }
+
+    pub fn is_confirmed(&self) -> bool {
+        self.notes.iter().all(|note| matches!(note, Some((_, _, true))))
+    }
+}

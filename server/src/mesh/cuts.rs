@@ -1,0 +1,105 @@
+//! The messages of a cut where leaders are spread, between nodes and between cores.
+//!
+//! Little-endian: the step u8, the cut's id u64, a number u8, then notes. A note is a shard u16, its
+//! index u64 and its number of keys u64.
+
+use replication::group::roster::take;
+
+use super::kinds::CUT;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// To all cores: hold replies, for so many milliseconds at most, and note the shards.
+    Hold(u8),
+    Noted,
+    /// To all cores: all shards are noted, or the cut is given up.
+    Release,
+    /// Replies were held until the release, and the noted entries are committed.
+    Confirmed,
+    Declined(Reason),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    Late,
+    LeadEnds,
+    Occupied,
+    NoArchive,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Note {
+    pub shard: u16,
+    pub index: u64,
+    pub keys: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CutMessage {
+    pub step: Step,
+    pub id: u64,
+    pub notes: Vec<Note>,
+}
+
+impl CutMessage {
+    pub fn bare(step: Step, id: u64) -> CutMessage {
+        CutMessage { step, id, notes: Vec::new() }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let (step, number) = match self.step {
+            Step::Hold(most_ms) => (0, most_ms),
+            Step::Noted => (1, 0),
+            Step::Release => (2, 0),
+            Step::Confirmed => (3, 0),
+            Step::Declined(reason) => (4, reason as u8),
+        };
+        let mut out = [&[step][..], &self.id.to_le_bytes(), &[number]].concat();
+        for Note { shard, index, keys } in &self.notes {
+            out.extend(shard.to_le_bytes());
+            out.extend([index, keys].into_iter().flat_map(|number| number.to_le_bytes()));
+        }
+        out.push(CUT);
+        out
+    }
+
+    pub fn decode(mut body: &[u8]) -> Option<CutMessage> {
+        let rest = &mut body;
+        let ([step], id, [number]) = (take(rest)?, u64::from_le_bytes(take(rest)?), take(rest)?);
+        let reasons = [Reason::Late, Reason::LeadEnds, Reason::Occupied, Reason::NoArchive];
+        let step = match step {
+            0 => Step::Hold(number),
+            1 => Step::Noted,
+            2 => Step::Release,
+            3 => Step::Confirmed,
+            4 => Step::Declined(*reasons.get(usize::from(number))?),
+            _ => return None,
+        };
+        let mut notes = Vec::new();
+        while !rest.is_empty() {
+            let shard = u16::from_le_bytes(take(rest)?);
+            let [index, keys] = [take(rest)?, take(rest)?].map(u64::from_le_bytes);
+            notes.push(Note { shard, index, keys });
+        }
+        Some(CutMessage { step, id, notes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_step_is_read_back() {
+        let declined = Step::Declined(Reason::NoArchive);
+        for step in [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, declined] {
+            let notes = vec![Note { shard: 0x0102, index: 3, keys: 4 }];
+            let message = CutMessage { step, id: 5, notes };
+            let bytes = message.encode();
+            let body = bytes.strip_suffix(&[CUT]).unwrap();
+            assert_eq!(body[10..13], [2, 1, 3]);
+            assert_eq!(CutMessage::decode(body), Some(message));
+            assert_eq!(CutMessage::decode(&body[..body.len() - 1]), None);
+        }
+    }
+}
