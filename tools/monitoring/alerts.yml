@@ -37,6 +37,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} knows no leader. Nothing is acknowledged."
+      - alert: QuoringShardsDown
+        expr: quoring_shards_down > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader of some shards. quoring-ctl shards names them."
       - alert: QuoringNodeMissing
         expr: >-
           quoring_peer_link{state="down"} == 1
@@ -67,7 +73,7 @@ groups:
           summary: "{{ $labels.instance }} cannot write checkpoints. Its log grows."
       - alert: QuoringMemoryNearlyFull
         expr: >-
-          quoring_memory_used_bytes > 0.9 * (quoring_memory_max_bytes > 0)
+          quoring_memory_led_used_bytes > 0.9 * (quoring_memory_led_max_bytes > 0)
           and on (job, instance) quoring_server_info{maxmemory_policy="noeviction"}
         for: 5m
         labels: { severity: warning }

@@ -22,7 +22,7 @@ pub(crate) fn client_command(
     context: &Context,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
-    sub: &str,
+    (sub, is_spread): (&str, bool),
     args: Args<'_>,
 ) {
     match sub {
@@ -61,8 +61,13 @@ pub(crate) fn client_command(
         "no-touch" => client_switch(connection, args, |c, on| c.no_touch = on),
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(inquiries, connection, args),
-        other => {
-            let text = format!("ERR unknown subcommand '{other}'. Try CLIENT HELP.");
+        // Elsewhere clients get the error that they know of Redis.
+        "maint_notifications" if is_spread => {
+            client_switch(connection, args, |c, on| c.hears_moves = on)
+        }
+        _ => {
+            let name = String::from_utf8_lossy(args.at(1));
+            let text = format!("ERR unknown subcommand '{name}'. Try CLIENT HELP.");
             connection.reply(|reply| reply.error(&text));
         }
     }

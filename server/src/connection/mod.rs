@@ -80,6 +80,8 @@ pub struct Connection {
     pub library_version: Vec<u8>,
     pub no_evict: bool,
     pub no_touch: bool,
+    /// CLIENT MAINT_NOTIFICATIONS.
+    pub hears_moves: bool,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
@@ -172,6 +174,7 @@ impl Connection {
             library_version: Vec::new(),
             no_evict: false,
             no_touch: false,
+            hears_moves: false,
             reads_replica: false,
             expects_leader: false,
             is_sentinel: false,

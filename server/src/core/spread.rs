@@ -20,6 +20,7 @@ use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
 use crate::placement::shards_of;
+use crate::pubsub::moves::announce_moves;
 use crate::replica::spread::limits::LINK_PUBLISHED_BYTES_MAX;
 use crate::replica::spread::reports::tell;
 use crate::store::gate::Waiter;
@@ -148,7 +149,10 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
     match news {
         SpreadNews::Here(shard, here) => on_here(core, shard, here),
         SpreadNews::Reports(reports) => replication.on_own_reports(context, reports),
-        SpreadNews::Claims(claims) => replication.on_claims(&claims),
+        SpreadNews::Claims(claims) => {
+            announce_moves(context, replication, &mut core.clients, &claims);
+            replication.on_claims(&claims);
+        }
         SpreadNews::Outside(reports) => {
             reports
                 .into_iter()

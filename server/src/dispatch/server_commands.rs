@@ -93,7 +93,13 @@ impl Core {
                 self.listen(connection, spec, args, in_exec)
             }
             Command::Unwatch => self.unwatch(connection),
-            Command::ClientCommand => client_command(context, inquiries, connection, name, args),
+            Command::ClientCommand => client_command(
+                context,
+                inquiries,
+                connection,
+                (name, replication.is_spread()),
+                args,
+            ),
             Command::Config => config_command(context, inquiries, connection, name, args),
             Command::Info => info(inquiries, connection.is_at_core_port(), args),
             Command::Command => command_command(connection, spec, args),
@@ -179,6 +185,7 @@ impl Core {
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;
+        connection.hears_moves = false;
         connection.reads_replica = false;
         connection.login = self.context.first_login();
         connection.reply(|reply| reply.simple("RESET"));

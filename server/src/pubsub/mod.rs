@@ -10,7 +10,7 @@
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their kin; clients that go.
 //! - [`publish`]: PUBLISH, and what waits until it may be heard. [`command`]: PUBSUB.
 //! - [`deliver`]: messages become bytes of clients, a bounded part in each turn.
-//! - `nodes`: messages between nodes, where leaders are spread.
+//! - `nodes`: messages between nodes, where leaders are spread. [`moves`]: their notices.
 //!
 //! Keyspace notifications, tracking and MONITOR (`docs/adr/0038`):
 //! - [`announce`]: their stage of a turn. [`listeners`]: trackers and monitors of the node.
@@ -26,6 +26,7 @@ pub mod directory;
 pub mod invalidate;
 pub mod listeners;
 pub mod monitor;
+pub mod moves;
 mod nodes;
 pub mod notify;
 pub mod publish;

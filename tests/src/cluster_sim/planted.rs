@@ -244,7 +244,9 @@ fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
             ..usual
         },
         Fault::CutUnheld => {
-            Plan { archives: true, shards: 5, only: Some(Trouble::PartitionsEnd), ..usual }
+            let (only, transactions_percent) = (Some(Trouble::PartitionsEnd), 0);
+            let busy = Plan { clients: 40, operations: 3_000, transactions_percent, ..usual };
+            Plan { archives: true, shards: 5, cores: 1, only, ..busy }
         }
         Fault::ShardWatchKept => Plan { only: Some(Trouble::Drain), buggify: true, ..usual },
         _ => Plan { only: Some(Trouble::Isolation), ..usual },

@@ -85,8 +85,10 @@ impl World {
             let hold_ns = self.history.leases_hold_ns();
             self.run_until(PLACED_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
             self.audit_slots()?;
-            self.await_archive()?;
-            if !is_again {
+            if is_again {
+                // A flipped bit in a log stops its node's archiver, until a start finds it.
+                self.await_archive()?;
+            } else {
                 let seen =
                     self.members().into_iter().flat_map(|at| self.shards().map(move |it| (at, it)));
                 let vacant = seen

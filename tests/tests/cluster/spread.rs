@@ -1,7 +1,10 @@
 //! Spread leaders: the change to them and back, moves, losses and members, all under a writer.
 
+mod archives;
 mod clients;
 mod exports;
+mod losses;
+mod memory;
 mod nodes;
 mod writer;
 

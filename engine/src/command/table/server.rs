@@ -93,6 +93,16 @@ commands! {
                     "    A line for each connection.",
                 ],
             }
+            "maint_notifications" "(ON | OFF):enabled [option ...]" {
+                summary: "Sets whether a connection is told of slots that have moved.",
+                group: "connection", since: "7.2.4", cost: "O(1)",
+                arity: -3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                run: Server(ClientCommand), place: Session,
+                help: [
+                    "MAINT_NOTIFICATIONS (ON|OFF)",
+                    "    Whether this connection gets SMIGRATED, where leaders are spread.",
+                ],
+            }
             "no-evict" "(ON | OFF):enabled" {
                 summary: "Sets whether the connection may be closed to save memory.",
                 group: "connection", since: "7.0.0", cost: "O(1)",

@@ -32,7 +32,7 @@ pub struct Spread {
     pub(crate) leads: Vec<ShardLead>,
     /// By shard; those of other cores stay unused.
     tenures: Vec<Tenure>,
-    /// The groups have had a tick since the flows looked.
+    /// The groups have had a tick since the flows looked, or a move can go on at once.
     pub(crate) has_ticked: bool,
     /// Own reports of this turn.
     reports: Vec<Report>,

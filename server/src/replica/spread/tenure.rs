@@ -231,6 +231,8 @@ impl Replication {
             let ready = &mut self.spread.tenures[usize::from(shard.0)].ready;
             ready.retain(|(node, _)| *node != from);
             ready.push((from, context.now.mono_ns + READY_NS_MAX));
+            // With a long election timeout the next tick comes too late for it.
+            self.spread.has_ticked = true;
         } else if has_memory && self.is_spread() && !self.handover.stops() {
             self.links.send(from, shard, &[1, READY]);
         }

@@ -23,6 +23,7 @@ fn commands_go_by_slot_and_follow_a_lead_that_moves() {
     // A lead that moves, on a node with one core and on one with two.
     check_lead_moves(nodes, 1, 2, 3);
     check_lead_moves(nodes, 2, 3, 1);
+    check_notice(nodes);
 }
 
 fn run(client: &mut Client, command: &str) -> String {
@@ -162,4 +163,15 @@ fn check_lead_moves(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     assert_eq!(replies, ["OK", "QUEUED", "nil"]);
     assert_eq!(run(watcher, &format!("GET {key}")), "changed");
     assert_eq!(run(blocked, &format!("BLPOP {queue} 0")), format!("{queue} job"));
+}
+
+fn check_notice(nodes: &Nodes) {
+    let listener = &mut nodes.client(2);
+    run(listener, "HELLO 3");
+    assert_eq!(run(listener, "CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none"), "OK");
+    lead(nodes, 1, 3);
+    let (notice, [from, to]) =
+        (listener.read().unwrap().flat(), [2, 3].map(|it| nodes.address(it)));
+    assert!(notice.starts_with("SMIGRATED "), "{notice}");
+    assert!(notice.ends_with(&format!(" {from} {to} 4096-8191")), "{notice}");
 }

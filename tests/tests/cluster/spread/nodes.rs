@@ -21,7 +21,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(20);
 pub struct Nodes {
     pub cluster: Cluster,
     ports: Vec<Port>,
-    election_timeout_ms: &'static str,
+    /// Of all nodes.
+    flags: String,
     /// The directory and the port for nodes of each one that has joined.
     joined: Vec<(TempDir, Port)>,
 }
@@ -56,10 +57,17 @@ pub fn key_of(shard: usize, name: &str) -> String {
 
 impl Nodes {
     /// With leaders together.
-    pub fn start(count: usize, election_timeout_ms: &'static str) -> Nodes {
+    pub fn start(count: usize, election_timeout_ms: &str) -> Nodes {
+        Nodes::start_with(count, election_timeout_ms, "")
+    }
+
+    /// Each of the further flags has a space before it.
+    pub fn start_with(count: usize, election_timeout_ms: &str, more: &str) -> Nodes {
+        let flags =
+            format!("--cluster-enabled yes --election-timeout-ms {election_timeout_ms}{more}");
         let cluster = Cluster::prepare(count, &[]).unwrap();
         let ports = (0..count).map(|_| Port::reserve().unwrap()).collect();
-        let mut nodes = Nodes { cluster, ports, election_timeout_ms, joined: Vec::new() };
+        let mut nodes = Nodes { cluster, ports, flags, joined: Vec::new() };
         (1..=count).for_each(|node| nodes.launch(node));
         nodes.cluster.await_ready().unwrap();
         nodes.cluster.await_pins().unwrap();
@@ -68,7 +76,7 @@ impl Nodes {
     }
 
     /// With leaders spread, and the balancer off.
-    pub fn start_spread(count: usize, election_timeout_ms: &'static str, replicas: u8) -> Nodes {
+    pub fn start_spread(count: usize, election_timeout_ms: &str, replicas: u8) -> Nodes {
         let nodes = Nodes::start(count, election_timeout_ms);
         nodes.order(&format!("leaders spread --replicas {replicas}"));
         nodes.order("balance off");
@@ -157,7 +165,7 @@ impl Nodes {
     }
 
     #[track_caller]
-    fn ctl_until(&self, words: &str, fits: impl Fn(bool, &str) -> bool) -> String {
+    pub fn ctl_until(&self, words: &str, fits: impl Fn(bool, &str) -> bool) -> String {
         let began = Instant::now();
         loop {
             let (is_done, said) = self.ctl(words);
@@ -176,8 +184,7 @@ impl Nodes {
     }
 
     fn flags(&self, node: usize) -> String {
-        let (port, timeout) = (self.ports[node - 1].number, self.election_timeout_ms);
-        format!("--cluster-enabled yes --port {port} --election-timeout-ms {timeout}")
+        format!("{} --port {}", self.flags, self.ports[node - 1].number)
     }
 }
 

@@ -1,0 +1,77 @@
+//! The archive of a cluster whose leaders are spread.
+
+use std::ffi::OsStr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tests::harness::Server;
+use tests::harness::cluster::SHARDS;
+use tests::harness::server::ctl;
+
+use super::nodes::{Nodes, await_that, key_of};
+
+/// Ends the writer, also after a failed assertion.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn marks_are_restored_with_their_causes_through_moves_and_a_kill() {
+    let folder = tempfile::tempdir().unwrap();
+    let archive = folder.path().join("archive").display().to_string();
+    let flags = format!(" --archive {archive} --archive-every 1s");
+    let mut nodes = Nodes::start_with(3, "1000", &flags);
+    nodes.order("leaders spread --replicas 2");
+    nodes.order("balance off");
+    let (stops, mut router) = (AtomicBool::new(false), nodes.router());
+    let mark = |nodes: &Nodes, name: &str| {
+        let at_least: u64 =
+            nodes.router().repeat(&format!("GET {}", key_of(0, "n"))).parse().unwrap();
+        nodes.ctl_until(&format!("archive mark {archive} {name}"), |is_done, said| {
+            is_done || said.contains("this mark exists")
+        });
+        (name.to_owned(), at_least)
+    };
+    router.repeat(&format!("SET {} 0", key_of(0, "n")));
+    let marks = std::thread::scope(|scope| {
+        let _stop = Stop(&stops);
+        // Each write is sent after the answer to the one before, which another node may have given.
+        scope.spawn(|| {
+            for number in (1u64..).take_while(|_| !stops.load(Ordering::Relaxed)) {
+                for shard in 0..SHARDS {
+                    router.repeat(&format!("SET {} {number}", key_of(shard, "n")));
+                }
+            }
+        });
+        let spread = mark(&nodes, "spread");
+        for shard in [1, 2] {
+            let voters = nodes.shards().remove(shard).voters;
+            let to = (1..=3).find(|node| !voters.contains(node)).unwrap();
+            nodes.move_replica(shard, voters[0], to);
+            nodes.move_lead(shard, to);
+        }
+        let moved = mark(&nodes, "moved");
+        nodes.move_lead(0, 2);
+        nodes.cluster.kill(1).unwrap();
+        nodes.restart(2);
+        [spread, moved, mark(&nodes, "killed")]
+    });
+    assert!(nodes.order("archive rehearse").starts_with("ok"));
+    await_that("no gap", || nodes.ask(1, "INFO archive").contains("archive_gaps:0"));
+
+    for (name, at_least) in marks {
+        let directory = folder.path().join(&name);
+        let words = format!("restore {archive} --to-mark {name} --dir {}", directory.display());
+        let (is_done, said) = ctl(&words.split(' ').map(OsStr::new).collect::<Vec<_>>()).unwrap();
+        assert!(is_done, "{said}");
+        let server = Server::start(&directory, &[]).unwrap();
+        let client = &mut server.client().unwrap();
+        let mut get = |shard| client.run(&format!("GET {}", key_of(shard, "n"))).unwrap().flat();
+        let found: Vec<u64> = (0..SHARDS).map(|shard| get(shard).parse().unwrap_or(0)).collect();
+        assert!(found.is_sorted_by(|one, next| one >= next), "{name}: {found:?}");
+        assert!(found[0] >= at_least && found[0] - found[SHARDS - 1] <= 1, "{name}: {found:?}");
+    }
+}

@@ -1,0 +1,38 @@
+//! `maxmemory` where a node follows shards from which it cannot evict.
+
+use tests::harness::cluster::{SHARDS, STEADY_MS};
+
+use super::nodes::{Nodes, await_that, key_of};
+
+const LIMIT_BYTES: u64 = 16 << 20;
+const VALUE_BYTES: usize = 50_000;
+
+fn figure(nodes: &Nodes, node: usize, name: &str) -> u64 {
+    let (info, name) = (nodes.ask(node, "INFO memory"), format!("{name}:"));
+    info.lines().find_map(|line| line.strip_prefix(&name)).unwrap().parse().unwrap()
+}
+
+#[test]
+fn full_shards_of_other_leaders_leave_a_node_its_own_keys() {
+    let flags = format!(" --maxmemory {LIMIT_BYTES} --maxmemory-policy allkeys-lru");
+    let nodes = &Nodes::start_with(3, STEADY_MS, &flags);
+    nodes.order("leaders spread --replicas 3");
+    nodes.order("balance off");
+    (0..SHARDS).for_each(|shard| nodes.move_lead(shard, shard.max(1)));
+    await_that("the part of node 2", || figure(nodes, 2, "maxmemory_led") == LIMIT_BYTES / 4);
+    let (router, kept) = (&mut nodes.router(), key_of(1, "kept"));
+    assert_eq!(router.run(&format!("SET {kept} v")), "OK");
+    let value = "v".repeat(VALUE_BYTES);
+    for shard in [2, 3] {
+        for number in 0..LIMIT_BYTES as usize / VALUE_BYTES {
+            let key = key_of(shard, &number.to_string());
+            assert_eq!(router.run(&format!("SET {key} {value}")), "OK");
+        }
+    }
+    assert_eq!(router.run(&format!("GET {kept}")), "v");
+    assert_eq!(router.run(&format!("SET {kept} w")), "OK");
+    for node in 1..=3 {
+        let data = || figure(nodes, node, "used_memory");
+        await_that("half of the limit", || data().abs_diff(LIMIT_BYTES / 2) < LIMIT_BYTES / 8);
+    }
+}
