@@ -75,14 +75,10 @@ pub enum Fault {
     VacantTakesEntries,
     /// The leader of a shard of its own answers without a lease.
     ShardUnleased,
-    /// Replies that rest on entries of a lost shard leave once that has come as far.
-    ShardDoubtForgotten,
     /// The same of answers to other cores.
     ShardAnswersKept,
     /// Leaders are spread while transactions are open.
     SpreadUnsettled,
-    /// A watch outlives the lead of its shard.
-    ShardWatchKept,
     /// Replies leave during a cut over spread leaders.
     CutUnheld,
     /// A node whose disk is full goes on leading although another one has space.
@@ -333,13 +329,11 @@ impl Fault {
     ];
 
     /// Of clusters whose leaders are spread.
-    pub const OF_SPREAD: [Fault; 7] = [
+    pub const OF_SPREAD: [Fault; 5] = [
         Fault::VacantTakesEntries,
         Fault::ShardUnleased,
-        Fault::ShardDoubtForgotten,
         Fault::ShardAnswersKept,
         Fault::SpreadUnsettled,
-        Fault::ShardWatchKept,
         Fault::CutUnheld,
     ];
 

@@ -128,6 +128,7 @@ fn hold(core: &mut Core, asker: NodeId, id: u64, most_ms: u8) {
         () if scripts.long.has_occupations() => Some(Reason::Occupied),
         () => None,
     };
+    let most_ms = if is_planted(Fault::CutUnheld) { u8::MAX } else { most_ms };
     let held_until_ns = Some(context.now.mono_ns + u64::from(most_ms) * 1_000_000);
     // Replies do not wait through two cuts in a row.
     decline(core, Reason::LeadEnds);

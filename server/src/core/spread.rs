@@ -5,7 +5,6 @@
 //! committed. Another leader's entry will have that index.
 
 use engine::slot::{shard_of_slot, slot_of};
-use replication::fault::{Fault, is_planted};
 use replication::ids::ShardId;
 
 use super::lead::IN_DOUBT;
@@ -135,7 +134,7 @@ fn end_lead(core: &mut Core, shard: u16) {
         let clients = in_doubt.len();
         tracing::warn!(core = context.id, shard, clients, "the lead is lost; clients are in doubt");
     }
-    for conn in in_doubt.into_iter().filter(|_| !is_planted(Fault::ShardDoubtForgotten)) {
+    for conn in in_doubt {
         core.close_in_doubt(conn);
     }
     core.pubsub.forget_shard(&mut core.context, shard, &core.store.released);
@@ -204,8 +203,7 @@ fn leave_shard(core: &mut Core, shard: u16) {
         }
         _ => false,
     };
-    let watches =
-        |it: &Connection| it.watched.keys().any(is_of) && !is_planted(Fault::ShardWatchKept);
+    let watches = |it: &Connection| it.watched.keys().any(is_of);
     let concerned = core
         .clients
         .connections

@@ -24,8 +24,8 @@ const LOOK_NS: u64 = 200_000_000;
 /// A checkpoint that failed is tried again within ten seconds.
 const LOOKS_MAX: usize = 300;
 
-pub fn settings(seed: u64) -> Archive {
-    let mut rng = Rng::new(seed ^ 0xa5c1);
+pub fn settings(plan: &super::plan::Plan) -> Archive {
+    let mut rng = Rng::new(plan.seed ^ 0xa5c1);
     let mut any = |values: [u64; 3]| values[rng.below(3) as usize];
     let policy = Policy {
         window_ms: any([2_000, u64::MAX, u64::MAX]),
@@ -39,7 +39,8 @@ pub fn settings(seed: u64) -> Archive {
         policy,
         every_ms,
         log_bytes,
-        cut_ms: 100,
+        // Cuts of spread leaders are exchanges of messages, which may overlap.
+        cut_ms: if plan.spreads { any([10, 10, 100]) } else { 100 },
         ..Archive::default()
     }
 }

@@ -180,7 +180,7 @@ impl Machine {
             config.large.string_bytes = 1;
         }
         if plan.archives {
-            config.archive = super::archives::settings(plan.seed);
+            config.archive = super::archives::settings(plan);
         }
         if all_encrypt || plan.encrypts && !(plan.seed ^ number as u64).is_multiple_of(4) {
             crate::sim::encryption::configure(&mut config, plan.seed ^ (number as u64) << 32);

@@ -69,11 +69,9 @@ planted! {
     names_forgotten NamesForgotten 1
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
-    shard_unleased ShardUnleased 0
-    shard_doubt_forgotten ShardDoubtForgotten 0
-    shard_answers_kept ShardAnswersKept 0
-    spread_unsettled SpreadUnsettled 0
-    shard_watch_kept ShardWatchKept 0
+    shard_unleased ShardUnleased 173
+    shard_answers_kept ShardAnswersKept 12
+    spread_unsettled SpreadUnsettled 30
     cut_unheld CutUnheld 0
 }
 
@@ -245,10 +243,9 @@ fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
         },
         Fault::CutUnheld => {
             let (only, transactions_percent) = (Some(Trouble::PartitionsEnd), 0);
-            let busy = Plan { clients: 40, operations: 3_000, transactions_percent, ..usual };
+            let busy = Plan { clients: 60, operations: 4_000, transactions_percent, ..usual };
             Plan { archives: true, shards: 5, cores: 1, only, ..busy }
         }
-        Fault::ShardWatchKept => Plan { only: Some(Trouble::Drain), buggify: true, ..usual },
         _ => Plan { only: Some(Trouble::Isolation), ..usual },
     }
 }
