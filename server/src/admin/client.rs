@@ -22,7 +22,7 @@ pub(crate) fn client_command(
     context: &Context,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
-    (sub, is_spread): (&str, bool),
+    sub: &str,
     args: Args<'_>,
 ) {
     match sub {
@@ -62,7 +62,7 @@ pub(crate) fn client_command(
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(inquiries, connection, args),
         // Elsewhere clients get the error that they know of Redis.
-        "maint_notifications" if is_spread => {
+        "maint_notifications" if context.is_spread => {
             client_switch(connection, args, |c, on| c.hears_moves = on)
         }
         _ => {

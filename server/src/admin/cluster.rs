@@ -251,7 +251,8 @@ impl View {
         let state = if served > 0 { "ok" } else { "fail" };
         format!(
             "cluster_state:{state}\r\ncluster_slots_assigned:{SLOT_COUNT}\r\n\
-             cluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:{slots_down}\r\n\
+             cluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\n\
+             cluster_slots_fail:{slots_down}\r\n\
              cluster_known_nodes:{}\r\ncluster_size:{}\r\ncluster_current_epoch:{epoch}\r\n\
              cluster_my_epoch:{epoch}\r\ncluster_stats_messages_sent:0\r\n\
              cluster_stats_messages_received:0\r\ntotal_cluster_links_buffer_limit_exceeded:0\r\n",

@@ -62,6 +62,8 @@ pub struct Context {
     pub outbox: Outbox,
     /// For this core itself. Its flows take them in the turn of the groups.
     pub own_news: Vec<SpreadNews>,
+    /// Leaders are spread, for the parts that do not know the groups.
+    pub is_spread: bool,
 
     pub users: Users,
     pub failed_logins: Failures,
@@ -112,6 +114,7 @@ impl Context {
             rng: Rng::new(seed),
             host,
             own_news: Vec::new(),
+            is_spread: false,
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),

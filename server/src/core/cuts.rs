@@ -200,7 +200,7 @@ fn finish(core: &mut Core) {
     let changes = indexes.iter().fold(0, |sum, index| index.wrapping_add(sum));
     if own.wants_cut(Some(changes)) {
         own.on_cut(&core.context, changes);
-        let (mark, asker) = own.marks.pop_front_if(|_| has_mark).unzip();
+        let (mark, asker) = has_mark.then(|| own.marks.pop_front()).flatten().unzip();
         own.cuts.push(CutEffect { mark: mark.unwrap_or_default(), time_ms, indexes, keys });
         asker.into_iter().for_each(|asker| core.tell_asker(asker, Answer::Done));
     }

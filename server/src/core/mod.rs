@@ -6,7 +6,7 @@
 //! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
 //! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
-//!   `cuts`: a cut where leaders are spread.
+//!   `cuts`: a cut where leaders are spread. `notices`: clients hear that such a lead has moved.
 //! - [`seen`]: the view of a simulation.
 //! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
 //!
@@ -16,6 +16,7 @@ pub mod archive;
 mod cuts;
 mod growth;
 pub mod lead;
+mod notices;
 pub mod seen;
 mod spread;
 pub mod storage;

@@ -8,6 +8,7 @@ use engine::slot::{shard_of_slot, slot_of};
 use replication::ids::ShardId;
 
 use super::lead::IN_DOUBT;
+use super::notices::announce_moves;
 use super::{Core, cuts};
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
@@ -19,7 +20,6 @@ use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
 use crate::placement::shards_of;
-use crate::pubsub::moves::announce_moves;
 use crate::replica::spread::limits::LINK_PUBLISHED_BYTES_MAX;
 use crate::replica::spread::reports::tell;
 use crate::store::gate::Waiter;
@@ -249,7 +249,7 @@ fn switch(core: &mut Core, is_spread: bool) {
     core.checkpoints.archiving.due_ns = 0;
     tracing::info!(core = core.context.id, is_spread, "the leaders change their layout");
     core.replication.set_spread(is_spread);
-    core.pubsub.is_spread = is_spread;
+    core.context.is_spread = is_spread;
     let count = core.store.shards.count() as u16;
     core.store.set_spread(is_spread);
     for shard in 0..count {

@@ -93,13 +93,7 @@ impl Core {
                 self.listen(connection, spec, args, in_exec)
             }
             Command::Unwatch => self.unwatch(connection),
-            Command::ClientCommand => client_command(
-                context,
-                inquiries,
-                connection,
-                (name, replication.is_spread()),
-                args,
-            ),
+            Command::ClientCommand => client_command(context, inquiries, connection, name, args),
             Command::Config => config_command(context, inquiries, connection, name, args),
             Command::Info => info(inquiries, connection.is_at_core_port(), args),
             Command::Command => command_command(connection, spec, args),

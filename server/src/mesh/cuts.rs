@@ -1,7 +1,7 @@
 //! The messages of a cut where leaders are spread, between nodes and between cores.
 //!
-//! Little-endian: the step u8, the cut's id u64, a number u8, then notes. A note is a shard u16, its
-//! index u64 and its number of keys u64.
+//! Little-endian: the step u8, the cut's id u64, a number u8, then notes. A note is a shard u16,
+//! its index u64 and its number of keys u64.
 
 use replication::group::roster::take;
 

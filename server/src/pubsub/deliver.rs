@@ -192,7 +192,7 @@ impl Pubsub {
 }
 
 /// The buffer for one message. The client is told, whatever it has asked of replies.
-pub(super) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
+pub(crate) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
     let tunnelled = connection.is_tunnelled();
     let (out, _) = connection.replies.begin();
     if tunnelled {

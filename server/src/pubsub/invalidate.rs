@@ -40,7 +40,7 @@ impl Pubsub {
     /// Every shard notes a flush. The first one speaks for all.
     pub(super) fn on_flush(&mut self, context: &mut Context, shard: u16) {
         self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
-        if shard == 0 || self.is_spread {
+        if shard == 0 || context.is_spread {
             super::tell_others(context, || News::Flushed);
             self.invalidate_everything(context.id);
         }

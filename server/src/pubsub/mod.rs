@@ -10,7 +10,7 @@
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their kin; clients that go.
 //! - [`publish`]: PUBLISH, and what waits until it may be heard. [`command`]: PUBSUB.
 //! - [`deliver`]: messages become bytes of clients, a bounded part in each turn.
-//! - `nodes`: messages between nodes, where leaders are spread. [`moves`]: their notices.
+//! - `nodes`: messages between nodes, where leaders are spread.
 //!
 //! Keyspace notifications, tracking and MONITOR (`docs/adr/0038`):
 //! - [`announce`]: their stage of a turn. [`listeners`]: trackers and monitors of the node.
@@ -26,7 +26,6 @@ pub mod directory;
 pub mod invalidate;
 pub mod listeners;
 pub mod monitor;
-pub mod moves;
 mod nodes;
 pub mod notify;
 pub mod publish;
@@ -75,8 +74,7 @@ pub struct Pubsub {
     /// Push messages of the subscription at hand, as each protocol has them; kept for their room.
     encoded: [Vec<u8>; 2],
 
-    /// Leaders are spread; this turn's publications for other nodes; their links have no room.
-    pub(crate) is_spread: bool,
+    /// This turn's publications for other nodes; their links have no room.
     pub(crate) outgoing: Vec<u8>,
     pub(crate) awaits_links: bool,
 

@@ -81,7 +81,7 @@ fn member_case(port: &mut Port, random: &mut Random) {
     let mut writer = FrameWriter::new(hello().agree(&other).expect("they agree").send_seed);
     for round in 0..9 {
         // The first is of an unknown kind, which a link outlasts.
-        let kind = if round == 0 { u8::MAX } else { 1 + random.below(15) as u8 };
+        let kind = if round == 0 { u8::MAX } else { 1 + random.below(21) as u8 };
         let mut payload = body(kind, random);
         if random.percent(80) {
             payload = damaged(&payload, random);
@@ -115,6 +115,17 @@ fn body(kind: u8, random: &mut Random) -> Vec<u8> {
         12 => numbers(&[1]),
         13 => numbers(&[1, 0, random.below(300) as u64, random.next_u64()]),
         15 => vec![1, 2],
+        16 => vec![2, 0, 1, 0],
+        17 => {
+            let (first, voters) = (b"\0\x01a\0\0\0", [&[1][..], &numbers(&[1]), &[0]].concat());
+            [&first[..], &numbers(&[2, 5, 1, 0, 0, 0]), &voters].concat()
+        }
+        18 => [numbers(&[1, 2]), vec![1], numbers(&[2])].concat(),
+        19 => b"\x01\0\0\0\x01\0\0\0cm".into(),
+        20 => vec![random.below(2) as u8],
+        21 => {
+            [vec![random.below(5) as u8], numbers(&[7]), vec![1, 0, 0], numbers(&[2, 3])].concat()
+        }
         _ => Vec::new(),
     }
 }

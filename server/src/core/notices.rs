@@ -6,18 +6,18 @@ use engine::reply::{Protocol, Reply};
 use engine::slot::first_slot_of;
 use replication::group::NodeId;
 
-use super::deliver::begin_push;
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::spread::Claim;
+use crate::pubsub::deliver::begin_push;
 use crate::replica::Replication;
 
 /// A shard, its former leader, and its new claim.
 type Move = (u16, NodeId, Claim);
 
 /// Before the claims are taken. A failover is no move: clients would wait for the lost node.
-pub(crate) fn announce_moves(
+pub(super) fn announce_moves(
     context: &Context,
     replication: &Replication,
     clients: &mut Clients,
