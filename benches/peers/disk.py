@@ -22,7 +22,10 @@ def percentiles(act, count):
         act(number)
         times.append((time.perf_counter() - began) * 1e6)
     times.sort()
-    return "  ".join(f"{name} {times[int(count * share)]:6.0f} µs" for name, share in [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999)])
+    # An open loop meets these for as large a share of its requests.
+    stalled = sum(took for took in times if took > 5000) / sum(times)
+    figures = "  ".join(f"{name} {times[int(count * share)]:6.0f} µs" for name, share in [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999)])
+    return f"{figures}  {stalled:.1%} of the time in writes over 5 ms"
 
 
 def log_file(path):

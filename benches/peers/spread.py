@@ -9,6 +9,7 @@ import argparse
 import binascii
 import itertools
 import os
+import random
 import socket
 import statistics
 import subprocess
@@ -24,11 +25,15 @@ from pathlib import Path
 NODES = 6
 PATIENCE_S = 300
 PAUSE_S = 0.01
+# Below those that connections take: a node that is down must find its ports free again.
+PORTS = iter(random.sample(range(10_000, 30_000), 1000))
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
+    for port in PORTS:
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    sys.exit("no port is free")
 
 
 class Client:

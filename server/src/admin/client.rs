@@ -62,7 +62,7 @@ pub(crate) fn client_command(
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(inquiries, connection, args),
         // Elsewhere clients get the error that they know of Redis.
-        "maint_notifications" if context.is_spread => {
+        "maint_notifications" if context.is_spread && context.config.discovery.has_move_notices => {
             client_switch(connection, args, |c, on| c.hears_moves = on)
         }
         _ => {

@@ -14,6 +14,8 @@ pub struct Discovery {
     pub port_step: u16,
     /// Empty: none.
     pub zone: String,
+    /// Clients ask for them by default, and node-redis gets errors from some.
+    pub has_move_notices: bool,
     /// The address that clients are told. Empty or 0: the node's own.
     pub announced_host: String,
     pub announced_port: u16,
@@ -31,6 +33,7 @@ impl Default for Discovery {
             has_core_ports: false,
             port_step: 10,
             zone: String::new(),
+            has_move_notices: false,
             announced_host: String::new(),
             announced_port: 0,
             sentinel_port: 0,

@@ -166,6 +166,13 @@ pub static DISCOVERY: &[Setting] = &[
         Text(|c, v| put(&mut c.discovery.zone, parse_name(v))),
     ),
     Setting::new(
+        "cluster-move-notices",
+        "yes|no",
+        "With spread leaders, clients that ask for it get SMIGRATED when a lead has moved",
+        |c| yes_no(c.discovery.has_move_notices),
+        Text(|c, v| put(&mut c.discovery.has_move_notices, switch(v))),
+    ),
+    Setting::new(
         "cluster-announce-ip",
         "HOST",
         "Name or address of this node that cluster and Sentinel clients are told",

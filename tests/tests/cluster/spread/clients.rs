@@ -13,7 +13,9 @@ const LEADERS: [usize; SHARDS] = [1, 2, 3, 1];
 
 #[test]
 fn commands_go_by_slot_and_follow_a_lead_that_moves() {
-    let nodes = &Nodes::start_spread(3, STEADY_MS, 3);
+    let nodes = &Nodes::start_with(3, STEADY_MS, " --cluster-move-notices yes");
+    nodes.order("leaders spread --replicas 3");
+    nodes.order("balance off");
     (0..SHARDS).for_each(|shard| lead(nodes, shard, LEADERS[shard]));
     check_keyspace_adds_up(nodes);
     check_slots(nodes);
