@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""A cluster with spread leaders: kills of nodes, the move of a large shard, and growth to six nodes.
+"""A cluster with spread leaders: kills, the move of a large shard, and growth to six nodes.
 
-A client for each shard increments a counter, one write at a time, and follows MOVED. In the end each
-counter must have all that was acknowledged, and no more than what was in doubt.
+A client for each shard increments a counter, one write at a time, and follows MOVED. In the end
+each counter must have all that was acknowledged, and no more than what was in doubt.
 """
 
 import argparse

@@ -252,6 +252,14 @@ impl Catalogue {
         }
     }
 
+    /// Cuts before this point are missing, and no entries. So its range needs no new base.
+    pub(crate) fn resume_at(&mut self, point: Point) {
+        if self.is_whole() {
+            self.end_range(End::Gap);
+            self.ranges.push(Range { first: point, last: point, end: End::Open });
+        }
+    }
+
     pub(crate) fn end_range(&mut self, end: End) {
         if let Some(range) = self.ranges.last_mut().filter(|range| range.end == End::Open) {
             range.end = end;

@@ -27,22 +27,47 @@ pub struct Spread {
     base: Option<JointBase>,
 }
 
-/// Cuts that this node has made, until all their entries are in the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MadeCut {
+    pub effect: CutEffect,
+    /// The time of the cut before it, if that is known. After a time without cuts, its own.
+    pub since_ms: Option<i64>,
+}
+
+/// Cuts that the archive lacks. Every node keeps them, and the first shard's leader stores them.
 #[derive(Default)]
-pub struct WaitingCuts(VecDeque<CutEffect>);
+pub struct WaitingCuts(VecDeque<MadeCut>);
 
 impl WaitingCuts {
-    /// While the store is away they thin out. Marks stay.
-    pub fn push(&mut self, cut: CutEffect) {
+    pub fn push(&mut self, cut: MadeCut) {
         if self.0.len() >= WAITING_CUTS_MAX {
-            let mut is_kept = true;
-            self.0.retain(|cut| {
-                is_kept = !is_kept;
-                is_kept || !cut.mark.is_empty()
-            });
-            self.0.drain(..self.0.len().saturating_sub(WAITING_CUTS_MAX - 1));
+            self.thin_out();
         }
         self.0.push_back(cut);
+    }
+
+    /// While the store is away every second one goes. Marks stay, and so do both ends of a gap.
+    fn thin_out(&mut self) {
+        let mut all = std::mem::take(&mut self.0);
+        while let Some(cut) = all.pop_front() {
+            let follows = |next: &mut MadeCut| next.since_ms == Some(cut.effect.time_ms);
+            let may_go = cut.effect.mark.is_empty() && cut.since_ms != Some(cut.effect.time_ms);
+            match all.front_mut().is_some_and(follows).then(|| all.pop_front()).flatten() {
+                Some(next) if may_go => {
+                    self.0.push_back(MadeCut { since_ms: cut.since_ms, ..next })
+                }
+                next => self.0.extend([cut].into_iter().chain(next)),
+            }
+        }
+        self.0.drain(..self.0.len().saturating_sub(WAITING_CUTS_MAX - 1));
+    }
+
+    /// Drops those that are not behind the archive's last one.
+    fn drop_through(&mut self, last: &Cut) {
+        let is_stored = |it: &MadeCut| {
+            reaches(&last.indexes, &it.effect.indexes) && it.effect.time_ms <= last.point.time_ms
+        };
+        self.0.drain(..self.0.iter().take_while(|it| is_stored(it)).count());
     }
 
     pub fn take_from(&mut self, later: &mut WaitingCuts) {
@@ -107,7 +132,7 @@ impl Archiver {
     /// False if another node was first.
     fn append(&mut self, store: &dyn ObjectStore, now: &Situation, is_first: bool) -> Result<bool> {
         let Some(mut head) = self.next_head() else { return Ok(true) };
-        let cut_count = self.add_cuts(&mut head);
+        let cut_count = if is_first { self.add_cuts(&mut head) } else { 0 };
         let next = &mut head.catalogue;
         let lacks_base = next.request.is_none() && next.is_base_due(now.policy.base_every_ms);
         if self.wants_base || is_first && lacks_base {
@@ -135,6 +160,9 @@ impl Archiver {
             self.keep(head.catalogue);
         }
         self.cuts.0.drain(..cut_count);
+        if let Some(last) = self.stored.iter().flat_map(|it| &it.last_cut).find(|_| !is_first) {
+            self.cuts.drop_through(last);
+        }
         self.wants_base = false;
         Ok(true)
     }
@@ -157,9 +185,9 @@ impl Archiver {
     /// Returns the number of waiting cuts that this head settles.
     fn add_cuts(&self, Head { cuts, catalogue }: &mut Head) -> usize {
         let positions: Vec<u64> = catalogue.shards.iter().map(|position| position.index).collect();
-        let covered = self.cuts.0.iter().take_while(|cut| reaches(&positions, &cut.indexes));
+        let covered = self.cuts.0.iter().take_while(|cut| reaches(&positions, &cut.effect.indexes));
         let mut count = 0;
-        for effect in covered.take(OBJECT_CUTS_MAX) {
+        for MadeCut { effect, since_ms } in covered.take(OBJECT_CUTS_MAX) {
             count += 1;
             let cut = Cut { is_spread: true, ..catalogue.next_cut(effect.clone()) };
             let is_asked = |base: &&JointBase| catalogue.request.as_ref() == Some(&base.request);
@@ -167,6 +195,12 @@ impl Archiver {
             let base = base.and_then(|base| base.finished_before(&cut));
             if is_news(catalogue, &cut, base.is_some()) {
                 catalogue.request.take_if(|_| base.is_some());
+                let lacks_cuts = |last: &Cut| {
+                    last.indexes != cut.indexes && *since_ms > Some(last.point.time_ms)
+                };
+                if catalogue.last_cut.as_ref().is_some_and(lacks_cuts) {
+                    catalogue.resume_at(cut.point);
+                }
                 catalogue.add_cut(&cut, base);
                 cuts.push(cut);
             }
@@ -208,14 +242,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_that_wait_thin_out_and_keep_marks_and_the_newest() {
+    fn cuts_that_wait_thin_out_and_keep_marks_gaps_and_the_newest() {
         let (mut cuts, count) = (WaitingCuts::default(), 5 * WAITING_CUTS_MAX as i64);
         for time_ms in 0..count {
             let mark = if time_ms == 4 { "kept" } else { "" }.into();
-            cuts.push(CutEffect { mark, time_ms, indexes: Vec::new(), keys: Vec::new() });
+            let effect = CutEffect { mark, time_ms, indexes: Vec::new(), keys: Vec::new() };
+            cuts.push(MadeCut { effect, since_ms: Some(time_ms - i64::from(time_ms != 9)) });
         }
         assert!((WAITING_CUTS_MAX / 2..=WAITING_CUTS_MAX).contains(&cuts.0.len()));
-        assert!(cuts.0.iter().is_sorted_by_key(|cut| cut.time_ms));
-        assert_eq!((cuts.0[0].mark.as_str(), cuts.0.back().unwrap().time_ms), ("kept", count - 1));
+        let pairs = cuts.0.iter().zip(cuts.0.iter().skip(1));
+        let gaps = pairs.filter(|(one, next)| next.since_ms != Some(one.effect.time_ms));
+        assert!(gaps.map(|(one, next)| (one.effect.time_ms, next.effect.time_ms)).eq([(8, 9)]));
+        assert!(cuts.0.iter().any(|cut| cut.effect.mark == "kept"));
+        assert_eq!(cuts.0.back().unwrap().effect.time_ms, count - 1);
     }
 }

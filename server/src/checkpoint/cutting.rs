@@ -12,6 +12,9 @@ pub struct Cutting {
     pub attempt: Option<Attempt>,
     /// Attempts in a row in which a core was late.
     pub late_count: u32,
+    /// When this node last heard of a cut, and the wall clock of the last one that was kept.
+    pub made_ns: u64,
+    pub kept_ms: Option<i64>,
 }
 
 pub struct Part {

@@ -7,6 +7,7 @@
 //! Invariant: when the last note arrives, no client has heard of an entry behind any note. So the
 //! cut has no write without those that were answered before it was sent.
 
+use archive::spread::MadeCut;
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -15,17 +16,20 @@ use replication::ids::ShardId;
 use super::Core;
 use super::archive::{NOT_SERVING, OCCUPIED, leave_cut_out};
 use crate::checkpoint::cutting::{Attempt, Part};
-use crate::context::COORDINATOR;
+use crate::context::{COORDINATOR, Context};
 use crate::mesh::cuts::{CutMessage, Note, Reason, Step};
 use crate::mesh::question::Answer;
 use crate::mesh::spread::{Here, SpreadNews};
 use crate::placement::add_shard;
-use crate::replica::spread::limits::{CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX};
+use crate::replica::spread::limits::{
+    CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX, CUTS_MISSED_MAX,
+};
 use crate::replica::spread::reports::tell;
 use crate::replica::spread::verdict::Verdict;
 
 const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";
+const NONE_HEARD: &str = "no cut: see the leader of shard 0. Every node needs the same --archive";
 const TOO_LATE: &str = "no cut: the nodes do not answer each other in time";
 
 /// A cut is due.
@@ -36,8 +40,11 @@ pub(super) fn begin(core: &mut Core) {
         |shard| matches!(replication.verdict(shard, false), Verdict::Run | Verdict::Moved(_));
     match () {
         () if own.cutting.attempt.is_some() => {}
-        () if replication.spread.here(0) != Here::Serves => leave_cut_out(core, NOT_SERVING),
         () if replication.shards_down().next().is_some() => leave_cut_out(core, SHARD_DOWN),
+        () if replication.spread.here(0) != Here::Serves => {
+            let is_overdue = context.now.mono_ns > own.cutting.made_ns + pause_ns(context);
+            leave_cut_out(core, if is_overdue { NONE_HEARD } else { NOT_SERVING });
+        }
         // A mark waits for the next turn of cuts.
         () if !(0..count as u16).all(is_led) => {}
         () => {
@@ -68,7 +75,7 @@ pub(super) fn drive(core: &mut Core) {
 
 #[cold]
 pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
-    let CutMessage { step, id, ref notes } = message;
+    let (step, id, notes) = (message.step.clone(), message.id, &message.notes);
     if matches!(step, Step::Hold(_) | Step::Release) && core.context.is_coordinator() {
         for other in core.context.other_cores() {
             tell(&mut core.context, other, SpreadNews::Cut(from, message.clone()));
@@ -78,6 +85,10 @@ pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
     match (step, attempt) {
         (Step::Hold(most_ms), _) => hold(core, from, id, most_ms),
         (Step::Release, _) => release(core, id),
+        (Step::Made { time_ms, since_ms, mark }, _) => {
+            let (indexes, keys) = notes.iter().map(|note| (note.index, note.keys)).unzip();
+            keep(core, MadeCut { effect: CutEffect { mark, time_ms, indexes, keys }, since_ms });
+        }
         (Step::Noted, Some(attempt)) => {
             attempt.take_notes(from, notes);
             if attempt.time_ms.is_none() && attempt.notes.iter().all(Option::is_some) {
@@ -189,21 +200,40 @@ fn confirm(core: &mut Core) {
 }
 
 fn finish(core: &mut Core) {
-    let own = &mut core.checkpoints.archiving;
-    let Some(Attempt { has_mark, notes, time_ms: Some(time_ms), .. }) = own.cutting.attempt.take()
+    let (context, own) = (&core.context, &mut core.checkpoints.archiving);
+    let Some(Attempt { id, has_mark, notes, time_ms: Some(time_ms), .. }) =
+        own.cutting.attempt.take()
     else {
         return;
     };
-    let (indexes, keys): (Vec<u64>, _) =
-        notes.into_iter().flatten().map(|(note, ..)| (note.index, note.keys)).unzip();
-    (own.cutting.late_count, own.due_ns, own.figures.obstacle) = (0, 0, None);
-    let changes = indexes.iter().fold(0, |sum, index| index.wrapping_add(sum));
-    if own.wants_cut(Some(changes)) {
-        own.on_cut(&core.context, changes);
-        let (mark, asker) = has_mark.then(|| own.marks.pop_front()).flatten().unzip();
-        own.cuts.push(CutEffect { mark: mark.unwrap_or_default(), time_ms, indexes, keys });
-        asker.into_iter().for_each(|asker| core.tell_asker(asker, Answer::Done));
+    let mut notes: Vec<Note> = notes.into_iter().flatten().map(|(note, ..)| note).collect();
+    (own.cutting.late_count, own.due_ns) = (0, 0);
+    let changes = notes.iter().fold(0, |sum, note| note.index.wrapping_add(sum));
+    match own.wants_cut(Some(changes)) {
+        true => own.on_cut(context, changes),
+        false => notes.clear(),
     }
+    let has_paused = context.now.mono_ns > own.cutting.made_ns + pause_ns(context);
+    let since_ms = if has_paused { Some(time_ms) } else { own.cutting.kept_ms };
+    let (mark, asker) = has_mark.then(|| own.marks.pop_front()).flatten().unzip();
+    let step = Step::Made { time_ms, since_ms, mark: mark.unwrap_or_default() };
+    tell_nodes(core, &CutMessage { step, id, notes });
+    asker.into_iter().for_each(|asker| core.tell_asker(asker, Answer::Done));
+}
+
+/// On every node, so that the cuts of an outage of the store outlive their maker.
+fn keep(Core { context, checkpoints, .. }: &mut Core, cut: MadeCut) {
+    let own = &mut checkpoints.archiving;
+    (own.cutting.made_ns, own.figures.obstacle) = (context.now.mono_ns, None);
+    let is_whole = cut.effect.indexes.len() == context.homes.len();
+    if is_whole && context.config.archive.is_on() && context.is_coordinator() {
+        own.cutting.kept_ms = Some(cut.effect.time_ms);
+        own.cuts.push(cut);
+    }
+}
+
+fn pause_ns(context: &Context) -> u64 {
+    CUTS_MISSED_MAX * context.config.archive.cut_ms * 1_000_000
 }
 
 /// To the first core of every node.

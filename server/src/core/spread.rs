@@ -35,6 +35,7 @@ pub(super) fn drive(core: &mut Core) {
     if has_ticked {
         replication.drive_moves(context, store, &core.checkpoints.archiving);
         replication.time_waits(context);
+        replication.lend_memory(context);
         replication.drive_stirred(context, store, &mut core.checkpoints);
     }
     while advance_driven(core) && core.context.failure.is_none() {
@@ -167,6 +168,7 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
             core.on_answers(&answers);
         }
         SpreadNews::Cut(from, message) => cuts::on_message(core, from, message),
+        SpreadNews::Allowances(bytes) => core.memory.account.set_allowances(&bytes),
         SpreadNews::MessagesLost => dismiss_deprived(core),
         SpreadNews::InDoubt { gathering } => {
             let waiting = core.gatherings.unreleased.remove(&gathering).into_iter();
@@ -246,12 +248,14 @@ fn switch(core: &mut Core, is_spread: bool) {
     }
     cuts::decline(core, Reason::LeadEnds);
     cuts::give_up(core, Reason::LeadEnds);
-    core.checkpoints.archiving.due_ns = 0;
+    let own = &mut core.checkpoints.archiving;
+    (own.due_ns, own.cutting.made_ns, own.cutting.kept_ms) = (0, core.context.now.mono_ns, None);
     tracing::info!(core = core.context.id, is_spread, "the leaders change their layout");
     core.replication.set_spread(is_spread);
     core.context.is_spread = is_spread;
     let count = core.store.shards.count() as u16;
     core.store.set_spread(is_spread);
+    core.memory.account.set_spread(is_spread);
     for shard in 0..count {
         if is_spread {
             core.store.set_access(shard, core.replication.spread.here(shard));

@@ -3,7 +3,7 @@
 //!
 //! Where leaders are spread a node cannot evict from the shards that it follows. So `maxmemory` is
 //! cut into equal parts, one for each shard of the node that holds most. The shards that a node
-//! leads share their parts, and only they count.
+//! leads share their parts, and only they count. A shard may have a loan beyond its part.
 
 use crate::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 use crate::mesh::message::MemoryReport;
@@ -18,6 +18,9 @@ pub struct Account {
     part_count: u16,
     /// Shards that this core leads, and that the others do.
     led: (u16, u16),
+    /// By shard: the size up to which it counts as no more than its part, and the bytes that do not
+    /// count for that reason. Empty while leaders are together.
+    loans: Vec<(u64, u64)>,
     /// Followed shards, and their part of the clients.
     uncounted_bytes: u64,
     /// Of each own shard, as last noted: what it takes, and what of that is garbage.
@@ -65,6 +68,15 @@ impl Account {
         }
     }
 
+    /// Until the shards have reported, each may keep what it has.
+    pub fn set_spread(&mut self, is_spread: bool) {
+        self.loans = vec![(u64::MAX, 0); if is_spread { self.shards.len() } else { 0 }];
+    }
+
+    pub fn set_allowances(&mut self, bytes: &[u64]) {
+        self.loans.iter_mut().zip(bytes).for_each(|(loan, bytes)| loan.0 = *bytes);
+    }
+
     fn led_part_of(&self, bytes: u64) -> u64 {
         let led = self.led.0 + self.led.1;
         match led < self.part_count {
@@ -76,7 +88,12 @@ impl Account {
     /// Notes what one of our shards takes now.
     #[inline]
     pub fn note_shard(&mut self, shard: usize, bytes: usize, garbage_bytes: usize) {
-        let now = (bytes as u64, garbage_bytes as u64);
+        let mut now = (bytes as u64, garbage_bytes as u64);
+        if let Some((allowed, lent)) = self.loans.get_mut(shard) {
+            let part = self.limit_bytes / u64::from(self.part_count.max(1));
+            *lent = now.0.saturating_sub(now.1).min(*allowed).saturating_sub(part);
+            now.0 -= *lent;
+        }
         let before = std::mem::replace(&mut self.shards[shard], now);
         self.shards_sum.0 = self.shards_sum.0 + now.0 - before.0;
         self.shards_sum.1 = self.shards_sum.1 + now.1 - before.1;
@@ -107,7 +124,7 @@ impl Account {
 
     /// What this core's shards and clients take.
     pub fn used_bytes(&self) -> u64 {
-        self.own_bytes() + self.uncounted_bytes
+        self.own_bytes() + self.uncounted_bytes + self.loans.iter().map(|it| it.1).sum::<u64>()
     }
 
     /// The part of that which counts.
@@ -238,6 +255,10 @@ mod tests {
         assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 900));
         account.note_other(1, MemoryReport { bytes: 100, led: 1, ..MemoryReport::default() });
         assert_eq!((account.excess_bytes(), account.room_bytes()), (0, 400));
+        account.set_spread(true);
+        account.set_allowances(&[700, 0]);
+        account.note_shard(0, 900, 0);
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (110, 1550));
         account.set_part_count(0);
         assert_eq!(account.room_bytes(), 1000);
     }

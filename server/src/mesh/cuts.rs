@@ -1,13 +1,14 @@
 //! The messages of a cut where leaders are spread, between nodes and between cores.
 //!
 //! Little-endian: the step u8, the cut's id u64, a number u8, then notes. A note is a shard u16,
-//! its index u64 and its number of keys u64.
+//! its index u64 and its number of keys u64. In the step `Made`, the number says whether the time of the cut before
+//! is known. Before its notes stand the cut's time i64, that time i64, the mark's length u16 and the mark.
 
 use replication::group::roster::take;
 
 use super::kinds::CUT;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// To all cores: hold replies, for so many milliseconds at most, and note the shards.
     Hold(u8),
@@ -17,6 +18,12 @@ pub enum Step {
     /// Replies were held until the release, and the noted entries are committed.
     Confirmed,
     Declined(Reason),
+    /// To all nodes. Without notes: nothing has changed, so the cut is left out.
+    Made {
+        time_ms: i64,
+        since_ms: Option<i64>,
+        mark: String,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +60,13 @@ impl CutMessage {
             Step::Release => (2, 0),
             Step::Confirmed => (3, 0),
             Step::Declined(reason) => (4, reason as u8),
+            Step::Made { since_ms, .. } => (5, since_ms.is_some().into()),
         };
         let mut out = [&[step][..], &self.id.to_le_bytes(), &[number]].concat();
+        if let Step::Made { time_ms, since_ms, mark } = &self.step {
+            out.extend([*time_ms, since_ms.unwrap_or(0)].into_iter().flat_map(i64::to_le_bytes));
+            out.extend((mark.len() as u16).to_le_bytes().iter().chain(mark.as_bytes()));
+        }
         for Note { shard, index, keys } in &self.notes {
             out.extend(shard.to_le_bytes());
             out.extend([index, keys].into_iter().flat_map(|number| number.to_le_bytes()));
@@ -73,6 +85,12 @@ impl CutMessage {
             2 => Step::Release,
             3 => Step::Confirmed,
             4 => Step::Declined(*reasons.get(usize::from(number))?),
+            5 => {
+                let [time_ms, since_ms] = [take(rest)?, take(rest)?].map(i64::from_le_bytes);
+                let len = usize::from(u16::from_le_bytes(take(rest)?));
+                let mark = std::str::from_utf8(rest.split_off(..len)?).ok()?.into();
+                Step::Made { time_ms, since_ms: (number != 0).then_some(since_ms), mark }
+            }
             _ => return None,
         };
         let mut notes = Vec::new();
@@ -92,12 +110,13 @@ mod tests {
     #[test]
     fn each_step_is_read_back() {
         let declined = Step::Declined(Reason::NoArchive);
-        for step in [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, declined] {
+        let made = Step::Made { time_ms: 7, since_ms: Some(6), mark: "é".into() };
+        for step in [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, declined, made] {
             let notes = vec![Note { shard: 0x0102, index: 3, keys: 4 }];
             let message = CutMessage { step, id: 5, notes };
             let bytes = message.encode();
             let body = bytes.strip_suffix(&[CUT]).unwrap();
-            assert_eq!(body[10..13], [2, 1, 3]);
+            assert_eq!(body[body.len() - 18..][..3], [2, 1, 3]);
             assert_eq!(CutMessage::decode(body), Some(message));
             assert_eq!(CutMessage::decode(&body[..body.len() - 1]), None);
         }

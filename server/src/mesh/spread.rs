@@ -87,6 +87,8 @@ pub enum SpreadNews {
         slot: u16,
         to: NodeId,
     },
+    /// From the first core to all: the size to which each shard may grow on a loan.
+    Allowances(Vec<u64>),
     /// Publications of another node have not all come.
     MessagesLost,
     /// What a gathering left in a shard may never be committed.

@@ -10,6 +10,7 @@ use replication::log::{LogIdentity, LogWriter, Tail};
 use replication::release::resolve::Ending;
 
 use crate::config::Config;
+use crate::config::cluster::Cluster;
 use crate::core::CoreStart;
 use crate::machine::host::Host;
 use crate::placement::home_of;
@@ -74,10 +75,10 @@ pub fn deal_out(
                     group.forget_lone();
                 }
                 group.lost = config.cluster.as_ref().map_or(Vec::new(), |of| of.lost.clone());
-                if is_lacked_by_survivor(&group, log_identity) {
+                if let Some(cluster) = config.cluster.as_ref().filter(|of| lacks(of, &group)) {
                     let core = id;
                     tracing::error!(core, shard, "this node went on alone, and lacks the shard");
-                    group.lost.clear();
+                    keep_leaderless(cluster, &mut group);
                 }
                 Some((shard, group))
             };
@@ -102,13 +103,23 @@ pub fn deal_out(
 }
 
 /// Where leaders are spread, a node that goes on alone must not lead a shard that it does not hold.
-fn is_lacked_by_survivor(group: &GroupStart, identity: Option<LogIdentity>) -> bool {
-    let survivor = (1..).map(NodeId).find(|node| !group.lost.contains(node));
-    let own = survivor.filter(|node| identity.is_some_and(|identity| identity.node == node.0));
-    (group.base.members.is_vacant || group.base.index == 0 && group.entries.is_empty())
-        && own.is_some_and(|own| !group.base.members.voters.contains(&own))
-        && !group.lost.is_empty()
-        && group.base.members.voters.iter().all(|voter| group.lost.contains(voter))
+fn lacks(cluster: &Cluster, group: &GroupStart) -> bool {
+    let is_lost = |node: &NodeId| cluster.lost.contains(node);
+    let is_survivor = (1..).map(NodeId).find(|node| !is_lost(node)) == Some(cluster.node);
+    let is_blank = group.base.index == 0 && group.entries.is_empty();
+    let members = &group.base.members;
+    is_survivor
+        && !cluster.lost.is_empty()
+        && (is_blank && cluster.founders.iter().all(is_lost)
+            || members.is_vacant && members.voters.iter().all(is_lost))
+}
+
+/// The group keeps a voter that never answers, and that no link is made to.
+fn keep_leaderless(cluster: &Cluster, group: &mut GroupStart) {
+    let members = &mut group.base.members;
+    (members.voters, members.learners) = (cluster.lost[..1].to_vec(), Vec::new());
+    members.roster.nodes.retain(|known| !cluster.lost.contains(&known.node));
+    group.lost.clear();
 }
 
 fn open_log(

@@ -27,7 +27,8 @@ impl World {
         if !may || own.is_wiped() || own.is_lost {
             return;
         }
-        let of_log = self.rng.below(2) == 0;
+        // A damaged log stops its archiver, and moves would wait for that.
+        let of_log = self.rng.below(2) == 0 && !(self.plan.spreads && self.plan.archives);
         let disk = match &mut own.state {
             State::Up(node) => &mut node.disk,
             State::Down(disk) => disk,

@@ -85,10 +85,8 @@ impl World {
             let hold_ns = self.history.leases_hold_ns();
             self.run_until(PLACED_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
             self.audit_slots()?;
-            if is_again {
-                // A flipped bit in a log stops its node's archiver, until a start finds it.
-                self.await_archive()?;
-            } else {
+            self.await_archive()?;
+            if !is_again {
                 let seen =
                     self.members().into_iter().flat_map(|at| self.shards().map(move |it| (at, it)));
                 let vacant = seen

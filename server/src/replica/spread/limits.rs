@@ -45,8 +45,13 @@ pub const CUT_DOUBLINGS_MAX: u32 = 3;
 /// A cut whose answers have not all come by then is given up.
 pub const CUT_NS_MAX: u64 = 900_000_000;
 
-/// A learner waits so many periods of the archive for that to reach its log.
-pub const ARCHIVE_WAITS_MAX: u64 = 12;
+/// A learner waits so many periods of the archive for that to reach its log: an hour by default, and
+/// a minute where the shard lacks a replica.
+pub const MOVE_WAITS_MAX: u64 = 720;
+pub const REPAIR_WAITS_MAX: u64 = 12;
+
+/// After so many turns of cuts without one, the archive says that it cannot restore that time.
+pub const CUTS_MISSED_MAX: u64 = 10;
 
 /// Publishers wait while a link has so much to send: an eighth of what it takes.
 pub const LINK_PUBLISHED_BYTES_MAX: usize = replication::link::LINK_BYTES_MAX / 8;

@@ -4,11 +4,12 @@
 //! - [`tenure`]: a shard is served, handed over or lost. [`moves`]: its members change.
 //! - [`reports`]: leaders tell all nodes of their shards. [`verdict`]: the fate of a command.
 //! - [`balancer`]: the choice of moves. [`balancing`]: its rounds, and the operator's orders.
-//! - [`switch`]: from together to spread, and back.
+//! - [`switch`]: from together to spread, and back. `loans`: a large shard borrows memory.
 
 pub mod balancer;
 pub mod balancing;
 pub mod limits;
+mod loans;
 pub mod moves;
 pub mod reports;
 pub mod switch;
@@ -53,6 +54,7 @@ pub struct Spread {
     statuses: BTreeMap<NodeId, Status>,
     moves: BTreeMap<u16, Move>,
     next_round_ns: u64,
+    next_loans_ns: u64,
     /// The most shards that a node holds.
     pub(crate) held_max: u16,
     /// How many shards the log has as down.
@@ -80,7 +82,7 @@ struct Tenure {
     not_before_ns: u64,
     /// Followers that have the shard in memory, and until when that is believed.
     ready: Vec<(NodeId, u64)>,
-    /// A learner that has caught up, the last entry then, and until when it waits for the archive.
+    /// A learner that has caught up, the last entry then, and since when it waits for the archive.
     arrival: Option<(NodeId, u64, u64)>,
     /// With the time at which it is forgotten.
     goal: Option<(Goal, u64)>,

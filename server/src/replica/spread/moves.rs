@@ -12,7 +12,7 @@ use replication::group::roster::Duty;
 use replication::group::{Members, NodeId, Role};
 use replication::ids::{Index, ShardId, Term};
 
-use super::limits::{ARCHIVE_WAITS_MAX, GOAL_NS_MAX};
+use super::limits::{GOAL_NS_MAX, MOVE_WAITS_MAX, REPAIR_WAITS_MAX};
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::archiving::Archiving;
 use crate::context::Context;
@@ -93,9 +93,16 @@ impl Replication {
         };
         let arrival = &mut self.spread.tenures[usize::from(shard)].arrival;
         arrival.take_if(|(learner, ..)| *learner != node);
-        let until_ns = now_ns + ARCHIVE_WAITS_MAX * archive.every_ms * 1_000_000;
-        let (_, index, until_ns) = *arrival.get_or_insert((node, replica.group.last().0, until_ns));
-        archiving.archived(ShardId(shard)).0 >= index || now_ns >= until_ns
+        let (_, index, since_ns) = *arrival.get_or_insert((node, replica.group.last().0, now_ns));
+        let is_there = |it: &NodeId| it.0 == context.node.node || self.is_heard_by_first(*it);
+        let is_repair = !replica.group.members().voters.iter().all(is_there);
+        let periods = if is_repair { REPAIR_WAITS_MAX } else { MOVE_WAITS_MAX };
+        let is_archived = archiving.archived(ShardId(shard)).0 >= index;
+        let is_over = now_ns >= since_ns + periods * archive.every_ms * 1_000_000;
+        if is_over && !is_archived {
+            tracing::warn!(shard, "a move waits no longer for the archive, which may get a gap");
+        }
+        is_archived || is_over
     }
 
     fn next_step(&self, context: &Context, shard: u16) -> Option<Step> {

@@ -39,7 +39,8 @@ impl Replication {
                 voters: members.voters.clone(),
                 learners: members.learners.clone(),
             });
-            (tenure.since, tenure.due_ns) = (replica.group.handed_out().0, 0);
+            // A node that has left may have all entries so far, and drops its log only behind them.
+            (tenure.since, tenure.due_ns) = (replica.group.last().0, 0);
         }
     }
 

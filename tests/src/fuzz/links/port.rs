@@ -124,7 +124,7 @@ fn body(kind: u8, random: &mut Random) -> Vec<u8> {
         19 => b"\x01\0\0\0\x01\0\0\0cm".into(),
         20 => vec![random.below(2) as u8],
         21 => {
-            [vec![random.below(5) as u8], numbers(&[7]), vec![1, 0, 0], numbers(&[2, 3])].concat()
+            [vec![random.below(6) as u8], numbers(&[7]), vec![1, 0, 0], numbers(&[2, 3])].concat()
         }
         _ => Vec::new(),
     }

@@ -7,7 +7,7 @@ use tests::harness::Server;
 use tests::harness::cluster::SHARDS;
 use tests::harness::server::ctl;
 
-use super::nodes::{Nodes, await_that, key_of};
+use super::nodes::{Nodes, key_of};
 
 /// Ends the writer, also after a failed assertion.
 struct Stop<'a>(&'a AtomicBool);
@@ -60,7 +60,8 @@ fn marks_are_restored_with_their_causes_through_moves_and_a_kill() {
         [spread, moved, mark(&nodes, "killed")]
     });
     assert!(nodes.order("archive rehearse").starts_with("ok"));
-    await_that("no gap", || nodes.ask(1, "INFO archive").contains("archive_gaps:0"));
+    // Missing entries would have called for another base.
+    nodes.await_reply(1, "INFO archive", "archive_bases:1\r");
 
     for (name, at_least) in marks {
         let directory = folder.path().join(&name);

@@ -72,6 +72,21 @@ fn a_node_that_goes_on_alone_serves_only_the_shards_that_it_held() {
 }
 
 #[test]
+fn a_node_that_had_joined_and_goes_on_alone_begins_no_shard_empty() {
+    let mut nodes = start_without_copies();
+    nodes.join();
+    await_that("node 4 votes", || nodes.shards()[0].voters.contains(&4));
+    nodes.move_lead(0, 4);
+    (0..4).for_each(|place| nodes.cluster.kill(place).unwrap());
+    let directory = nodes.directory_of_joined();
+    assert!(ctl(&["detach".as_ref(), directory.as_ref()]).unwrap().0);
+    let server = Server::start(directory, &[]).unwrap();
+    let client = &mut server.client().unwrap();
+    client.await_reply(&format!("GET {}", key_of(0, "a")), "v").unwrap();
+    client.await_reply("INFO replication", "quoring_shards_down:3\r").unwrap();
+}
+
+#[test]
 fn a_subscriber_whose_node_stands_still_gets_all_messages_or_is_disconnected() {
     let nodes = &Nodes::start_spread(3, STEADY_MS, 3);
     (0..SHARDS).for_each(|shard| nodes.move_lead(shard, 1));

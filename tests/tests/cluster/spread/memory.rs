@@ -23,6 +23,15 @@ fn full_shards_of_other_leaders_leave_a_node_its_own_keys() {
     let (router, kept) = (&mut nodes.router(), key_of(1, "kept"));
     assert_eq!(router.run(&format!("SET {kept} v")), "OK");
     let value = "v".repeat(VALUE_BYTES);
+    // A shard beyond its part keeps its keys when its node leads no other.
+    await_that("a large shard", || {
+        let key = |number| key_of(3, &format!("{number}"));
+        (0..120).for_each(|at| assert_eq!(router.run(&format!("SET {} {value}", key(at))), "OK"));
+        nodes.ask(3, "DBSIZE") == "120"
+    });
+    nodes.move_lead(3, 2);
+    nodes.move_lead(3, 3);
+    nodes.await_reply(3, "DBSIZE", "120");
     for shard in [2, 3] {
         for number in 0..LIMIT_BYTES as usize / VALUE_BYTES {
             let key = key_of(shard, &number.to_string());
@@ -33,6 +42,6 @@ fn full_shards_of_other_leaders_leave_a_node_its_own_keys() {
     assert_eq!(router.run(&format!("SET {kept} w")), "OK");
     for node in 1..=3 {
         let data = || figure(nodes, node, "used_memory");
-        await_that("half of the limit", || data().abs_diff(LIMIT_BYTES / 2) < LIMIT_BYTES / 8);
+        await_that("the limit holds", || (LIMIT_BYTES / 3..LIMIT_BYTES).contains(&data()));
     }
 }

@@ -100,6 +100,11 @@ impl Nodes {
         self.joined.push((directory, peers));
     }
 
+    /// Of the last machine that has joined.
+    pub fn directory_of_joined(&self) -> &std::path::Path {
+        self.joined.last().unwrap().0.path()
+    }
+
     pub fn address(&self, node: usize) -> SocketAddr {
         ([127, 0, 0, 1], self.ports[node - 1].number).into()
     }

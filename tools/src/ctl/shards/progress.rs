@@ -33,7 +33,7 @@ pub fn of_drain(placement: &Placement, node: u64) -> Option<String> {
     let is_open = |shard: &Shard| shard.leader.is_none() && shard.is_on(node);
     let causes = [
         named(placement, &format!("shards that node {node} leads"), is_led),
-        named(placement, "of those, without another replica that may lead (move-shard)", is_stuck),
+        named(placement, "of those, without another replica that may lead", is_stuck),
         named(placement, "its shards without a leader", is_open),
     ];
     join(placement, causes)
@@ -105,7 +105,7 @@ mod tests {
         placement.shards[0].leader = Some(4);
         assert_eq!(of_drain(&placement, 2), None);
         placement.shards[1].leader = Some(2);
-        assert!(of_drain(&placement, 2).unwrap().contains("may lead (move-shard): 1"));
+        assert!(of_drain(&placement, 2).unwrap().contains("may lead: 1"));
         placement.shards[1].leader = None;
         assert!(of_drain(&placement, 2).unwrap().contains("without a leader: 1"));
     }
