@@ -1,8 +1,9 @@
 //! The messages of a cut where leaders are spread, between nodes and between cores.
 //!
 //! Little-endian: the step u8, the cut's id u64, a number u8, then notes. A note is a shard u16,
-//! its index u64 and its number of keys u64. In the step `Made`, the number says whether the time of the cut before
-//! is known. Before its notes stand the cut's time i64, that time i64, the mark's length u16 and the mark.
+//! its index u64 and its number of keys u64. In the step `Made`, the number says whether the time
+//! of the cut before is known. Before its notes stand the cut's time i64, that time i64, the mark's
+//! length u16 and the mark.
 
 use replication::group::roster::take;
 

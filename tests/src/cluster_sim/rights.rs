@@ -175,7 +175,9 @@ impl World {
         } else if !actor.is_operator {
             actor.user = Some(n);
             self.outcome.revoked_tried += usize::from(step.was_revoked);
-            if step.was_revoked && error.is_none() {
+            // A lease on the users outlives its time where a clock has leapt.
+            let is_certain = step.asked_ns >= self.history.leases_hold_ns();
+            if step.was_revoked && error.is_none() && is_certain {
                 return Err(format!("right {n} was taken away, and works for client {client}"));
             }
             let has_expired = actor.token_ns.is_some_and(|ns| step.asked_ns > ns + TOKEN_OVER_NS);

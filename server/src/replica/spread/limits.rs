@@ -45,8 +45,8 @@ pub const CUT_DOUBLINGS_MAX: u32 = 3;
 /// A cut whose answers have not all come by then is given up.
 pub const CUT_NS_MAX: u64 = 900_000_000;
 
-/// A learner waits so many periods of the archive for that to reach its log: an hour by default, and
-/// a minute where the shard lacks a replica.
+/// A learner waits so many periods of the archive for that to reach its log: an hour by default,
+/// and a minute where the shard lacks a replica.
 pub const MOVE_WAITS_MAX: u64 = 720;
 pub const REPAIR_WAITS_MAX: u64 = 12;
 
