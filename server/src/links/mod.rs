@@ -56,7 +56,7 @@ use crate::machine::acquaintances::Acquaintances;
 use crate::machine::founding::Founding;
 use crate::machine::io::{ConnId, Output};
 use crate::mesh::members::Out;
-use connection::{Connection, Flush, Stage, Table};
+use connection::{Connection, Flush, Stage, Table, Trust};
 use dials::Dial;
 use peer::{Peer, Route};
 use stats::LinkStats;
@@ -241,7 +241,10 @@ impl Links {
             return Some(Incoming { conn, from: standing.node, reader, frames: 0 });
         }
         connection.received.extend_from_slice(bytes);
-        if matches!(connection.stage, Stage::Accepted) && is_of_client(&connection.received) {
+        // A proof may begin with any bytes.
+        let is_first =
+            matches!((&connection.stage, &connection.trust), (Stage::Accepted, Trust::Open));
+        if is_first && is_of_client(&connection.received) {
             self.answer(conn, FOR_NODES.to_vec());
             return None;
         }

@@ -80,6 +80,16 @@ fn another_token_is_noticed_on_both_sides() {
     assert!(!links.is_linked(NodeId(1)) && !links.has(conn(0)));
 }
 
+#[test]
+fn a_proof_that_begins_like_a_command_is_read_as_a_proof() {
+    let mut links = node(KEY.into());
+    let (_, said) = call(&mut links, 0, KEY).unwrap();
+    links.on_accepted(conn(1), address_of(1));
+    answer(&mut links, 1, &said[0]);
+    let heard = answer(&mut links, 1, &[b"*1", &said[1][2..]].concat());
+    assert_eq!(heard, replication::link::proof::REFUSAL);
+}
+
 /// Also in the name of a core of the node itself.
 #[test]
 fn who_proves_nothing_is_not_heard_and_learns_nothing() {
