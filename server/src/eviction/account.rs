@@ -18,7 +18,7 @@ pub struct Account {
     part_count: u16,
     /// Shards that this core leads, and that the others do.
     led: (u16, u16),
-    /// By shard: the size up to which it counts as no more than its part, and the bytes that do not
+    /// By shard: the size up to which it counts as less than its part, and the bytes that do not
     /// count for that reason. Empty while leaders are together.
     loans: Vec<(u64, u64)>,
     /// Followed shards, and their part of the clients.
@@ -91,7 +91,8 @@ impl Account {
         let mut now = (bytes as u64, garbage_bytes as u64);
         if let Some((allowed, lent)) = self.loans.get_mut(shard) {
             let part = self.limit_bytes / u64::from(self.part_count.max(1));
-            *lent = now.0.saturating_sub(now.1).min(*allowed).saturating_sub(part);
+            // The last quarter of the part stays free for clients.
+            *lent = now.0.saturating_sub(now.1).min(*allowed).saturating_sub(part / 4 * 3);
             now.0 -= *lent;
         }
         let before = std::mem::replace(&mut self.shards[shard], now);
@@ -258,7 +259,7 @@ mod tests {
         account.set_spread(true);
         account.set_allowances(&[700, 0]);
         account.note_shard(0, 900, 0);
-        assert_eq!((account.excess_bytes(), account.used_bytes()), (110, 1550));
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 1550));
         account.set_part_count(0);
         assert_eq!(account.room_bytes(), 1000);
     }
