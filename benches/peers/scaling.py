@@ -132,8 +132,6 @@ def serve_three(options: argparse.Namespace) -> Iterator[list[Server]]:
             port = free_port()
             argv = [options.quoring, "--cores", str(options.cores), "--port", str(port)]
             argv += ["--dir", f"{folder}/{node}", "--node", node, "--nodes", nodes]
-            # Heartbeats wait behind a large entry.
-            argv += ["--election-timeout-ms", "2000"]
             process = subprocess.Popen(argv, stderr=subprocess.DEVNULL, env=env)
             stack.enter_context(process)
             stack.callback(process.kill)
