@@ -71,14 +71,10 @@ impl Machine for Core {
         self.clients.connections.get_mut(conn).is_some_and(|it| it.awaits_long_word(bytes_min))
     }
 
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
+    fn lend_buffer(&mut self, conn: ConnId) -> Option<Vec<u8>> {
         let is_long = self.awaits_long_word(conn);
         let connection = self.clients.connections.get_mut(conn).filter(|_| is_long)?;
-        let wanted = connection.parser.bytes_wanted();
-        // A slow sender must not look idle.
-        let unheard =
-            if self.context.config.timeout_s == 0 { wanted - connection.query.len() } else { 0 };
-        Some((connection.query.lend(wanted), unheard))
+        Some(connection.query.lend(connection.parser.bytes_wanted()))
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {

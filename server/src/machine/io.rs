@@ -183,9 +183,8 @@ pub trait Machine {
         false
     }
 
-    /// A buffer with room for the rest of that word, so that it needs no copy. Also the number of
-    /// bytes that may come before the machine has to hear of any.
-    fn lend_buffer(&mut self, _conn: ConnId) -> Option<(Vec<u8>, usize)> {
+    /// A buffer with room for the rest of that word, so that it needs no copy.
+    fn lend_buffer(&mut self, _conn: ConnId) -> Option<Vec<u8>> {
         None
     }
 

@@ -16,8 +16,7 @@ use engine::shared::Spliced;
 use super::buffers::Buffers;
 use super::error::RuntimeError;
 use super::limits::{
-    FILL_AWAITED_BYTES, FILL_BYTES_MAX, LONG_RECEIVE_BYTES_MIN, SCATTERED_PART_BYTES,
-    SEND_PART_BYTES, SINGLE_RECEIVES,
+    FILL_BYTES_MAX, LONG_RECEIVE_BYTES_MIN, SCATTERED_PART_BYTES, SEND_PART_BYTES, SINGLE_RECEIVES,
 };
 use super::mesh::Handover;
 use super::ring::Ring;
@@ -48,8 +47,6 @@ struct Slot {
     receive: Receive,
     /// The machine's buffer, while the kernel receives into it.
     filling: Option<Vec<u8>>,
-    /// That receive waits for [`FILL_AWAITED_BYTES`].
-    has_low_water: bool,
     /// So many of the next receives take one buffer each.
     singles: u8,
     /// The machine wants no bytes.
@@ -311,9 +308,6 @@ impl Connections {
         }
         if let Some(mut buffer) = slot.filling.take() {
             let count = completion.result.max(0) as usize;
-            if let Some(fd) = slot.fd.as_ref().filter(|_| std::mem::take(&mut slot.has_low_water)) {
-                set_low_water(fd, 1);
-            }
             // SAFETY: the kernel has written so many bytes into the room behind the length.
             unsafe { buffer.set_len(buffer.len() + count) };
             if !slot.closing {
@@ -480,19 +474,14 @@ impl Slot {
         if self.receive != Receive::Idle {
             return self.cancel_receive(ring, conn.index);
         }
-        let (Some(fd), Some((buffer, unheard))) = (&self.fd, machine.lend_buffer(conn)) else {
-            return Ok(());
-        };
+        let (Some(fd), Some(buffer)) = (&self.fd, machine.lend_buffer(conn)) else { return Ok(()) };
         let room = self.filling.insert(buffer).spare_capacity_mut();
         let len = room.len().min(FILL_BYTES_MAX);
         assert!(len > 0, "a receive of nothing would look like the end");
         self.receive = Receive::Armed;
-        // A fast sender would wake the core for each segment.
-        let least = len.min(unheard).min(FILL_AWAITED_BYTES.end);
-        self.has_low_water = least >= FILL_AWAITED_BYTES.start && set_low_water(fd, least);
         let token = Token::new(Kind::Receive, self.generation, conn.index);
         // SAFETY: `filling` is taken only when this has completed, and the table outlives the ring.
-        unsafe { uring.push_fill(fd.as_fd(), &mut room[..len], self.has_low_water, token) }
+        unsafe { uring.push_fill(fd.as_fd(), &mut room[..len], token) }
     }
 
     fn cancel_receive(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {
@@ -557,12 +546,4 @@ impl Slot {
         // slot does not move them; the table outlives the ring.
         unsafe { ring.push_send(fd.as_fd(), part, is_quick, token) }
     }
-}
-
-/// The socket counts as readable from so many bytes on, or at its end. False if that is refused.
-fn set_low_water(fd: &OwnedFd, bytes: usize) -> bool {
-    let (fd, bytes) = (std::os::fd::AsRawFd::as_raw_fd(fd), bytes as libc::c_int);
-    let (value, len) = (std::ptr::from_ref(&bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
-    // SAFETY: the value lives through the call, and its size is passed.
-    unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, value, len) == 0 }
 }

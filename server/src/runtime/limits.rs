@@ -46,10 +46,6 @@ pub const LONG_RECEIVE_BYTES_MIN: usize = 4096;
 /// Bytes of one receive into a machine's buffer. With fresh pages they take some 0.3 ms.
 pub const FILL_BYTES_MAX: usize = 512 * 1024;
 
-/// Such a receive waits for so many bytes that the word lacks. Fewer would save no wake-up. With
-/// more, the copy of the last ones delays the reply.
-pub const FILL_AWAITED_BYTES: std::ops::Range<usize> = 96 * 1024..256 * 1024;
-
 /// Receives behind a long word that take one buffer each. A multishot would take all of the next
 /// long word before the machine has seen its head.
 pub const SINGLE_RECEIVES: u8 = 16;

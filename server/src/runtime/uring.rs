@@ -158,7 +158,7 @@ impl Uring {
         unsafe { self.push(entry.user_data(token.pack())) }
     }
 
-    /// Receives once, into `room`. `polls_first`: only once the socket counts as readable.
+    /// Receives once, into `room`.
     ///
     /// # Safety
     /// As [`Uring::push`], for the room.
@@ -166,13 +166,10 @@ impl Uring {
         &mut self,
         fd: BorrowedFd<'_>,
         room: &mut [MaybeUninit<u8>],
-        polls_first: bool,
         token: Token,
     ) -> Result<(), RuntimeError> {
         let fd = types::Fd(fd.as_raw_fd());
         let receive = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32);
-        // IORING_RECVSEND_POLL_FIRST is 1.
-        let receive = receive.ioprio(polls_first.into());
         // SAFETY: the caller's promise.
         unsafe { self.push(receive.build().user_data(token.pack())) }
     }
