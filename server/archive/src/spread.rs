@@ -122,7 +122,12 @@ impl Archiver {
             Some(number) if Some(number) > known => {
                 let newest = Catalogue::fetch_newest(store, number)?;
                 newest.check_owner(now)?;
-                self.keep(newest);
+                // As when a volume was mounted over it: the draft has left out what this one lacks.
+                let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
+                match before.any(|(before, now)| now.index < before.index) {
+                    true => self.reset(),
+                    false => self.keep(newest),
+                }
             }
             _ => self.reset(),
         }
