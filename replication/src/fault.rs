@@ -79,6 +79,8 @@ pub enum Fault {
     ShardAnswersKept,
     /// Leaders are spread while transactions are open.
     SpreadUnsettled,
+    /// A split of the shards is decided before every node has every entry.
+    SplitUnawaited,
     /// Replies leave during a cut over spread leaders.
     CutUnheld,
     /// A node whose disk is full goes on leading although another one has space.
@@ -329,11 +331,12 @@ impl Fault {
     ];
 
     /// Of clusters whose leaders are spread.
-    pub const OF_SPREAD: [Fault; 5] = [
+    pub const OF_SPREAD: [Fault; 6] = [
         Fault::VacantTakesEntries,
         Fault::ShardUnleased,
         Fault::ShardAnswersKept,
         Fault::SpreadUnsettled,
+        Fault::SplitUnawaited,
         Fault::CutUnheld,
     ];
 

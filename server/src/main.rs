@@ -3,14 +3,15 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
 
 use std::io::Write;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 use server::config::Durability;
 use server::config::flags::Flags;
 use server::config::log_filter::log_filter;
 use server::runtime::log_output::LogOutput;
 use server::runtime::supervisor;
-use server::startup;
+use server::startup::{self, Stop};
 use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
 use tracing_subscriber::EnvFilter;
@@ -58,8 +59,19 @@ fn start(flags: Flags) -> Result<(), StartError> {
         return Ok(rehearsal::run(&config, &least)?);
     }
     let keeps = config.durability != Durability::None;
-    startup::run(config, |_| supervisor::tell_ready())?;
+    if startup::run(config, |_| supervisor::tell_ready())? == Stop::ForSplit {
+        return Err(format!("cannot start again for the split: {}", start_again()).into());
+    }
     let stopped = if keeps { "stopped; everything acknowledged is durable" } else { "stopped" };
     tracing::info!("{stopped}");
     Ok(())
+}
+
+/// The same process runs the same command anew. Returns only if it cannot.
+fn start_again() -> std::io::Error {
+    let mut arguments = std::env::args_os();
+    // By its path the process keeps its name. A file that was replaced since has none.
+    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
 }

@@ -26,6 +26,7 @@ pub mod rebuild;
 mod restored;
 pub mod set;
 pub mod shard;
+mod shard_bits;
 pub mod shards;
 pub mod space;
 pub mod stream;
@@ -43,6 +44,7 @@ pub mod zset;
 
 pub use entry::{Entry, Value, ValueRef};
 pub use shard::Shard;
+pub use shard_bits::ShardBits;
 pub use shards::{KeyPlace, Shards};
 pub use space::Space;
 pub use string::Expiry;

@@ -6,6 +6,7 @@ use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 use crate::shared::SharedBytes;
 use crate::slot::{shard_of_slot, slot_of};
 
+use super::ShardBits;
 use super::entry::ValueRef;
 use super::shard::Shard;
 use crate::table::prefetch_lookups;
@@ -20,6 +21,8 @@ pub struct KeyPlace {
 /// One place for each shard of the node; empty where another core holds it.
 pub struct Shards {
     places: Vec<Option<Box<Shard>>>,
+    /// Those that are held, except for the empty ones of other nodes.
+    in_use: ShardBits,
     hasher: Hasher64,
     known: Known,
     /// Every shard that is held here notes its changes.
@@ -55,8 +58,17 @@ impl Shards {
         assert!(shard_count > 0);
         let places = (0..shard_count).map(|_| None).collect();
         let (known, received) = (Known::NOTHING, None);
-        let hidden = Vec::new();
-        Shards { places, hasher, known, wants_notices: false, has_notices: false, received, hidden }
+        let (hidden, in_use) = (Vec::new(), ShardBits::new(shard_count));
+        Shards {
+            places,
+            in_use,
+            hasher,
+            known,
+            wants_notices: false,
+            has_notices: false,
+            received,
+            hidden,
+        }
     }
 
     /// Number of shards of the node, held here or not.
@@ -143,13 +155,34 @@ impl Shards {
     pub fn put(&mut self, mut shard: Box<Shard>) {
         shard.notices.is_on |= self.wants_notices;
         self.has_notices |= shard.notices.is_on || !shard.notices.is_empty();
+        self.in_use.set(shard.id(), true);
         let place = &mut self.places[usize::from(shard.id())];
         assert!(place.is_none(), "a shard exists once");
         *place = Some(shard);
     }
 
     pub fn take(&mut self, shard: usize) -> Option<Box<Shard>> {
+        self.in_use.set(shard as u16, false);
         self.places[shard].take()
+    }
+
+    /// An unused shard is empty and stays so: housekeeping passes it over.
+    pub fn set_unused(&mut self, shard: u16, is_unused: bool) {
+        self.in_use.set(shard, !is_unused && self.holds(shard.into()));
+    }
+
+    pub fn is_unused(&self, shard: u16) -> bool {
+        !self.in_use.has(shard) && self.holds(shard.into())
+    }
+
+    pub fn in_use(&self) -> impl Iterator<Item = &Shard> {
+        self.in_use.iter().filter_map(|shard| self.get(shard.into()))
+    }
+
+    pub fn for_each_in_use(&mut self, mut act: impl FnMut(&mut Shard)) {
+        for shard in self.in_use.iter() {
+            self.places[usize::from(shard)].iter_mut().for_each(|held| act(held));
+        }
     }
 
     pub fn get(&self, shard: usize) -> Option<&Shard> {

@@ -9,6 +9,8 @@ use crate::version::NotApplied;
 pub const FORMAT_VERSION: u32 = 2;
 /// Of the page before an encrypted file. Older programs refuse it as a newer format.
 const VERSION_ENCRYPTED: u32 = 3;
+/// Of a file whose group is too long for the header. The first block has it.
+const VERSION_LONG_GROUP: u32 = 4;
 /// Header, trailer and the unit of the file's length.
 pub const PAGE_BYTES: usize = 4096;
 /// Longest contents that a header carries.
@@ -53,7 +55,7 @@ impl OfGroup {
         self.members.encode(out);
     }
 
-    fn decode(bytes: &[u8]) -> Option<OfGroup> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<OfGroup> {
         let (ended, members) = bytes.split_first_chunk()?;
         let ended = u64::from_le_bytes(*ended);
         let ended = (ended > 0).then_some(Index(ended));
@@ -72,6 +74,7 @@ pub struct Summary {
     /// Bytes of all payloads.
     pub payload_bytes: u64,
     pub file_bytes: u64,
+    pub(super) has_group_block: bool,
     pub(super) end: u64,
     pub(super) digest: u32,
     pub(super) header_crc: u32,
@@ -117,7 +120,7 @@ impl std::fmt::Display for FileError {
         match self {
             FileError::Newer { version } => write!(
                 f,
-                "it has format version {version}; this program knows up to {VERSION_ENCRYPTED}: \
+                "it has format version {version}; this program knows up to {VERSION_LONG_GROUP}: \
                  start a newer one"
             ),
             FileError::Version(error) => write!(f, "it is of {error}"),
@@ -158,16 +161,19 @@ impl Encoder {
     /// Begins a file: its header goes to `out`.
     ///
     /// # Panics
-    /// When contents and what is said of the group together are longer than [`CONTENTS_BYTES_MAX`].
+    /// When the contents are longer than [`CONTENTS_BYTES_MAX`].
     pub fn begin(
         identity: &CheckpointIdentity,
         group: Option<&OfGroup>,
         contents: &[u8],
         out: &mut Vec<u8>,
     ) -> Encoder {
-        let page = encode_header(identity, group, contents);
+        let mut listed = Vec::new();
+        group.iter().for_each(|group| group.encode(&mut listed));
+        let fits = contents.len() + listed.len() <= CONTENTS_BYTES_MAX;
+        let page = encode_header(identity, fits.then_some(&listed), contents);
         out.extend_from_slice(&page);
-        Encoder {
+        let mut encoder = Encoder {
             start_crc: crc32c::crc32c(&page[12..64]),
             previous_crc: u32_at(&page, CHECKSUM_AT),
             digest: 0,
@@ -175,7 +181,11 @@ impl Encoder {
             payload_bytes: 0,
             offset: PAGE_BYTES as u64,
             scratch: Vec::new(),
+        };
+        if !fits {
+            encoder.block(&listed, out);
         }
+        encoder
     }
 
     /// Appends a block with this payload.
@@ -228,17 +238,18 @@ impl Encoder {
     }
 }
 
+/// `listed` is the encoded group, or `None` if a block has that.
 fn encode_header(
     identity: &CheckpointIdentity,
-    group: Option<&OfGroup>,
+    listed: Option<&[u8]>,
     contents: &[u8],
 ) -> [u8; PAGE_BYTES] {
-    let mut listed = Vec::new();
-    group.iter().for_each(|group| group.encode(&mut listed));
+    let version = if listed.is_some() { FORMAT_VERSION } else { VERSION_LONG_GROUP };
+    let listed = listed.unwrap_or_default();
     assert!(contents.len() + listed.len() <= CONTENTS_BYTES_MAX, "they fit into the header");
     let mut page = [0; PAGE_BYTES];
     page[..8].copy_from_slice(MAGIC);
-    page[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    page[8..12].copy_from_slice(&version.to_le_bytes());
     page[12..14].copy_from_slice(&identity.shard.0.to_le_bytes());
     page[14..16].copy_from_slice(&(contents.len() as u16).to_le_bytes());
     page[16..32].copy_from_slice(&identity.cluster.to_le_bytes());
@@ -247,7 +258,7 @@ fn encode_header(
     page[48..56].copy_from_slice(&identity.term.0.to_le_bytes());
     page[56..64].copy_from_slice(&identity.stamp.to_le_bytes());
     page[64..64 + contents.len()].copy_from_slice(contents);
-    page[GROUP_LEN_AT - listed.len()..GROUP_LEN_AT].copy_from_slice(&listed);
+    page[GROUP_LEN_AT - listed.len()..GROUP_LEN_AT].copy_from_slice(listed);
     page[GROUP_LEN_AT..GROUP_LEN_AT + 2].copy_from_slice(&(listed.len() as u16).to_le_bytes());
     let crc = crc32c::crc32c(&page[..CHECKSUM_AT]);
     page[CHECKSUM_AT..].copy_from_slice(&crc.to_le_bytes());
@@ -323,6 +334,7 @@ pub fn decode_summary(
         blocks: u64_at(trailer, 16),
         payload_bytes: u64_at(trailer, 24),
         file_bytes,
+        has_group_block: u32_at(header, 8) == VERSION_LONG_GROUP,
         end,
         digest: u32_at(trailer, 48),
         header_crc,
@@ -340,7 +352,10 @@ fn decode_group(header: &[u8; PAGE_BYTES], contents_len: usize) -> Option<OfGrou
 }
 
 fn check_version(version: u32) -> Result<(), FileError> {
-    if version > FORMAT_VERSION { Err(FileError::Newer { version }) } else { Ok(()) }
+    match version {
+        ..=FORMAT_VERSION | VERSION_LONG_GROUP => Ok(()),
+        _ => Err(FileError::Newer { version }),
+    }
 }
 
 /// The fixed part of a block.

@@ -3,8 +3,8 @@
 
 use super::encrypted::PlainFile;
 use super::file::{
-    BLOCK_HEADER_BYTES, BlockHeader, FileError, PAGE_BYTES, Summary, block_crc, decode_summary,
-    start_crc,
+    BLOCK_HEADER_BYTES, BlockHeader, FileError, OfGroup, PAGE_BYTES, Summary, block_crc,
+    decode_summary, start_crc,
 };
 
 use crate::cipher::Keyring;
@@ -64,7 +64,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         source.read(0, &mut header)?;
         source.read(trailer_at, &mut trailer)?;
         let summary = decode_summary(&header, &trailer, file_bytes)?;
-        Ok(CheckpointReader {
+        let mut reader = CheckpointReader {
             source,
             start_crc: start_crc(&summary.identity, &summary.contents),
             previous_crc: summary.header_crc,
@@ -77,7 +77,13 @@ impl<S: CheckpointSource> CheckpointReader<S> {
             used: 0,
             payload: Vec::new(),
             summary,
-        })
+        };
+        if reader.summary.has_group_block {
+            let (offset, what) = (PAGE_BYTES as u64, "what is said of the group is malformed");
+            let group = reader.next_payload()?.and_then(OfGroup::decode);
+            reader.summary.group = group.ok_or(FileError::Damaged { offset, what })?;
+        }
+        Ok(reader)
     }
 
     pub fn summary(&self) -> &Summary {

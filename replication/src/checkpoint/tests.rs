@@ -76,6 +76,22 @@ fn what_is_said_of_the_group_is_read_back() {
     assert_eq!(decode(&alone).unwrap().0.group, OfGroup::default());
 }
 
+#[test]
+fn a_group_that_is_too_long_for_the_header_is_in_the_first_block() {
+    for (nodes, version) in [(32, 2), (128, 4)] {
+        let mut members = Members::of_voters((1..=nodes).map(NodeId));
+        (0..nodes).for_each(|_| _ = members.roster.add(([1; 8], 9).into(), Default::default()));
+        let (group, mut file) = (OfGroup { members, ended: None }, Vec::new());
+        let mut encoder = Encoder::begin(&IDENTITY, Some(&group), b"contents", &mut file);
+        encoder.block(b"keys", &mut file);
+        encoder.end(&mut file);
+        let (summary, payloads) = decode(&file).unwrap();
+        assert_eq!((file[8], summary.group, payloads), (version, group, vec![b"keys".to_vec()]));
+        file[PAGE_BYTES + 25] ^= 1;
+        assert!(matches!(decode(&file), Err(FileError::Damaged { .. })));
+    }
+}
+
 fn payloads() -> Vec<Vec<u8>> {
     vec![b"a".repeat(5000), noise(9000), b"short".to_vec(), b"ab".repeat(400)]
 }

@@ -50,6 +50,26 @@ impl Group {
         self.settle();
     }
 
+    /// The crate drops the word to stand while a committed change of members is not applied. A
+    /// drain is such a change, and its commit comes with that word.
+    pub(super) fn keep_early_word(&mut self, word: Message) {
+        let raft = &self.raft.raft;
+        let is_dropped = self.role() == Role::Follower && word.term == raft.term;
+        if is_dropped && raft.raft_log.applied < raft.raft_log.committed {
+            self.early_word = Some(Box::new(word));
+        }
+    }
+
+    /// It is as if the network had taken longer.
+    pub(super) fn obey_early_word(&mut self) {
+        let log = &self.raft.raft.raft_log;
+        let is_applied = log.applied >= log.committed && self.installing.is_none();
+        if let Some(word) = self.early_word.take_if(|_| is_applied) {
+            let _ = self.raft.step(*word);
+            self.settle();
+        }
+    }
+
     /// Asks for a lease now, not at the next tick. Returns whether that is new.
     pub fn seek_lease(&mut self, now_ns: u64) -> bool {
         let asked = self.renew_lease(now_ns);

@@ -103,6 +103,8 @@ pub struct Group {
     excuses: usize,
     /// The patience that it was started with.
     patience_ticks_max: usize,
+    /// A leader's word to stand for election, which came before a change of members was applied.
+    early_word: Option<Box<Message>>,
     /// It stands for election only where no other does.
     reluctant: bool,
     /// Up to which index all others were last told what is committed.
@@ -132,25 +134,7 @@ impl Group {
             commit: committed_at_least(&start),
             ..HardState::default()
         };
-        let settings = raft::Config {
-            id: node.0,
-            election_tick: config.election_ticks,
-            max_election_tick: config.patience_ticks
-                + (RELUCTANT_TIMEOUTS + 2) * config.election_ticks,
-            // Heartbeats come from `ticks`; the crate's must be rarer than elections.
-            heartbeat_tick: config.election_ticks - 1,
-            applied: start.applied.0,
-            max_size_per_msg: config.message_bytes_max,
-            max_inflight_msgs: config.messages_in_flight_max,
-            max_uncommitted_size: config.uncommitted_bytes_max,
-            check_quorum: true,
-            pre_vote: true,
-            // See `outgoing`.
-            batch_append: is_planted(Fault::MessagesJoined),
-            // See `telling`.
-            skip_bcast_commit: true,
-            ..raft::Config::default()
-        };
+        let settings = settings_of(node, &config, start.applied);
         let base = start.base.without(&start.lost);
         let members = base.members.clone();
         let said = start.entries.iter().map(payload::said_version);
@@ -177,6 +161,7 @@ impl Group {
             hurried_ticks: 0,
             excuses: 0,
             patience_ticks_max: config.patience_ticks,
+            early_word: None,
             reluctant: false,
             told: 0,
             lost: start.lost,
@@ -270,7 +255,9 @@ impl Group {
         if is_planted(Fault::LearnerCounted) {
             self.count_for_voter(&message);
         }
+        let word = (message.get_msg_type() == MessageType::MsgTimeoutNow).then(|| message.clone());
         let result = self.raft.step(message);
+        word.into_iter().for_each(|word| self.keep_early_word(word));
         if leads && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
             self.excuses = 0;
@@ -285,6 +272,9 @@ impl Group {
 
     /// What is to be done now, if anything is.
     pub fn poll(&mut self) -> Option<Work> {
+        if self.early_word.is_some() {
+            self.obey_early_word();
+        }
         if self.outbox.is_empty() && !self.raft.has_ready() {
             return None;
         }
@@ -477,6 +467,27 @@ impl Group {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raft.report_snapshot(to.0, status);
         self.settle();
+    }
+}
+
+fn settings_of(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Config {
+    raft::Config {
+        id: node.0,
+        election_tick: config.election_ticks,
+        max_election_tick: config.patience_ticks + (RELUCTANT_TIMEOUTS + 2) * config.election_ticks,
+        // Heartbeats come from `ticks`; the crate's must be rarer than elections.
+        heartbeat_tick: config.election_ticks - 1,
+        applied: applied.0,
+        max_size_per_msg: config.message_bytes_max,
+        max_inflight_msgs: config.messages_in_flight_max,
+        max_uncommitted_size: config.uncommitted_bytes_max,
+        check_quorum: true,
+        pre_vote: true,
+        // See `outgoing`.
+        batch_append: is_planted(Fault::MessagesJoined),
+        // See `telling`.
+        skip_bcast_commit: true,
+        ..raft::Config::default()
     }
 }
 

@@ -57,7 +57,18 @@ pub enum Leaders {
     Spread,
 }
 
-/// How shards are dealt over the nodes. The default, until leaders are spread for the first time.
+/// The way to a larger number of shards (`docs/adr/0059`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Split {
+    #[default]
+    None,
+    /// The leader stops serving, and waits until all nodes have everything. It may give up.
+    Asked(u16),
+    /// Every node's log has all data. These shards are never served again.
+    Decided(u16),
+}
+
+/// How shards are dealt over the nodes. The default, until leaders are spread or shards are split.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     pub leaders: Leaders,
@@ -67,10 +78,11 @@ pub struct Layout {
     pub is_balanced: bool,
     /// Rises with each change of the first shard's roster.
     pub revision: u64,
+    pub split: Split,
 }
 
-/// Shorter than a pin, so the two are told apart.
-const LAYOUT_BYTES: usize = 11;
+/// A layout is shorter than a pin, so the two are told apart.
+const LAYOUT_BYTES_MAX: usize = 14;
 
 impl Layout {
     pub fn is_spread(self) -> bool {
@@ -80,19 +92,25 @@ impl Layout {
     fn encode(self, out: &mut Vec<u8>) {
         out.extend([self.leaders as u8, self.replicas, self.is_balanced.into()]);
         out.extend(self.revision.to_le_bytes());
+        if let Split::Asked(count) | Split::Decided(count) = self.split {
+            out.push(matches!(self.split, Split::Decided(_)).into());
+            out.extend(count.to_le_bytes());
+        }
     }
 
-    fn decode(rest: &mut &[u8]) -> Option<Layout> {
+    fn decode(rest: &mut &[u8], version: Version) -> Option<Layout> {
         let [leaders, replicas, is_balanced @ (0 | 1)] = take(rest)? else { return None };
         let all = [Leaders::Together, Leaders::Spreading, Leaders::Spread];
         let (leaders, revision) =
             (*all.get(usize::from(leaders))?, u64::from_le_bytes(take(rest)?));
-        (revision > 0).then_some(Layout {
-            leaders,
-            replicas,
-            is_balanced: is_balanced == 1,
-            revision,
-        })
+        let split = match (version >= Version::WIDE).then(|| take(rest)).flatten() {
+            None => Split::None,
+            Some([0, low, high]) => Split::Asked(u16::from_le_bytes([low, high])),
+            Some([1, low, high]) => Split::Decided(u16::from_le_bytes([low, high])),
+            Some(_) => return None,
+        };
+        let is_balanced = is_balanced == 1;
+        (revision > 0).then_some(Layout { leaders, replicas, is_balanced, revision, split })
     }
 }
 
@@ -126,7 +144,8 @@ impl Roster {
     /// `address` is `4 or 6:u8`, the bytes of the IP address, `port:u16`; then `version:u16`, which
     /// is left out where it is 1; then `number:u64 fingerprint:32` of each node that has a pin, in
     /// their order; then, once there is a layout, `leaders:u8 replicas:u8 balanced:u8
-    /// revision:u64`. Little-endian but for the IP address.
+    /// revision:u64`; then, during a split, `decided:u8 shards:u16`. Little-endian but for the IP
+    /// address.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.last_node.to_le_bytes());
         out.push(u8::try_from(self.nodes.len()).expect("a cluster has few nodes"));
@@ -178,14 +197,14 @@ impl Roster {
         };
         for known in nodes.iter_mut().filter(|_| version >= Version::CLOSED) {
             if let Some(pin) = rest.strip_prefix(&known.node.0.to_le_bytes())
-                && rest.len() > LAYOUT_BYTES
+                && rest.len() > LAYOUT_BYTES_MAX
             {
                 *rest = pin;
                 known.key = Some(Fingerprint(take(rest)?));
             }
         }
         let layout = match version >= Version::SPREAD && !rest.is_empty() {
-            true => Layout::decode(rest)?,
+            true => Layout::decode(rest, version)?,
             false => Layout::default(),
         };
         let ascending = nodes.is_sorted_by(|a, b| a.node < b.node);
@@ -277,8 +296,16 @@ mod tests {
         roster.layout = Layout { leaders: Leaders::Spread, revision, ..Layout::default() };
         roster.encode(&mut bytes);
         assert_eq!(bytes, [&before[..], b"\x02\0\0\0\0\0\0\0\x01\0\0"].concat());
-        assert_eq!(Roster::decode(&bytes), Some(roster));
-        assert_eq!(Roster::decode(&[&before[..], &[0; LAYOUT_BYTES]].concat()), None);
+        assert_eq!(Roster::decode(&bytes), Some(roster.clone()));
+        assert_eq!(Roster::decode(&[&before[..], &[0; 11]].concat()), None);
+        assert_eq!(Roster::decode(&[&bytes[..], &[0, 2, 1]].concat()), None, "it needs version 7");
+        for (split, end) in [(Split::Asked(0x102), [0, 2, 1]), (Split::Decided(3), [1, 3, 0])] {
+            (roster.version, roster.layout.split) = (Version::WIDE, split);
+            bytes.clear();
+            roster.encode(&mut bytes);
+            assert!(bytes.ends_with(&end));
+            assert_eq!(Roster::decode(&bytes), Some(roster.clone()));
+        }
     }
 
     /// Each choice of pins. Whatever is cut or changed, what is read encodes to those bytes.

@@ -90,6 +90,14 @@ impl Group {
         wanted.map(Into::into).collect()
     }
 
+    /// This replica has no data, and is no member.
+    pub fn is_bystander(&self) -> bool {
+        (self.is_vacant() || self.last() == Index(0))
+            && !self.members.contains(NodeId(self.raft.raft.id))
+            && self.role() == Role::Follower
+            && self.installing.is_none()
+    }
+
     /// How far each member has come by what this leader has heard.
     pub fn progress(&self) -> impl Iterator<Item = (NodeId, Index)> {
         self.raft.raft.prs().iter().map(|(id, progress)| (NodeId(*id), Index(progress.matched)))

@@ -232,7 +232,8 @@ impl LinkError {
             LinkError::OtherShards { node, shards, own } => write!(
                 f,
                 "the directory of node {node} has {shards} shards, this node's has {own}: all \
-                 nodes of a cluster need the same number. Stop the one that is wrong, and start \
+                 nodes of a cluster need the same number. During a split that passes. Else \
+                 stop the one that is wrong, and start \
                  it with an empty directory and --shards of the others, if it never took part"
             ),
             LinkError::OtherTimeout { node, timeout_ms, own_ms } => write!(

@@ -236,9 +236,10 @@ impl Release {
         state.marked < state.last_part && state.last_part <= state.point
     }
 
-    /// Whether [`Release::lacks_marker`] is so of a shard, or may be once more is decided.
-    pub fn may_lack_markers(&self) -> bool {
-        self.shards.iter().any(|state| state.marked < state.last_part)
+    /// Whether [`Release::lacks_marker`] is so, or may be once more is decided.
+    pub fn may_lack_marker(&self, shard: ShardId) -> bool {
+        let state = &self.shards[usize::from(shard.0)];
+        state.marked < state.last_part
     }
 
     /// Another participant has committed its part.

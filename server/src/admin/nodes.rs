@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use engine::args::Args;
 use engine::number::parse_i64;
 use replication::group::NodeId;
-use replication::group::roster::Duty;
+use replication::group::roster::{Duty, Split};
 use replication::link::channel::Credential;
 use replication::version::Version;
 
@@ -25,7 +25,7 @@ use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
 /// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
-/// | LEAD shard node]
+/// | LEAD shard node | SPLIT [shards]]
 pub(crate) fn nodes_command(
     context: &Context,
     inquiries: &mut Inquiries,
@@ -38,6 +38,9 @@ pub(crate) fn nodes_command(
     let is_plan = args.len() == 3 && args.is(1, "balance") && args.is(2, "plan");
     if is_plan || args.len() == 2 && args.is(1, "shards") {
         return inquiries.ask(Question::Shards { is_plan }, Purpose::Text);
+    }
+    if args.len() == 2 && args.is(1, "split") {
+        return inquiries.ask(Question::Split, Purpose::Text);
     }
     if args.is(1, "grow") {
         audit_order(context, connection, args.iter_from(0).take(2));
@@ -55,7 +58,7 @@ pub(crate) fn nodes_command(
         false => {
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
              RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
-             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node"
+             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards]"
         }
     };
     connection.reply(|reply| reply.error(why));
@@ -111,6 +114,20 @@ pub(crate) fn describe_nodes(
         text += &describe_lack(context, replication, groups);
     }
     text
+}
+
+/// The first core answers NODES SPLIT.
+pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answer {
+    if !context.is_coordinator() {
+        return Answer::Done;
+    }
+    let state = match (replication.roster().layout.split, &replication.membership.split.failure) {
+        (Split::None, None) => "none".into(),
+        (Split::None, Some(why)) => format!("given-up why={why}"),
+        (Split::Asked(count), _) => format!("asked into={count}"),
+        (Split::Decided(count), _) => format!("decided into={count}"),
+    };
+    Answer::Text(format!("shards={} split={state}\r\n", context.homes.len()))
 }
 
 /// Only the first core can tell silence.
@@ -188,6 +205,7 @@ fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
                 u8::try_from(number(2)?).ok().filter(|it| *it > 0).unwrap_or(u8::MAX),
             )
         }
+        (b"split", 3) => MembersOrder::Split(u16::try_from(number(2)?).unwrap_or(u16::MAX)),
         (b"together", 2) => MembersOrder::Together,
         (b"balance", 3) if args.is(2, "on") || args.is(2, "off") => {
             MembersOrder::Balance(args.is(2, "on"))

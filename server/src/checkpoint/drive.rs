@@ -15,6 +15,7 @@ use crate::machine::io::{OsError, Output};
 use crate::mesh::message::Message;
 use crate::mesh::question::Asker;
 use crate::metrics::stats::CheckpointStats;
+use crate::storage::catalogue::Files;
 use crate::storage::orders::StorageOperation;
 use crate::store::Store;
 
@@ -213,7 +214,7 @@ impl Checkpoints {
                 stats.bytes += file_bytes;
                 stats.last_failed = false;
                 stats.last_unix_s = context.now.unix_us / 1_000_000;
-                self.files[place].add(index, file_bytes);
+                self.files_mut(shard).add(index, file_bytes);
                 if let Some(held) = store.shards.get_mut(place) {
                     held.stats.changes_saved = self.changes_taken;
                 }
@@ -268,15 +269,21 @@ impl Checkpoints {
         if self.removing || groups.reads || groups.receives {
             return;
         }
-        let mut shards = self.files.iter_mut().enumerate();
-        let is_short = self.space.is_short;
-        let outdated =
-            shards.find_map(|(shard, files)| files.take_outdated(ShardId(shard as u16), is_short));
-        if let Some(name) = outdated {
-            self.removing = true;
-            let operation = FileOperation::Remove { name };
-            context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
+        let mut cursor = 0;
+        while let Some(shard) = self.untidy.next(&mut cursor) {
+            let files = &mut self.files[usize::from(shard)];
+            if let Some(name) = files.take_outdated(ShardId(shard), self.space.is_short) {
+                self.removing = true;
+                let operation = FileOperation::Remove { name };
+                return context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
+            }
+            self.untidy.set(shard, false);
         }
+    }
+
+    pub(super) fn files_mut(&mut self, shard: u16) -> &mut Files {
+        self.untidy.set(shard, true);
+        &mut self.files[usize::from(shard)]
     }
 
     /// The file operation of a checkpoint ended.
@@ -350,7 +357,9 @@ impl Checkpoints {
         if store.log.is_none() {
             return true;
         }
-        if !std::mem::replace(&mut self.stopping, true) {
+        // A split writes all data anyway.
+        let splits = || context.host.acquaintances().split().is_some_and(|plan| plan.is_decided);
+        if !std::mem::replace(&mut self.stopping, true) && !splits() {
             for shard in 0..store.shards.count() as u16 {
                 let logged = self.logged_bytes[usize::from(shard)];
                 let asked = self.asked.contains(&shard);

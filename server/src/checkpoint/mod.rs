@@ -15,6 +15,7 @@ pub mod space;
 
 use std::collections::VecDeque;
 
+use engine::keyspace::ShardBits;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Incarnation, Index, ShardId};
@@ -32,6 +33,8 @@ pub struct Checkpoints {
     pub(crate) round: Option<Round>,
     /// By shard of this core.
     files: Vec<Files>,
+    /// Shards that may have a file too many.
+    untidy: ShardBits,
     /// By shard: bytes of its entries since its last checkpoint began.
     logged_bytes: Vec<u64>,
     growth: Growth,
@@ -87,6 +90,7 @@ impl Checkpoints {
             space: Space::default(),
             presence: Presence::default(),
             logged_bytes,
+            untidy: ShardBits::full(files.len()),
             files,
             asked: VecDeque::new(),
             asked_failed: false,
@@ -183,14 +187,14 @@ impl Checkpoints {
 
     /// A checkpoint may be damaged: nothing rests on it any more, and another one is due.
     pub fn distrust(&mut self, shard: ShardId, index: Index) {
-        self.files[usize::from(shard.0)].distrust(index);
+        self.files_mut(shard.0).distrust(index);
         self.make_due(shard.0);
     }
 
     /// A checkpoint of another node is there.
     pub fn add_received(&mut self, shard: u16, index: Index, bytes: u64) {
         self.stats.received += 1;
-        self.files[usize::from(shard)].add(index, bytes);
+        self.files_mut(shard).add(index, bytes);
     }
 
     /// The shard whose checkpoint is under way, or next.

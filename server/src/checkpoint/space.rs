@@ -11,6 +11,7 @@
 //! - New segments are made of those that were let go.
 //! - Clients wait a moment for what that frees. Then what may grow is refused.
 
+use engine::keyspace::ShardBits;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
 use replication::log::{Lack, LogWriter};
@@ -91,10 +92,13 @@ impl Holdings {
     /// Whether the data and the next checkpoint would not fit once all that may go has gone: with
     /// more data nothing would ever free the log, deletions neither.
     pub fn is_outgrown(&self, available_bytes: u64) -> bool {
-        let long = self.log_bytes.saturating_sub((SEGMENTS_LEAST + 1) * self.segment_bytes);
-        let own = self.checkpoint_bytes + self.written_bytes + long;
+        let (room, segments) = (self.room_bytes(available_bytes), SEGMENTS_LEAST + 1);
+        let kept = self.cores * self.log_bytes.min(segments * self.segment_bytes);
+        // A log that is shorter for now leaves no more for data: a start chooses its segments anew.
+        let chosen = self.cores * segment_bytes_for(room, self.cores);
+        let for_log = kept.max(segments * chosen.min(room / SEGMENTS_PER_VOLUME));
         let needed = self.cores * (self.data_bytes + self.next_bytes);
-        available_bytes.saturating_add(self.cores * own) < needed
+        room.saturating_sub(for_log) < needed
     }
 
     /// How much of a shard's entries may bring its next checkpoint: the log is up to four times as
@@ -147,7 +151,10 @@ impl Checkpoints {
         let holdings = self.holdings(context, store);
         let Some(log) = &mut store.log else { return };
         let space = &mut self.space;
-        space.is_short = holdings.is_short(available_bytes);
+        let was_short = std::mem::replace(&mut space.is_short, holdings.is_short(available_bytes));
+        if space.is_short && !was_short {
+            self.untidy = ShardBits::full(self.files.len());
+        }
         space.wanted_bytes_max = Some(holdings.wanted_bytes_max(available_bytes));
         log.spare_volume(space.is_short);
         let now_ns = context.now.mono_ns;
@@ -170,6 +177,12 @@ impl Checkpoints {
         self.shorten_log(context, store);
         self.read_newest(context);
         self.may_release = true;
+        // One that has failed is made again, if its place is left to it.
+        let is_next = !self.due.is_empty() && available_bytes > holdings.next_bytes;
+        let awaits = is_next || self.frees_space(context);
+        if let Some(log) = &mut store.log {
+            log.await_checkpoint(awaits);
+        }
     }
 
     /// Whether something is being done, or about to be, that makes room.
@@ -250,7 +263,7 @@ impl Checkpoints {
         self.space.reading = None;
         let (shard, index) = at;
         match result {
-            Ok(()) => self.files[usize::from(shard.0)].note_sound(index),
+            Ok(()) => self.files_mut(shard.0).note_sound(index),
             Err(error) => {
                 let (core, shard_number) = (context.id, shard.0);
                 tracing::error!(core, shard = shard_number, "a checkpoint is damaged: {error}");
@@ -344,5 +357,8 @@ mod tests {
         let data = 140 * MIB;
         let larger = Holdings { checkpoint_bytes: data, ..holdings(data, 4 * segment_bytes) };
         assert!(larger.is_outgrown(300 * MIB - larger.log_bytes - data));
+        // Also where segments were made smaller.
+        let shorter = Holdings { segment_bytes: MIB, log_bytes: 4 * MIB, ..larger };
+        assert!(shorter.is_outgrown(300 * MIB - shorter.log_bytes - data));
     }
 }

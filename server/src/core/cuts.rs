@@ -131,7 +131,7 @@ pub(super) fn give_up(core: &mut Core, reason: Reason) {
 
 fn hold(core: &mut Core, asker: NodeId, id: u64, most_ms: u8) {
     let Core { context, replication, scripts, .. } = core;
-    if !replication.is_spread() || !replication.replicas.iter().any(|(_, it)| it.executes()) {
+    if !replication.is_spread() || !replication.replicas.iter_awake().any(|(_, it)| it.executes()) {
         return;
     }
     let obstacle = match () {
@@ -158,7 +158,7 @@ fn note_shards(core: &mut Core) {
     let mut notes = Vec::new();
     let is_open = |shard: u16| !part.notes.iter().any(|note| note.shard == shard);
     for (shard, replica) in
-        replication.replicas.iter().filter(|it| it.1.executes() && is_open(it.0))
+        replication.replicas.iter_awake().filter(|it| it.1.executes() && is_open(it.0))
     {
         match store.shards.get(shard.into()) {
             Some(held) if held.effects.is_empty() => {

@@ -83,7 +83,7 @@ impl<'a> Inspection<'a> {
 
     /// A shard at home with changes that no entry will have: there is none after a turn.
     pub fn forgotten_changes(self) -> Option<u16> {
-        (0..self.0.store.shards.count() as u16).find(|shard| {
+        self.0.store.shards.in_use().map(|held| held.id()).find(|shard| {
             let held = self.0.store.shards.get(usize::from(*shard));
             let changed = held.is_some_and(|held| !held.effects.is_empty());
             let replica = self.0.replication.replicas.get(*shard);
@@ -93,6 +93,11 @@ impl<'a> Inspection<'a> {
                 && self.0.context.is_home((*shard).into())
                 && !self.0.store.touched.contains(shard)
         })
+    }
+
+    /// Shards of this core whose memory is being read again.
+    pub fn rebuilding(self) -> usize {
+        self.0.replication.replicas.rebuilding().count()
     }
 
     /// The version of the cluster that a shard's group has.

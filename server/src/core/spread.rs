@@ -5,6 +5,7 @@
 //! committed. Another leader's entry will have that index.
 
 use engine::slot::{shard_of_slot, slot_of};
+use replication::group::NodeId;
 use replication::ids::ShardId;
 
 use super::lead::IN_DOUBT;
@@ -20,7 +21,10 @@ use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
 use crate::placement::shards_of;
-use crate::replica::spread::limits::LINK_PUBLISHED_BYTES_MAX;
+use crate::replica::spread::Spread;
+use crate::replica::spread::limits::{
+    CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LINK_PUBLISHED_BYTES_MAX,
+};
 use crate::replica::spread::reports::tell;
 use crate::store::gate::Waiter;
 use crate::tunnel::redirect::moved_to;
@@ -66,8 +70,32 @@ pub(super) fn drive(core: &mut Core) {
         }
         dismiss_deprived(core);
     }
-    if has_ticked && !core.replication.spread.have_missed.is_empty() {
+    if has_ticked {
+        tend_subscribers(core);
+    }
+}
+
+/// With each tick.
+fn tend_subscribers(core: &mut Core) {
+    if !core.replication.spread.have_missed.is_empty() {
         send_publications(core);
+    }
+    for shard in core.replication.take_left_shards(core.context.now.mono_ns) {
+        end_shard_channels(core, shard);
+    }
+    if core.replication.takes_no_part() {
+        dismiss_deprived(core);
+    }
+}
+
+fn end_shard_channels(core: &mut Core, shard: u16) {
+    let count = core.store.shards.count();
+    let is_of = |name: &[u8]| shard_of_slot(slot_of(name), count) == usize::from(shard);
+    let all = core.clients.connections.iter().filter(|it| it.subscription_count(Kind::Shard) > 0);
+    for conn in all.map(|it| it.id).collect::<Vec<_>>() {
+        let Some(mut connection) = core.clients.connections.take(conn) else { continue };
+        core.pubsub.end_shard_channels(&mut core.context, &mut connection, is_of);
+        core.settle(connection);
     }
 }
 
@@ -151,7 +179,7 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
         SpreadNews::Reports(reports) => replication.on_own_reports(context, reports),
         SpreadNews::Claims(claims) => {
             announce_moves(context, replication, &mut core.clients, &claims);
-            replication.on_claims(&claims);
+            replication.on_claims(&claims, context.now.mono_ns);
         }
         SpreadNews::Outside(reports) => {
             reports
@@ -183,6 +211,11 @@ fn on_here(core: &mut Core, shard: u16, here: Here) {
     if core.replication.is_spread() {
         core.store.set_access(shard, here);
     }
+    let left = &mut core.replication.spread.left;
+    if here != Here::No && left.extract_if(.., |it| it.0 == shard).count() > 0 {
+        // Another node may have led in between.
+        end_shard_channels(core, shard);
+    }
     match here {
         Here::Serves if core.context.is_home(shard.into()) => {
             core.waiting.wake_keys(&core.store.shards, &[shard]);
@@ -197,6 +230,11 @@ fn on_here(core: &mut Core, shard: u16, here: Here) {
 
 /// This core's clients have nothing more to expect of a shard.
 fn leave_shard(core: &mut Core, shard: u16) {
+    let Spread { left, leads, .. } = &mut core.replication.spread;
+    let own = NodeId(core.context.node.node);
+    let is_known = leads[usize::from(shard)].claim.is_some_and(|it| it.node != own && !it.is_over);
+    let wait_ns = if is_known { CLAIM_SPREADS_NS } else { LEADER_WAIT_NS_MAX };
+    left.push((shard, core.context.now.mono_ns + wait_ns));
     let count = core.store.shards.count();
     let is_of = |name: &[u8]| shard_of_slot(slot_of(name), count) == usize::from(shard);
     let is_blocked = |connection: &Connection| match &connection.waiting {
@@ -206,11 +244,7 @@ fn leave_shard(core: &mut Core, shard: u16) {
         _ => false,
     };
     let watches = |it: &Connection| it.watched.keys().any(is_of);
-    let concerned = core
-        .clients
-        .connections
-        .iter()
-        .filter(|it| is_blocked(it) || watches(it) || it.subscription_count(Kind::Shard) > 0);
+    let concerned = core.clients.connections.iter().filter(|it| is_blocked(it) || watches(it));
     for conn in concerned.map(|it| it.id).collect::<Vec<_>>() {
         let Some(mut connection) = core.clients.connections.take(conn) else { continue };
         if is_blocked(&connection) {
@@ -221,7 +255,6 @@ fn leave_shard(core: &mut Core, shard: u16) {
             connection.watch_lost = true;
             connection.closing |= connection.pieces.is_some();
         }
-        core.pubsub.end_shard_channels(&mut core.context, &mut connection, is_of);
         core.settle(connection);
     }
 }

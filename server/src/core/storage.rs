@@ -332,6 +332,9 @@ impl Core {
         }
         let mut budget = buggify::limit(Point::ExpiresLittle, EXPIRED_PER_TURN_MAX, 1);
         for shard in 0..self.store.shards.count() as u16 {
+            if self.store.shards.is_unused(shard) {
+                continue;
+            }
             if self.store.shards.holds(usize::from(shard)) {
                 budget = self.expire_shard(shard, budget);
             } else if self.context.is_home(usize::from(shard)) {

@@ -368,17 +368,22 @@ impl Core {
     pub(super) fn wake_times_ns(&self) -> [Option<u64>; 9] {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();
-        let idle =
-            store.shards.held().all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
-                && context.config.timeout_s == 0
-                && self.clients.migrations.socket_count() == 0
-                && !self.watches_unread()
-                && store
-                    .log
-                    .as_ref()
-                    .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
-                && !replication.handover.is_growing()
-                && !context.draining;
+        let groups = replication.replicas.next_wake_ns();
+        // With a turn before then there is no need to look at every shard.
+        let idle = groups.is_none_or(|at_ns| at_ns > context.next_housekeeping_ns)
+            && store
+                .shards
+                .in_use()
+                .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
+            && context.config.timeout_s == 0
+            && self.clients.migrations.socket_count() == 0
+            && !self.watches_unread()
+            && store
+                .log
+                .as_ref()
+                .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
+            && !replication.handover.is_growing()
+            && !context.draining;
         let housekeeping = (!idle).then_some(context.next_housekeeping_ns);
         let (pause, checkpoint) = (
             context.pause.ends_ns(),
@@ -388,8 +393,7 @@ impl Core {
                 replication.replicas.receiving.is_some(),
             ),
         );
-        let (links, groups) =
-            (replication.links.next_wake_ns(), replication.replicas.next_wake_ns());
+        let links = replication.links.next_wake_ns();
         let (tunnels, catch_up) =
             (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
         let scripts = self.scripts.next_wake_ns(context);

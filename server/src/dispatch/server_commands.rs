@@ -29,7 +29,7 @@ use crate::admin::latency::{latency_command, write_events, write_histograms};
 use crate::admin::login::auth;
 use crate::admin::lolwut::lolwut;
 use crate::admin::memory_command::{memory_command, write_memory};
-use crate::admin::nodes::{answer_members, describe_nodes, nodes_command};
+use crate::admin::nodes::{answer_members, answer_split, describe_nodes, nodes_command};
 use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
 use crate::admin::rights::note_refusal;
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
@@ -335,6 +335,7 @@ impl Core {
             Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
             Question::Members(order) => answer_members(context, store, replication, *order),
             Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
+            Question::Split => answer_split(context, replication),
             Question::Grow(order) => replication.order_growth(context, order, asker),
             Question::Checkpoint { wait } => {
                 answer_checkpoint(context, store, checkpoints, *wait, asker)

@@ -113,6 +113,13 @@ fn examine(
     args: Args<'_>,
 ) -> Result<(), Obstacle> {
     let in_multi = connection.transaction.is_some();
+    if core.replication.takes_no_part() {
+        if is_node_wide(spec) || matches!(spec.name, "publish" | "subscribe" | "psubscribe") {
+            return Err(core.replication.why_no_part().into());
+        }
+    } else if is_slot_map(spec) && !in_multi && core.replication.awaits_claims() {
+        return Err(Obstacle::Wait);
+    }
     if is_node_wide(spec) || spec.has(SYSTEM) {
         return match () {
             () if in_multi => Err(NOT_IN_TRANSACTIONS.into()),
@@ -315,6 +322,10 @@ pub(super) fn refuse_call(
 /// It means the shards that this node leads.
 fn is_node_wide(spec: &CommandSpec) -> bool {
     spec.has(ALL_SHARDS | SHARD_CURSOR)
+}
+
+fn is_slot_map(spec: &CommandSpec) -> bool {
+    matches!(spec.full_name, "cluster|slots" | "cluster|shards" | "cluster|nodes")
 }
 
 fn is_exec(spec: &CommandSpec) -> bool {

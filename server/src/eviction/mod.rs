@@ -64,7 +64,8 @@ impl Memory {
         let (mut led, mut followed_bytes) = (0, 0);
         for place in (0..store.shards.count()).filter(|place| context.is_home(*place)) {
             if store.shards.is_hidden(place) {
-                followed_bytes += store.shards.get(place).map_or(0, |held| held.memory_bytes());
+                let held = store.shards.get(place).filter(|it| !store.shards.is_unused(it.id()));
+                followed_bytes += held.map_or(0, |held| held.memory_bytes());
                 self.account.note_shard(place, 0, 0);
             } else {
                 led += 1;

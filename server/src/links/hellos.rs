@@ -70,6 +70,9 @@ impl Links {
         });
         match error {
             LinkError::Removed { .. } => self.told_removed = true,
+            LinkError::OtherShards { shards, own, .. } if shards > own => {
+                self.heard_shards = Some(shards);
+            }
             LinkError::TwinLinked { .. } => self.told_out = Some(Out::Twin),
             LinkError::OtherEpoch { epoch, own, .. } if epoch > own => {
                 self.told_out.get_or_insert(Out::LeftBehind);

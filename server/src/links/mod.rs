@@ -81,6 +81,8 @@ pub struct Links {
     pub told_removed: bool,
     /// Another node has said why this one must take no part.
     pub told_out: Option<Out>,
+    /// A node of this cluster has more shards than this one.
+    pub heard_shards: Option<u16>,
     meeting: Option<(ConnId, Question)>,
     table: Table,
     /// Where else than known nodes may be: as an operator has said, and where names lead. And where
@@ -161,6 +163,7 @@ impl Links {
             last_node: 0,
             told_removed: false,
             told_out: None,
+            heard_shards: None,
             meeting: None,
             table: Table::default(),
             named: Vec::new(),

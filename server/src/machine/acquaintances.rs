@@ -12,6 +12,7 @@ use replication::link::hello::DirectoryId;
 use replication::link::start::{KnownStart, Start, Starts};
 
 use super::founding::{Founding, FoundingError};
+use super::split::SplitPlan;
 
 /// What this node's directory knows, on every core the same. Asked once a connection.
 pub trait Acquaintances: Send + Sync {
@@ -49,6 +50,12 @@ pub trait Acquaintances: Send + Sync {
 
     /// Durably, the directory of a lone server is that of a cluster's only node.
     fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError>;
+
+    /// The split of the cluster's shards that this node has agreed to.
+    fn split(&self) -> Option<SplitPlan>;
+
+    /// Keeps that durably. Refuses a new plan that the directory could not carry out.
+    fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()>;
 }
 
 /// Starts that nodes came with and that do not count yet: by its first message a node has seen that
@@ -94,6 +101,7 @@ pub struct Remembered {
     outdated: Arc<AtomicBool>,
     announced: Arc<Announced>,
     founding: Arc<OnceLock<Founding>>,
+    split: Arc<Mutex<Option<SplitPlan>>>,
 }
 
 impl Remembered {
@@ -106,6 +114,7 @@ impl Remembered {
             outdated: Arc::default(),
             announced: Arc::default(),
             founding: Arc::default(),
+            split: Arc::default(),
         }
     }
 
@@ -184,6 +193,15 @@ impl Acquaintances for Remembered {
     }
 
     fn end_token_before(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn split(&self) -> Option<SplitPlan> {
+        self.split.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()> {
+        *self.split.lock().unwrap_or_else(PoisonError::into_inner) = plan;
         Ok(())
     }
 }

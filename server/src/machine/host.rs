@@ -42,6 +42,9 @@ pub trait Host: Send {
     /// The log's files of one core more are not where they were, or of one less.
     fn note_removed(&self, is_removed: bool);
 
+    /// SIGTERM or SHUTDOWN has come: the process does not start again for a split.
+    fn note_stop_asked(&self) {}
+
     /// Changes the settings of TLS for all cores, and reads their files again. `false`: the result
     /// is unusable, nothing has changed, and the log says why.
     fn change_tls(&self, _edit: &dyn Fn(&mut TlsSettings)) -> bool {

@@ -15,5 +15,6 @@ pub mod io;
 pub mod keyring;
 pub mod large;
 pub mod line_rate;
+pub mod split;
 pub mod tls;
 pub mod toml_fault;

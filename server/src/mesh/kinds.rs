@@ -25,6 +25,7 @@
 //! | 19 | publications of the sender's clients | see `pubsub/nodes.rs` |
 //! | 20 | whether a follower has the frame's shard in memory | u8: 0 asks, 1 says that it has |
 //! | 21 | a step of a cut for the archive | see `super::cuts` |
+//! | 22 | the sender's answer to a split | the roster's revision u64; why not, or nothing |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;
@@ -47,5 +48,6 @@ pub(crate) const GOAL: u8 = 18;
 pub(crate) const PUBLISHED: u8 = 19;
 pub(crate) const READY: u8 = 20;
 pub(crate) const CUT: u8 = 21;
+pub(crate) const SPLIT: u8 = 22;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

@@ -43,6 +43,8 @@ pub struct Ready {
     pub number: u64,
     /// Everything is applied.
     pub is_caught_up: bool,
+    /// A split is asked for, and every node has everything.
+    pub is_everywhere: bool,
     /// Of its shards.
     pub logs: Vec<(u16, Log)>,
 }
@@ -100,6 +102,9 @@ pub enum Word {
     Full(bool),
     /// No core of this node, which stops, has an answer to give any more.
     AllQuiet,
+    /// Another node has so many shards; any core that hears so tells.
+    HeardShards(u16),
+    StopForSplit,
 }
 
 /// What the first core says to the others.

@@ -121,6 +121,8 @@ pub enum MembersOrder {
     Spread(u8),
     Together,
     Balance(bool),
+    /// Into so many shards.
+    Split(u16),
     /// A replica of a shard goes to another node; without `from`, its lead does.
     MoveShard {
         shard: u16,
@@ -240,6 +242,7 @@ impl MembersOrder {
             MembersOrder::Spread(_) => "spread",
             MembersOrder::Together => "together",
             MembersOrder::Balance(_) => "balance",
+            MembersOrder::Split(_) => "split",
             MembersOrder::MoveShard { .. } => "move-shard",
         }
     }

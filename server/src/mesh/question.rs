@@ -44,6 +44,8 @@ pub enum Question {
     Shards {
         is_plan: bool,
     },
+    /// How far a split of the shards is.
+    Split,
     /// NODES GROW; the first core answers.
     Grow(Box<GrowthOrder>),
     /// CLIENT PAUSE, until this monotonic time.

@@ -11,6 +11,7 @@ use super::catchup::log::log_follows_sent;
 use super::catchup::transfer::offer_checkpoint;
 use super::lead::Serving;
 use super::lead::standing::change_standing;
+use super::replicas::Replicas;
 use super::shard::Replica;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
@@ -123,11 +124,13 @@ impl Replication {
         store: &mut Store,
         checkpoints: &mut Checkpoints,
     ) {
-        for shard in 0..store.shards.count() as u16 {
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.stirred.next(&mut cursor) {
             let Some(mut replica) = self.replicas.take_stirred(shard) else { continue };
             self.drive_group(context, store, checkpoints, ShardId(shard), &mut replica);
             let ticks = counting_ticks(context, &replica);
             self.replicas.put_driven(shard, replica, ticks);
+            store.shards.set_unused(shard, !self.replicas.awake.has(shard));
         }
     }
 
@@ -212,23 +215,24 @@ impl Replication {
     ) {
         let (silent, removed) = (self.is_group_silent(context), self.membership.removed);
         let steady = self.is_steady(context);
-        for shard in 0..self.replicas.stirred.len() {
-            let clock = &self.replicas.clock;
-            if steady && !self.replicas.stirred[shard] && clock.due[shard] > clock.ticks + 1 {
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.awake.next(&mut cursor) {
+            let (clock, place) = (&self.replicas.clock, usize::from(shard));
+            if steady && !self.replicas.stirred.has(shard) && clock.due[place] > clock.ticks + 1 {
                 continue;
             }
-            self.with_replica(shard as u16, |this, replica| {
+            self.with_replica(shard, |this, replica| {
                 if !silent {
-                    this.replicas.clock.heard[shard] += 1;
+                    this.replicas.clock.heard[place] += 1;
                     if replica.group.leader().is_some_and(|leader| !this.links.is_linked(leader)) {
                         replica.group.on_leader_unlinked();
                     }
-                    this.excuse_silence(context, ShardId(shard as u16), replica);
+                    this.excuse_silence(context, ShardId(shard), replica);
                 }
                 if !silent || removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
                 }
-                this.tend_transfers(context, store, checkpoints, ShardId(shard as u16), replica);
+                this.tend_transfers(context, store, checkpoints, ShardId(shard), replica);
             });
         }
         let clock = &mut self.replicas.clock;
@@ -280,15 +284,16 @@ impl Replication {
     /// Decides, at the end of a turn, which tick has the next one.
     pub(crate) fn plan_tick(&mut self, context: &Context, store: &Store) {
         let steady = self.is_steady(context);
-        let (clock, stirred) = (&mut self.replicas.clock, &self.replicas.stirred);
-        let soonest = clock.due.iter().zip(stirred).map(|(due, stirred)| match stirred {
+        let Replicas { clock, stirred, awake, .. } = &mut self.replicas;
+        let soonest = awake.iter().map(|shard| match stirred.has(shard) {
             true => 1,
-            false => due.saturating_sub(clock.ticks).max(1),
+            false => clock.due[usize::from(shard)].saturating_sub(clock.ticks).max(1),
         });
         let next_look = clock.looked + GROUP_HEARTBEAT_TICKS as u64;
         let most = next_look.saturating_sub(clock.ticks).max(1);
         let soonest = if steady { soonest.fold(most, u64::min) } else { 1 };
-        let marks = soonest > 1 && store.release.may_lack_markers();
+        let marks =
+            soonest > 1 && awake.iter().any(|it| store.release.may_lack_marker(ShardId(it)));
         clock.planned = if marks { 1 } else { soonest };
     }
 

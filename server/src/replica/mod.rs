@@ -88,13 +88,12 @@ impl Replication {
         &mut self,
         mut act: impl FnMut(&mut Self, ShardId, &mut Replica) -> bool,
     ) {
-        for shard in 0..self.replicas.by_shard.len() {
-            if !self.replicas.writing[shard] {
-                continue;
-            }
-            let Some(mut replica) = self.replicas.lift(shard) else { continue };
-            self.replicas.writing[shard] = act(self, ShardId(shard as u16), &mut replica);
-            self.replicas.by_shard[shard] = Some(replica);
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.writing.next(&mut cursor) {
+            let Some(mut replica) = self.replicas.lift(shard.into()) else { continue };
+            let is_writing = act(self, ShardId(shard), &mut replica);
+            self.replicas.writing.set(shard, is_writing);
+            self.replicas.by_shard[usize::from(shard)] = Some(replica);
         }
     }
 }

@@ -101,7 +101,7 @@ impl Replication {
     /// Releases what was decided during a cut.
     pub(crate) fn end_reply_hold(&mut self, context: &mut Context, store: &mut Store) {
         if std::mem::take(&mut self.spread.holds_replies) {
-            for (shard, _) in self.replicas.iter().filter(|(_, replica)| replica.executes()) {
+            for (shard, _) in self.replicas.iter_awake().filter(|(_, replica)| replica.executes()) {
                 release_through(store, shard, store.release.point(ShardId(shard)).0);
             }
             self.release_decided(context, store);

@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
+use engine::keyspace::ShardBits;
 use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
 
 use super::catchup::Receiving;
@@ -33,12 +34,14 @@ pub struct Replicas {
     pub(crate) by_shard: Vec<Option<Box<Replica>>>,
     /// By shard: whether its replica may have changed since its group was driven, or waits for what
     /// no change of its own brings.
-    pub(crate) stirred: Vec<bool>,
+    pub(crate) stirred: ShardBits,
+    /// All that are not dormant. Those that are stirred are among them.
+    pub(crate) awake: ShardBits,
     /// The groups' clock.
     pub(crate) clock: Clock,
     pub(crate) telling: Telling,
     /// By shard: whether its group has written what is not known to be durable.
-    pub(crate) writing: Vec<bool>,
+    pub(crate) writing: ShardBits,
     /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
     /// which is taken out while its group is driven.
     executing: Vec<bool>,
@@ -121,15 +124,19 @@ impl Replicas {
             }));
         }
         let mut clock = Clock::new(shard_count, tick_ns);
-        let own = by_shard.iter().enumerate().filter(|(_, replica)| replica.is_some());
-        own.for_each(|(shard, _)| clock.set_due(shard, 0));
+        let mut awake = ShardBits::new(shard_count);
+        for shard in (0..shard_count).filter(|shard| by_shard[*shard].is_some()) {
+            clock.set_due(shard, 0);
+            awake.set(shard as u16, true);
+        }
         Ok(Replicas {
             is_grouped: true,
             by_shard,
-            stirred: vec![true; shard_count],
+            stirred: ShardBits::full(shard_count),
+            awake,
             clock,
             telling: Telling::new(shard_count),
-            writing: vec![false; shard_count],
+            writing: ShardBits::new(shard_count),
             executing: vec![false; shard_count],
             coordinator: Coordinator::new(cores),
             ..Replicas::default()
@@ -189,16 +196,19 @@ impl Replicas {
         self.stir(shard);
     }
 
-    /// As [`Replicas::take`], if the replica may have something to do.
+    /// As [`Replicas::take`], to drive its group.
     pub(crate) fn take_stirred(&mut self, shard: u16) -> Option<Box<Replica>> {
-        std::mem::take(&mut self.stirred[usize::from(shard)]).then(|| self.take(shard))?
+        self.stirred.set(shard, false);
+        self.take(shard)
     }
 
     /// Puts a replica back whose group was driven, and only counts for so many ticks.
     pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64) {
         self.driven.extend(self.is_spread.then_some(shard));
+        let is_stirred = self.stirred.has(shard) || replica.waits();
+        self.stirred.set(shard, is_stirred);
+        self.awake.set(shard, is_stirred || !self.is_spread || !replica.is_dormant());
         let shard = usize::from(shard);
-        self.stirred[shard] |= replica.waits();
         self.clock.set_due(shard, ticks);
         self.by_shard[shard] = Some(replica);
         self.overall.set(None);
@@ -207,6 +217,11 @@ impl Replicas {
     pub fn iter(&self) -> impl Iterator<Item = (u16, &Replica)> {
         let numbered = self.by_shard.iter().enumerate();
         numbered.filter_map(|(shard, replica)| Some((shard as u16, replica.as_deref()?)))
+    }
+
+    /// Without the dormant ones, which are most in a large cluster: for what every turn asks.
+    pub(crate) fn iter_awake(&self) -> impl Iterator<Item = (u16, &Replica)> {
+        self.awake.iter().filter_map(|shard| Some((shard, self.get(shard)?)))
     }
 
     /// Counts the ticks that have passed since the last turn.
@@ -222,7 +237,7 @@ impl Replicas {
 
     /// Whether checkpoints are on their way to other nodes.
     pub fn is_sending(&self) -> bool {
-        self.iter().any(|(_, replica)| !replica.sending.is_empty())
+        self.iter_awake().any(|(_, replica)| !replica.sending.is_empty())
     }
 
     /// Whether a shard's memory is being read again, or may have to be.
@@ -233,18 +248,23 @@ impl Replicas {
 
     /// Whether memory is being read again, so that nothing on the disk may go.
     pub fn is_rebuilding(&self) -> bool {
-        self.iter().any(|(_, replica)| matches!(replica.standing, Standing::Rebuilding { .. }))
+        self.rebuilding().next().is_some()
+    }
+
+    pub(crate) fn rebuilding(&self) -> impl Iterator<Item = (u16, &Replica)> {
+        self.iter_awake().filter(|(_, it)| matches!(it.standing, Standing::Rebuilding { .. }))
     }
 
     /// A shard's group is to be driven in this turn, or in the next one.
     pub(crate) fn stir(&mut self, shard: u16) {
-        self.stirred[usize::from(shard)] = true;
+        self.stirred.set(shard, true);
+        self.awake.set(shard, true);
         self.overall.set(None);
     }
 
     /// A shard's group has written what will be durable later.
     pub(crate) fn note_write(&mut self, shard: u16) {
-        self.writing[usize::from(shard)] = true;
+        self.writing.set(shard, true);
     }
 
     pub(crate) fn overall(&self) -> Overall {
@@ -262,7 +282,7 @@ impl Replicas {
             leased_until_ns: u64::MAX,
             uncommitted_bytes: 0,
         };
-        self.iter().fold(none, |all, (_, replica)| {
+        self.iter_awake().fold(none, |all, (_, replica)| {
             let group = &replica.group;
             Overall {
                 serves: all.serves && replica.executes() && group.role() == Role::Leader,
@@ -275,6 +295,15 @@ impl Replicas {
 }
 
 impl Replica {
+    /// Other nodes have the shard. No tick concerns it, and only a message can change that.
+    fn is_dormant(&self) -> bool {
+        self.group.is_bystander()
+            && self.standing == Standing::Following
+            && self.writes.is_empty()
+            && self.sending.is_empty()
+            && self.pins.is_empty()
+    }
+
     /// Whether it may have something to do that no change of its own brings: the other shards
     /// decide what is to be applied, and the log becomes durable.
     fn waits(&self) -> bool {

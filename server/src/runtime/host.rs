@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use replication::link::channel::Credential;
@@ -19,9 +19,17 @@ use crate::machine::host::Host;
 use crate::machine::keyring::Keyring;
 use crate::machine::tls::{TlsFigures, TlsSettings};
 
+/// What the cores leave for the end of the process.
+#[derive(Default)]
+pub struct Notes {
+    /// How many cores' logs have been removed.
+    pub removed: AtomicUsize,
+    pub is_stop_asked: AtomicBool,
+}
+
 pub struct Machine {
     acquaintances: Arc<dyn Acquaintances>,
-    removed: Arc<AtomicUsize>,
+    notes: Arc<Notes>,
     tls: Option<Arc<Acceptor>>,
     keyring: Option<Arc<Keyring>>,
     audit: Option<Arc<AuditQueue>>,
@@ -29,10 +37,9 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The same on all cores. `acquaintances`: what the node's directory knows of others;
-    /// `removed`: how many cores' logs have been removed.
-    pub fn new(acquaintances: Arc<dyn Acquaintances>, removed: Arc<AtomicUsize>) -> Machine {
-        Machine { acquaintances, removed, tls: None, nodes: None, keyring: None, audit: None }
+    /// The same on all cores. `acquaintances`: what the node's directory knows of others.
+    pub fn new(acquaintances: Arc<dyn Acquaintances>, notes: Arc<Notes>) -> Machine {
+        Machine { acquaintances, notes, tls: None, nodes: None, keyring: None, audit: None }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, nodes: Option<Arc<NodeTls>>) -> Machine {
@@ -81,10 +88,14 @@ impl Host for Machine {
         note_reach(directory, core, record)
     }
 
+    fn note_stop_asked(&self) {
+        self.notes.is_stop_asked.store(true, Ordering::Relaxed);
+    }
+
     fn note_removed(&self, is_removed: bool) {
         match is_removed {
-            true => self.removed.fetch_add(1, Ordering::Relaxed),
-            false => self.removed.fetch_sub(1, Ordering::Relaxed),
+            true => self.notes.removed.fetch_add(1, Ordering::Relaxed),
+            false => self.notes.removed.fetch_sub(1, Ordering::Relaxed),
         };
     }
 

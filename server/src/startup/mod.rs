@@ -27,7 +27,7 @@ mod tls;
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -47,6 +47,7 @@ use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
 use crate::machine::host::Host;
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
+use crate::runtime::host::Notes;
 use crate::runtime::signals::Signals;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
@@ -66,8 +67,16 @@ use banner::Banner;
 use reception::{Hearing, Reception};
 use tls::TlsStart;
 
+/// Why a server has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    Asked,
+    /// Its cluster splits the shards, which takes a new start.
+    ForSplit,
+}
+
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
-pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), StartError> {
+pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<Stop, StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
     encryption::protect_memory(&config)?;
@@ -104,8 +113,8 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let banner = Banner::new(io, &prepared.recovered);
     let listening = hearing.map(Hearing::end).transpose()?.unwrap_or_default();
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals) };
-    let removed = Arc::new(AtomicUsize::new(0));
-    let starts = prepared.into_starts(&config, chance[0], &removed, &access, &tls);
+    let notes = Arc::new(Notes::default());
+    let starts = prepared.into_starts(&config, chance[0], &notes, &access, &tls);
     let users = door::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
@@ -119,12 +128,10 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         banner.announce(running, &config, &users);
         on_ready(running);
     })?;
-    if lock.is_some() {
-        keys::put_back(&config.dir);
-        check_left(&config.dir, removed.load(Ordering::Relaxed) > 0)?;
-    }
-    drop(lock);
-    Ok(())
+    let Some(_lock) = lock else { return Ok(Stop::Asked) };
+    keys::put_back(&config.dir);
+    check_left(&config.dir, notes.removed.load(Ordering::Relaxed) > 0)?;
+    Ok(if notes.is_stop_asked.load(Ordering::Relaxed) { Stop::Asked } else { split::stop(&config) })
 }
 
 /// A data directory of this server's own, and the clients that wait until it is ready.
@@ -381,15 +388,16 @@ impl Prepared {
         self,
         config: &Config,
         seed: u64,
-        removed: &Arc<AtomicUsize>,
+        notes: &Arc<Notes>,
         access: &AccessStart,
         tls: &TlsStart,
     ) -> Vec<CoreStart> {
-        let noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
+        let mut noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
+        noted.memory_bytes = crate::process::resident_bytes;
         let acquaintances = Arc::new(noted);
         let log = self.identity.map(|identity| identity.log(0));
         let host = || -> Box<dyn Host> {
-            let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(removed));
+            let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(notes));
             Box::new(access.equip(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()))
         };
         starts::deal_out(config, self.recovered, log, seed, host)

@@ -1,5 +1,6 @@
 //! A start with another `--shards` than its directory has: the refusals, and the split.
 
+use super::Stop;
 use crate::config::Config;
 use crate::storage::archive;
 use crate::storage::error::StartError;
@@ -11,14 +12,24 @@ use crate::storage::split::disk::RealDisk;
 /// The number of shards with which this start serves. Refuses before any data is loaded.
 pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
     let (has, asked) = (identity.shards, config.shards.unwrap_or(identity.shards));
+    if let Some(plan) = identity.decided_split() {
+        return Ok(plan.shards.into());
+    }
     if asked == has {
+        return Ok(has);
+    }
+    // Its flags are from before the split, which an order has brought about.
+    if asked < has && identity.is_member() && config.archive.policy.parent.starts_with("a split") {
+        tracing::warn!("--shards {asked} is not obeyed: the cluster was split into {has}");
         return Ok(has);
     }
     let copy = format!(
         "For {asked} shards, copy the keys by quoring-ctl export --format redis-8.8 and import"
     );
-    let reason = if identity.is_member() {
-        format!("It is of a cluster's node, and only a lone server splits. {copy} to a new cluster")
+    let reason = if identity.is_member() && asked > has {
+        format!("It is of a cluster's node. All split together: quoring-ctl split --shards {asked}")
+    } else if identity.is_member() {
+        format!("Shards are split, and never merged. {copy} to a new cluster")
     } else if identity.is_grouped() {
         format!(
             "It was detached from a cluster, and does not split. {copy} --dir NEW --shards {asked}"
@@ -50,6 +61,14 @@ pub fn run(
     let new = split.run(&mut RealDisk::default(), old, crate::process::give_back)?;
     tracing::info!(shards = shard_count, "the split is complete");
     Ok(new)
+}
+
+/// Why a server has stopped that nobody has asked to.
+pub fn stop(config: &Config) -> Stop {
+    match Identity::load(&config.dir).is_ok_and(|identity| identity.decided_split().is_some()) {
+        true => Stop::ForSplit,
+        false => Stop::Asked,
+    }
 }
 
 /// An archive has one number of shards. Without this check the server would run without a backup.

@@ -12,17 +12,25 @@ use replication::link::start::{KnownStart, Start};
 use super::identity::{Identity, random};
 use crate::machine::acquaintances::{Acquaintance, Acquaintances, Announced};
 use crate::machine::founding::{Founding, FoundingError};
+use crate::machine::split::SplitPlan;
 
 pub struct Noted {
     directory: PathBuf,
     identity: Mutex<Identity>,
     announced: Announced,
+    /// The memory of the process: its data take no more in files.
+    pub memory_bytes: fn() -> u64,
 }
 
 impl Noted {
     /// `identity` is what the directory's file says.
     pub fn new(directory: PathBuf, identity: Identity) -> Noted {
-        Noted { directory, identity: Mutex::new(identity), announced: Announced::default() }
+        Noted {
+            directory,
+            identity: Mutex::new(identity),
+            announced: Announced::default(),
+            memory_bytes: || u64::MAX,
+        }
     }
 
     fn identity(&self) -> MutexGuard<'_, Identity> {
@@ -107,6 +115,22 @@ impl Acquaintances for Noted {
             Ok(found) if !found.grown => FoundingError::Unchanged(error),
             _ => FoundingError::InDoubt(error),
         })
+    }
+
+    fn split(&self) -> Option<SplitPlan> {
+        self.identity().split.clone()
+    }
+
+    fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()> {
+        if let Some(plan) = plan.as_ref().filter(|plan| !plan.is_decided) {
+            let checked = super::split::check_ahead(
+                &self.directory,
+                plan.shards.into(),
+                (self.memory_bytes)(),
+            );
+            checked.map_err(io::Error::other)?;
+        }
+        self.note(|identity| identity.split = plan)
     }
 
     fn end_token_before(&self) -> io::Result<()> {

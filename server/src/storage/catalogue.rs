@@ -46,9 +46,9 @@ impl Files {
         self.sound = Some(index);
     }
 
-    /// The newest one, if others could go once it was read.
+    /// The newest one, if others or the log could go once it was read.
     pub fn to_read(&self) -> Option<Index> {
-        let (newest, _) = self.there.last().filter(|_| self.there.len() > 1)?;
+        let (newest, _) = self.there.last()?;
         let known = self.sound == Some(*newest) || !self.is_trusted(*newest);
         (!known).then_some(*newest)
     }
@@ -162,5 +162,17 @@ mod tests {
         files.note_sound(Index(9));
         files.add(Index(9), 91);
         assert_eq!(files.covered(true), Index(7));
+    }
+
+    /// As a start finds it, or written again for lack of entries since.
+    #[test]
+    fn the_only_one_is_read_too() {
+        let mut files = Files::found(vec![(Index(7), 70)]);
+        for _ in 0..2 {
+            assert_eq!((files.covered(true), files.to_read()), (Index(0), Some(Index(7))));
+            files.note_sound(Index(7));
+            assert_eq!((files.covered(true), files.to_read()), (Index(7), None));
+            files.add(Index(7), 70);
+        }
     }
 }

@@ -21,6 +21,7 @@ use super::origin::{Origin, write_whole};
 use crate::config::Config;
 use crate::config::cluster::{Cluster, Token};
 use crate::limits::ELECTION_TIMEOUT_MS;
+use crate::machine::split::SplitPlan;
 use file::{directory_of, hex};
 
 pub(crate) const FILE: &str = "node.toml";
@@ -59,6 +60,8 @@ pub struct Identity {
     /// With which this node of a cluster took part last; 0 in a directory of an older format, and
     /// without a cluster.
     pub election_timeout_ms: u64,
+    /// The node has agreed to split the cluster's shards.
+    pub split: Option<SplitPlan>,
     /// What tells it from copies of it, and from what it was before.
     pub origin: Origin,
     /// The data keys, once they are unwrapped. They have a file of their own.
@@ -182,6 +185,11 @@ impl Identity {
     /// Whether its shards' groups have replicas on other nodes, or had.
     pub fn is_grouped(&self) -> bool {
         !self.voters.is_empty()
+    }
+
+    /// The split that the next start carries out.
+    pub fn decided_split(&self) -> Option<&SplitPlan> {
+        self.split.as_ref().filter(|plan| plan.is_decided)
     }
 
     /// Whether it is of a cluster's node, rather than of a server of its own.

@@ -78,12 +78,16 @@ pub enum Bases {
     Alone(Vec<Index>),
     /// And what this program can take behind them.
     Grouped(Vec<Base>, Versions),
+    /// The same before a split: all that the logs have is decided.
+    Final(Vec<Base>, Versions),
 }
 
 impl Bases {
     /// Those of a directory whose shards begin with these.
     pub fn new(identity: &Identity, applied: Versions, bases: impl Iterator<Item = Base>) -> Bases {
-        if identity.is_grouped() {
+        if identity.decided_split().is_some() {
+            Bases::Final(bases.collect(), applied)
+        } else if identity.is_grouped() {
             Bases::Grouped(bases.collect(), applied)
         } else {
             Bases::Alone(bases.map(|base| Index(base.index)).collect())
@@ -93,7 +97,7 @@ impl Bases {
     pub fn count(&self) -> usize {
         match self {
             Bases::Alone(bases) => bases.len(),
-            Bases::Grouped(bases, _) => bases.len(),
+            Bases::Grouped(bases, _) | Bases::Final(bases, _) => bases.len(),
         }
     }
 
@@ -107,7 +111,9 @@ impl Bases {
         let place = usize::from(shard.0);
         match self {
             Bases::Alone(bases) => bases.get(place).copied().unwrap_or_default(),
-            Bases::Grouped(bases, _) => bases.get(place).map_or(Index(0), |base| Index(base.index)),
+            Bases::Grouped(bases, _) | Bases::Final(bases, _) => {
+                bases.get(place).map_or(Index(0), |base| Index(base.index))
+            }
         }
     }
 }
@@ -211,7 +217,9 @@ pub fn take_in_order<L: EntryStream>(
 ) -> Result<Replayed, StartError> {
     let mut rules = match bases {
         Bases::Alone(bases) => Rules::Alone(Resolver::new(bases)),
-        Bases::Grouped(bases, applied) => Rules::Grouped(Restart::new(bases.clone(), *applied)),
+        Bases::Grouped(bases, applied) | Bases::Final(bases, applied) => {
+            Rules::Grouped(Restart::new(bases.clone(), *applied))
+        }
     };
     let mut bytes = vec![0; bases.count()];
     let mut take_effect = |shard: ShardId, index: Index, payload: L::Payload| {
@@ -250,7 +258,10 @@ pub fn take_in_order<L: EntryStream>(
             let endings = resolver.finish(&mut take_effect)?;
             Ok(Replayed { entries, endings, bytes, groups: Vec::new() })
         }
-        Rules::Grouped(restart) => {
+        Rules::Grouped(mut restart) => {
+            for shard in (0..bases.count() as u16).filter(|_| matches!(bases, Bases::Final(..))) {
+                restart.decide(ShardId(shard), Index(u64::MAX), &mut take_effect)?;
+            }
             let groups = restart.finish();
             let ending = |group: &GroupStart| {
                 let last = group.applied;

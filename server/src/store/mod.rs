@@ -133,12 +133,12 @@ impl Store {
     }
 
     pub(crate) fn end_stalled_exports(&mut self, context: &Context) {
-        for shard in self.shards.held_mut() {
+        self.shards.for_each_in_use(|shard| {
             if shard.export_id().is_some_and(|id| self.abandoned_export == Some(id)) {
                 shard.end_export(&context.settings.encoding);
             }
             shard.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
-        }
+        });
     }
 
     pub(super) fn bury(&mut self, context: &Context, mut shard: Box<Shard>) {
@@ -149,11 +149,13 @@ impl Store {
     /// Frees a slice of what was deleted. Returns whether there is more.
     pub(crate) fn free_slice(&mut self, context: &mut Context) -> bool {
         let mut budget = buggify::limit(Point::FreesLittle, FREED_PER_TURN_MAX, 1);
-        for shard in self.shards.held_mut().chain(self.graves.iter_mut().map(Box::as_mut)) {
+        let mut free = |shard: &mut Shard| {
             let freed = shard.free_slice(budget).min(budget);
             context.stats.freed += freed as u64;
             budget -= freed;
-        }
+        };
+        self.shards.for_each_in_use(&mut free);
+        self.graves.iter_mut().for_each(|shard| free(shard));
         self.graves.retain(|shard| shard.unfreed() > 0);
         budget == 0
     }

@@ -45,6 +45,9 @@ struct Options {
     /// The leaders of a cluster are spread for most of the time, and shards move.
     #[arg(long, conflicts_with = "upgrades")]
     spreads: bool,
+    /// The shards of a cluster are split first
+    #[arg(long)]
+    splits: bool,
     /// The one kind of troubles of a cluster, by its name in the code; all kinds if left out.
     #[arg(long, value_parser = trouble_named)]
     only: Option<Trouble>,
@@ -71,6 +74,10 @@ struct Options {
     /// Replaces, in `planted.rs` of both simulators, each seed that no longer finds its fault.
     #[arg(long, exclusive = true)]
     renew: bool,
+    /// A cluster grows to so many nodes, loses a zone, starts at once, and takes in more
+    #[arg(long, exclusive = true, num_args = 4)]
+    #[arg(value_names = ["NODES", "JOINING", "SHARDS", "CORES"])]
+    crowd: Vec<u16>,
 }
 
 fn trouble_named(name: &str) -> Result<Trouble, String> {
@@ -94,6 +101,11 @@ fn main() -> Result<ExitCode> {
     if options.renew {
         let all_found = sim::planted::TABLE.renew()? & cluster_sim::planted::TABLE.renew()?;
         return Ok(if all_found { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
+    if let Ok(size) = options.crowd[..].try_into() {
+        return cluster_sim::crowd::run(size)
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(anyhow::Error::msg);
     }
     if let Some(fault) = options.find {
         let table = options.nodes.map_or(sim::planted::TABLE, |_| cluster_sim::planted::TABLE);
@@ -139,7 +151,9 @@ fn main() -> Result<ExitCode> {
                     transactions_percent: Plan::transactions_of(seed),
                     forgetful: options.forgetful,
                     spreads: false,
+                    splits: false,
                 };
+                let plan = if options.splits { plan.split() } else { plan };
                 if options.spreads { plan.spread() } else { plan }
             },
             cluster_sim::world::run,
@@ -184,10 +198,11 @@ fn flags_of_cluster(plan: &Plan) -> String {
     let upgrades = if plan.upgrades { " --upgrades" } else { "" };
     let grows = if plan.grows { " --grows" } else { "" };
     let spreads = if plan.spreads { " --spreads" } else { "" };
+    let splits = if plan.splits { " --splits" } else { "" };
     let forgetful = if plan.forgetful { " --forgetful" } else { "" };
     format!(
         "--nodes {nodes} --shards {shards} --cores {cores} --buggify \
-         {rare}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}"
+         {rare}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}{splits}"
     )
 }
 

@@ -1,15 +1,15 @@
 //! Many nodes with spread leaders: a zone is lost, all start at once, and machines join.
 //!
-//! `QUORING_CROWD="nodes joining shards cores"` gives another size; `--nocapture` prints the figures
-//! of `docs/spread.md`.
+//! `simulate --crowd` prints the figures of `docs/spread.md`.
 
 use server::replica::shard::Standing;
 
-use super::bounds::MS;
 use super::plan::Plan;
-use super::tests::plan;
+use super::planted::plan;
 use super::world::World;
 
+const MS: u64 = 1_000_000;
+const FOUNDERS: u16 = 3;
 const PLACED_NS_MAX: u64 = 600_000 * MS;
 const SERVED_NS_MAX: u64 = 3_000 * MS;
 
@@ -77,6 +77,16 @@ fn await_service(
     Ok(after)
 }
 
+fn join(world: &mut World, count: u16) -> Result<(), String> {
+    let began_ns = world.now_ns;
+    for _ in 0..count {
+        world.add_machine();
+        await_state(world, (10 * MS, PLACED_NS_MAX), |world| world.joining.is_none())?;
+    }
+    println!("{count} machines have joined after {} ms", (world.now_ns - began_ns) / MS);
+    Ok(())
+}
+
 fn link_bytes(world: &World) -> Vec<u64> {
     let nodes = world.machines.iter().filter_map(|machine| machine.node());
     nodes
@@ -84,11 +94,12 @@ fn link_bytes(world: &World) -> Vec<u64> {
         .collect()
 }
 
-fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
-    let (nodes, kinds, operations) = (nodes.into(), 0, 300);
-    let mut world =
-        World::new(Plan { nodes, shards, cores, kinds, operations, ..plan(2) }.spread())?;
+pub fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
+    let plan = Plan { nodes: FOUNDERS.into(), shards, cores, kinds: 0, operations: 300, ..plan(2) };
+    let mut world = World::new(plan.spread())?;
     world.keep_spread();
+    await_state(&mut world, (50 * MS, PLACED_NS_MAX), World::is_placed)?;
+    join(&mut world, nodes - FOUNDERS)?;
     await_balance(&mut world, "spread")?;
     let before = link_bytes(&world);
     world.run_for(1_000 * MS)?;
@@ -116,10 +127,7 @@ fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
     world.start_all_again()?;
     await_service(&mut world, "all start at once", &before)?;
 
-    for _ in 0..joining {
-        world.add_machine();
-        await_state(&mut world, (50 * MS, PLACED_NS_MAX), |world| world.joining.is_none())?;
-    }
+    join(&mut world, joining)?;
     let (fewest, most) = await_balance(&mut world, "machines have joined")?;
     if fewest == 0 || most > fewest + 1 + most / 8 {
         return Err(format!("nodes lead {fewest} to {most} shards"));
@@ -130,7 +138,5 @@ fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
 
 #[test]
 fn a_crowd_outlives_a_zone_and_takes_in_machines() {
-    let size = std::env::var("QUORING_CROWD").unwrap_or("6 3 18 2".into());
-    let size: Vec<u16> = size.split(' ').map(|number| number.parse().unwrap()).collect();
-    run(size.try_into().unwrap()).unwrap();
+    run([6, 3, 18, 2]).unwrap();
 }

@@ -28,7 +28,9 @@ const ANSWER_OF_MOVED_NS_MAX: u64 = 5_000_000_000;
 
 impl World {
     pub fn live(&mut self) -> Result<(), String> {
-        while (self.left > 0 || self.is_growing) && self.now_ns < FAULTS_NS_MAX {
+        while (self.left > 0 || self.is_growing || self.splits_into.is_some())
+            && self.now_ns < FAULTS_NS_MAX
+        {
             self.step()?;
         }
         self.left = 0;
@@ -51,6 +53,7 @@ impl World {
     }
 
     fn go_on_in_peace(&mut self) -> Result<(), String> {
+        self.run_until(MEMBERS_NS_MAX, "the split", |world| world.splits_into.is_none())?;
         self.left = OPERATIONS_AFTER;
         self.wake_clients();
         self.run_until(PROGRESS_NS_MAX, "a write", |world| world.written_ns.is_some())?;

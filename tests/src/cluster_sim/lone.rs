@@ -41,7 +41,7 @@ impl World {
     }
 
     /// A lone server would answer all operations of a run before the others have joined.
-    fn allow_operations(&mut self, count: usize) {
+    pub fn allow_operations(&mut self, count: usize) {
         if !self.calm {
             self.left = self.left.max(count);
             self.wake_clients();
@@ -51,7 +51,8 @@ impl World {
     /// A cluster that is still growing has no copy to spare, and its operator changes nothing else.
     pub fn bears(&self, kind: Trouble) -> bool {
         use Trouble::{Move, OldDirectory, Remove, Rot, Wipe};
-        !self.is_growing || !matches!(kind, Move | OldDirectory | Remove | Rot | Wipe)
+        (!self.is_growing || !matches!(kind, Move | OldDirectory | Remove | Rot | Wipe))
+            && self.bears_in_split(kind)
     }
 
     /// After each turn. Troubles seldom meet the few turns of the change, so power is cut in them.

@@ -306,7 +306,13 @@ impl Machine {
         if cores_max > 1 {
             self.config.cores = 1 + rng.below(u64::from(cores_max)) as usize;
         }
-        let disk = std::mem::take(&mut **disk);
+        let mut disk = std::mem::take(&mut **disk);
+        if let Some(plan) = self.known.split().filter(|plan| plan.is_decided) {
+            let shards = plan.shards;
+            disk = super::split::split_disk(&self.config, disk, plan)?;
+            self.known.note_split(None).map_err(|error| error.to_string())?;
+            self.set_shards(shards);
+        }
         self.known = Arc::new(self.known.begin(self.start));
         let encrypts = self.encrypts && self.config.applied.most >= Version::CLOSED;
         // A key is lost and copied with its directory.
@@ -459,6 +465,17 @@ impl Machine {
             (self.state, self.known) = (State::Down(disk), known);
             (self.took_part_with_ms, self.has_waited) = (took_part_with_ms, false);
         }
+    }
+
+    pub fn set_shards(&mut self, shards: u16) {
+        let shards = usize::from(shards);
+        self.config.shards = Some(shards);
+        (self.compared, self.voids) = (vec![(0, 0); shards], vec![0; shards]);
+        self.versions = vec![(0, Version(1)); shards];
+    }
+
+    pub fn shards(&self) -> u16 {
+        self.config.shards.unwrap_or(1) as u16
     }
 
     pub fn cores(&self) -> u16 {

@@ -26,7 +26,8 @@ impl World {
     pub fn newest_leader(&self) -> Option<usize> {
         let term = |machine: &Machine| {
             let seen = machine.node()?.core(0).see().replica(0)?;
-            (seen.role == Role::Leader).then_some((seen.term, machine.number))
+            (seen.role == Role::Leader && machine.shards() == self.plan.shards)
+                .then_some((seen.term, machine.number))
         };
         self.machines.iter().filter_map(term).max().map(|(_, number)| number)
     }
@@ -57,9 +58,11 @@ impl World {
     pub fn on_admit(&mut self) -> Result<(), String> {
         let Some(number) = self.joining else { return Ok(()) };
         let directory = self.machines[number].directory();
-        let welcomes = self.machines.iter().filter_map(|machine| machine.node());
-        let welcome = welcomes.filter_map(|node| node.core(0).see().welcome(directory)).next();
-        if let Some(cluster) = welcome {
+        let welcomes = self.machines.iter().filter_map(|it| Some((it.shards(), it.node()?)));
+        let welcome =
+            welcomes.filter_map(|it| Some((it.1.core(0).see().welcome(directory)?, it.0)));
+        if let Some((cluster, shards)) = { welcome }.next() {
+            self.machines[number].set_shards(shards);
             if cluster.node != NodeId(number as u64 + 1) {
                 return Err(format!("machine {number} got the number {:?}", cluster.node));
             }

@@ -10,7 +10,8 @@
 //!   [`pins`]: with keys of links; [`ending`]: the faults cease, and the verdict.
 //! - [`timeouts`]: the election timeout changes. [`members`]: machines join and are taken out.
 //!   [`upgrades`]: programs change, and the cluster's version. [`lone`]: a lone server grows.
-//!   [`spread`]: leaders are spread, and shards move.
+//!   [`spread`]: leaders are spread, and shards move. [`split`]: they become more. [`crowd`]: many
+//!   nodes.
 //! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
@@ -19,12 +20,13 @@
 //! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
 //!   [`graph`].
 //! - Of the tests, `transfers`, `takeovers`, `full_disks` and `stops` bring about what seeds seldom
-//!   meet, `bounds` fills bounds, and `crowd` has many nodes.
+//!   meet, and `bounds` fills bounds.
 
 pub mod archives;
 pub mod caches;
 pub mod client;
 pub mod clocks;
+pub mod crowd;
 pub mod ending;
 pub mod faults;
 pub mod graph;
@@ -44,6 +46,7 @@ pub mod planted;
 pub mod register;
 pub mod rights;
 pub mod rot;
+pub mod split;
 pub mod spoiling;
 pub mod spread;
 pub mod talk;
@@ -55,8 +58,6 @@ pub mod world;
 
 #[cfg(test)]
 mod bounds;
-#[cfg(test)]
-mod crowd;
 #[cfg(test)]
 mod full_disks;
 #[cfg(test)]

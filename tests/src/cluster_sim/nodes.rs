@@ -3,9 +3,7 @@
 
 use engine::rng::Rng;
 use replication::group::Role;
-use server::core::seen::Seen;
 use server::machine::io::ConnId;
-use server::replica::shard::Standing;
 
 use super::machine::State;
 use super::wires::Parcel;
@@ -38,6 +36,7 @@ impl World {
             Err(why) => return self.start_refused(machine, why),
         }
         self.history.note(self.now_ns, || format!("node {} starts", machine + 1));
+        self.note_split(machine);
         for core in 0..self.machines[machine].cores() {
             self.schedule_turn(machine, core, self.now_ns);
         }
@@ -153,12 +152,10 @@ impl World {
         let _at = tracing::info_span!("at", node = machine + 1, core).entered();
         let own = &mut self.machines[machine];
         own.set_clock(self.now_ns);
-        let (shards, full) = (self.plan.shards, own.disk_full_until_ns > self.now_ns);
+        let full = own.disk_full_until_ns > self.now_ns;
         let Some(node) = own.node_mut() else { return Ok(()) };
         node.disk.set_full(full);
-        let rebuilding = |node: &Node| {
-            (0..shards).filter(|shard| is_rebuilding(node.core(core).see().replica(*shard))).count()
-        };
+        let rebuilding = |node: &Node| node.core(core).see().rebuilding();
         let rebuilding_before = rebuilding(node);
         let before = node.core(core).see().handover();
         let effects = node.turn(core, began_ns);
@@ -185,6 +182,7 @@ impl World {
         }
         self.look_at(machine)?;
         self.look_at_growth(machine)?;
+        self.look_at_split(machine);
         if stopped {
             self.history.note(self.now_ns, || format!("node {} has stopped", machine + 1));
             self.outcome.stops += 1;
@@ -294,6 +292,9 @@ impl World {
         if let Some(message) = self.unexplained.take() {
             return Err(format!("node {} stopped: {message}", machine + 1));
         }
+        if self.machines[machine].shards() != self.plan.shards {
+            return Ok(());
+        }
         // Of very many shards a turn has a look at a few.
         let step = usize::from(self.plan.shards).div_ceil(SHARDS_LOOKED_AT_MAX);
         for shard in self.shards().skip(self.now_ns as usize % step).step_by(step) {
@@ -341,8 +342,4 @@ impl World {
         }
         Ok(())
     }
-}
-
-fn is_rebuilding(seen: Option<Seen>) -> bool {
-    seen.is_some_and(|seen| matches!(seen.standing, Standing::Rebuilding { .. }))
 }

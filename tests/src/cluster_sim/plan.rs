@@ -60,9 +60,16 @@ pub struct Plan {
     pub grows: bool,
     /// An operator spreads the leaders, moves shards, and brings the leaders together again.
     pub spreads: bool,
+    /// An operator splits the shards, before anything is spread.
+    pub splits: bool,
 }
 
 impl Plan {
+    /// The same with a split, and without what is bound to the numbers of shards.
+    pub fn split(self) -> Plan {
+        Plan { splits: true, waits: false, archives: false, upgrades: false, ..self }
+    }
+
     /// The same with spread leaders, and without what needs them together.
     pub fn spread(self) -> Plan {
         Plan {

@@ -72,6 +72,7 @@ planted! {
     shard_unleased ShardUnleased 173
     shard_answers_kept ShardAnswersKept 12
     spread_unsettled SpreadUnsettled 30
+    split_unawaited SplitUnawaited 4
     cut_unheld CutUnheld 0
 }
 
@@ -113,6 +114,7 @@ pub fn plan(seed: u64) -> Plan {
         hesitates: false,
         grows: false,
         spreads: false,
+        splits: false,
     }
 }
 
@@ -230,6 +232,9 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
 }
 
 fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
+    if fault == Fault::SplitUnawaited {
+        return Plan { nodes: 3, only: Some(Trouble::Partition), ..usual }.split();
+    }
     let usual =
         Plan { nodes: 3, shards: 2, cores: 2, operations: 600, clients: 12, ..usual }.spread();
     match fault {

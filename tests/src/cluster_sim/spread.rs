@@ -30,6 +30,9 @@ impl Operator {
 
 impl World {
     pub fn operate(&mut self) {
+        if self.splits_into.is_some() {
+            return self.after(PERIOD_NS, Event::Operate);
+        }
         let (shards, machines) = (u64::from(self.plan.shards), self.machines.len() as u64);
         let layout = self.roster().map(|roster| roster.layout).unwrap_or_default();
         let crowd = self.roster().and_then(|roster| Some(roster.nodes.get(NODES_MAX)?.node));

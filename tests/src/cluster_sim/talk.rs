@@ -412,7 +412,7 @@ impl World {
         }
         let cores = own.cores.ok_or(format!("a node's port names the node: {text}"))?;
         let slot = text.split(' ').nth(1).and_then(|slot| slot.parse().ok()).ok_or(text)?;
-        let count = usize::from(self.plan.shards);
+        let count = usize::from(self.machines[own.machine].shards());
         let home = home_of(shard_of_slot(slot, count), count, cores);
         let port = own.machine as u16 + 1 + (home + 1) * PORT_STEP;
         text.ends_with(&format!(":{port}")).then_some(()).ok_or(format!("not core {home}: {text}"))

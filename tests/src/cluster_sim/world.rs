@@ -100,6 +100,8 @@ pub enum Event {
     },
     /// The next step from a lone server to a cluster.
     Grow,
+    /// The next order to split the shards.
+    Split,
     /// The machine that joins asks again.
     Admit,
     /// A machine whose disk is damaged is to be taken out.
@@ -145,6 +147,8 @@ pub struct World {
     pub joining: Option<usize>,
     /// The cluster began as a lone server, and has not had all its voters yet.
     pub is_growing: bool,
+    /// Not all nodes have these shards yet.
+    pub splits_into: Option<u16>,
     /// Machines whose start was refused for damage, and that an operator has yet to take out.
     pub to_replace: usize,
     /// Logs keep everything.
@@ -217,6 +221,7 @@ impl World {
             transactions: Transactions::new(plan.seed, plan.transactions_percent),
             joining: None,
             is_growing: plan.grows,
+            splits_into: plan.splits.then(|| plan.shards + 1 + (plan.seed % 4) as u16),
             to_replace: 0,
             roomy,
             calm: false,
@@ -261,6 +266,9 @@ impl World {
         }
         let delay_ns = self.rng.below(1_000_000_000);
         self.after(delay_ns, Event::Trouble);
+        if plan.splits {
+            self.after(delay_ns, Event::Split);
+        }
         if plan.spreads {
             self.after(delay_ns / 2, Event::Operate);
         }
@@ -320,6 +328,7 @@ impl World {
             Event::Restore { machine } => self.restore(machine),
             Event::PutBack { machine } => self.put_back_copy(machine),
             Event::Grow => self.grow(),
+            Event::Split => self.split(),
             Event::Admit => self.on_admit()?,
             Event::Replace { machine } => self.replace(machine),
             Event::Trouble => self.trouble()?,

@@ -421,18 +421,26 @@ pub fn recover_disk(
     disk: &mut Disk,
     hasher: Hasher64,
 ) -> Result<Recovered, String> {
-    let identity = identity_of(config);
-    let (shards, files, bases) = load_checkpoints(config, &identity, disk, hasher)?;
+    recover_disk_of(config, &identity_of(config), disk, hasher)
+}
+
+pub fn recover_disk_of(
+    config: &Config,
+    identity: &Identity,
+    disk: &mut Disk,
+    hasher: Hasher64,
+) -> Result<Recovered, String> {
+    let (shards, files, bases) = load_checkpoints(config, identity, disk, hasher)?;
     let (mut logs, mut tails) = (Vec::new(), Vec::<Tail>::new());
     for core in 0..disk.log_count() {
-        let (entries, tail) = read_log(disk, &identity, core, false)?;
+        let (entries, tail) = read_log(disk, identity, core, false)?;
         for number in &tail.leftovers {
             disk.log(core).remove(number);
         }
         tails.push(tail);
         logs.push(entries);
     }
-    let newest = disk.newest().for_node(&identity);
+    let newest = disk.newest().for_node(identity);
     newest.check(&tails)?;
     newest.check_checkpoints(&tails, &bases.indexes())?;
     let covered: Vec<_> = files.iter().map(Files::newest).collect();

@@ -6,6 +6,7 @@ mod exports;
 mod losses;
 mod memory;
 mod nodes;
+mod splits;
 mod writer;
 
 use nodes::{Nodes, await_that, key_of};
@@ -94,10 +95,17 @@ fn nodes_are_killed_stopped_added_and_removed_and_no_write_is_lost() {
     await_that("node 4 leads", || nodes.shards().iter().any(|shard| shard.leader == 4));
     writer.await_round();
     nodes.move_lead(0, 2);
+    let subscriber = &mut nodes.client(2);
+    subscriber.run("SUBSCRIBE news").unwrap();
     await_that("node 2 is removed", || {
         let (is_done, said) = nodes.ctl("remove-node 2 --wait 30");
         is_done || said.contains("node 2 was removed")
     });
+    assert!(subscriber.read().is_err(), "it would miss messages");
+    for command in ["PUBLISH news 1", "SUBSCRIBE news", "FLUSHALL"] {
+        assert_eq!(nodes.ask(2, command), "READONLY This node was removed from the cluster");
+    }
+    assert!(nodes.ask(2, "GET key").starts_with("MOVED "));
     nodes.cluster.kill(1).unwrap();
     await_that("all shards are on the rest", || {
         nodes.shards().iter().all(|shard| shard.voters == [1, 3, 4])

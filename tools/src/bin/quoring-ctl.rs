@@ -123,6 +123,13 @@ enum Action {
     },
     #[command(flatten)]
     Shard(ShardAction),
+    /// Give a cluster more shards; all its nodes start again, and load their data twice
+    Split {
+        #[command(flatten)]
+        options: tools::ctl::split::Options,
+        #[command(flatten)]
+        at: At,
+    },
     /// Let the nodes use what newer programs can, once all run such ones; there is no way back
     RaiseVersion {
         /// The newest that the leading node's program applies, if left out
@@ -405,6 +412,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Drain { node, wait, at } => nodes::drain(&at.server()?, node, wait, out),
         Action::Undrain { node, at } => nodes::undrain(&at.server()?, node, out),
         Action::Shard(action) => action.run(out),
+        Action::Split { options, at } => tools::ctl::split::split(&options, &at.server()?, out),
         Action::RaiseVersion { version, at } => nodes::raise_version(&at.server()?, version, out),
         Action::ForceQuorum { directory, yes_i_accept_losing_acknowledged_writes } => {
             nodes::force_quorum(&directory, yes_i_accept_losing_acknowledged_writes, out)

@@ -4,7 +4,7 @@
 //! - [`effects`]: effects as a person reads them.
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
 //! - [`shards`]: spread leaders, and moves of shards. [`masters`]: the way to each leader.
-//! - [`grow`]: a lone server becomes a cluster.
+//! - [`grow`]: a lone server becomes a cluster. [`split`]: a cluster gets more shards.
 //! - [`import`]: RDB and AOF files into a running server. [`export`]: the way back.
 //! - [`migrate`]: a running Redis or Valkey into a running server.
 //! - [`archive`], [`restore`]: the past. [`destination`]: a new directory, made in [`parallel`].
@@ -29,6 +29,7 @@ pub mod parallel;
 pub mod rescue;
 pub mod restore;
 pub mod shards;
+pub mod split;
 pub mod status;
 pub mod tls;
 pub mod token;

@@ -374,6 +374,30 @@ fn a_full_disk_lets_a_segment_be_used_up_to_a_reserve() {
 }
 
 #[test]
+fn deletions_leave_a_checkpoint_its_place() {
+    let delete = |run: &mut Run, count: usize| {
+        for _ in 0..count {
+            if run.writer.spent_for().is_none() {
+                run.append(0, vec![1; 10]);
+                run.settle();
+            }
+        }
+        (run.disk.segments.len(), run.writer.spent_for())
+    };
+    let (mut run, _) = Run::start(Disk::default());
+    run.writer.spare_volume(true);
+    run.writer.await_checkpoint(true);
+    assert_eq!(delete(&mut run, 100), (3, Some(Lack::Space)));
+    // What is appended all the same is written.
+    run.append(0, vec![1; 10]);
+    run.settle();
+    assert_eq!(run.disk.segments.len(), 4);
+    // Without a checkpoint to come the volume is theirs.
+    run.writer.await_checkpoint(false);
+    assert_eq!(delete(&mut run, 20), (5, None));
+}
+
+#[test]
 fn the_table_of_verdicts() {
     let beyond = |records, durable| Beyond { records, durable: Lsn(durable), ..Beyond::default() };
     assert_eq!(decide(Lsn(8), beyond(0, 0)), Verdict::CleanEnd);

@@ -8,7 +8,8 @@
 //! ```
 //! What the volume has left is for checkpoints ([`LogWriter::spare_volume`]): they free segments,
 //! which become the next ones. Only where deletions have used up this one is another one made of
-//! it.
+//! it, and not while a checkpoint needs the place ([`LogWriter::await_checkpoint`]): a deletion may
+//! take more in the log than it frees.
 
 use std::collections::VecDeque;
 
@@ -30,6 +31,8 @@ pub(super) struct Lacking {
     lack: Option<Lack>,
     /// What the volume has left is for checkpoints.
     spares_volume: bool,
+    /// One of those is under way or next.
+    awaits_checkpoint: bool,
     /// The data is as much as the volume bears.
     refuses_growth: bool,
     /// The segment being written is not in its directory any more.
@@ -149,6 +152,11 @@ impl LogWriter {
         }
     }
 
+    /// Whether deletions get no segment of a volume that is spared: a checkpoint makes room.
+    pub fn await_checkpoint(&mut self, awaits: bool) {
+        self.lacking.awaits_checkpoint = awaits;
+    }
+
     pub fn segment_bytes(&self) -> u64 {
         self.segment_bytes
     }
@@ -187,7 +195,7 @@ impl LogWriter {
     /// Whether the volume is to be spared another segment now; else it is asked for.
     pub(super) fn holds_segment(&mut self) -> bool {
         let spares = self.lacking.spares_volume && self.uses.len() >= SEGMENTS_MIN;
-        if spares && !self.has_less_than(8) {
+        if spares && !self.is_used_up() {
             self.next_segment = NextSegment::Held;
             self.lacking.lack = Some(Lack::Space);
             return true;
@@ -198,7 +206,13 @@ impl LogWriter {
 
     /// One that was held back is needed now, for deletions.
     pub(super) fn needs_reserve(&self) -> bool {
-        self.next_segment == NextSegment::Held && self.has_less_than(8)
+        self.next_segment == NextSegment::Held && self.is_used_up()
+    }
+
+    /// What was appended always gets its segment: a checkpoint waits until that is durable.
+    fn is_used_up(&self) -> bool {
+        let overflows = self.offset + self.waiting_bytes as u64 > self.current_bytes;
+        self.offset == 0 || overflows || !self.lacking.awaits_checkpoint && self.has_less_than(8)
     }
 
     /// Growth is taken again.

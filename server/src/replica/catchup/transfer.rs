@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
     ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP,
-    PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SPLIT, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -72,6 +72,9 @@ impl Replication {
         }
         if (REPORTS..=CUT).contains(kind) {
             return self.on_spread_message(context, (from, shard), *kind, body);
+        }
+        if *kind == SPLIT {
+            return self.on_split_answer(from, body);
         }
         if *kind == TLS_PORT {
             return self.on_tls_port(context, from, body);

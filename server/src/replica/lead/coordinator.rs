@@ -4,7 +4,7 @@
 
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
-use replication::group::roster::Leaders;
+use replication::group::roster::{Leaders, Split};
 use replication::ids::Index;
 use replication::release::takeover::{Log, find_cuts};
 
@@ -78,6 +78,10 @@ impl Replication {
         }
         if readies.clone().any(|ready| !ready.is_caught_up) {
             return false;
+        }
+        if layout.is_some_and(|layout| layout.split != Split::None) {
+            let is_everywhere = readies.clone().all(|ready| ready.is_everywhere);
+            return self.conclude_split(context, is_everywhere);
         }
         if spreads {
             return self.propose_spread();

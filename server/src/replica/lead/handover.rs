@@ -38,6 +38,7 @@ impl Replication {
     /// SIGTERM or SHUTDOWN: a node that leads hands over first, if another one is there, unless it
     /// must stop at once or was told so before.
     pub(crate) fn begin_stop(&mut self, context: &mut Context, at_once: bool) {
+        context.host.note_stop_asked();
         let again = std::mem::replace(&mut self.handover.stops, true);
         if at_once || again || !self.replicas.is_grouped() {
             self.drain(context);
@@ -385,7 +386,7 @@ impl Replication {
     }
 }
 
-const SPREADS: &str = "leaders are spread";
+const SPREADS: &str = "the layout changes";
 
 fn lingering(context: &Context) -> Stage {
     Stage::Lingering {

@@ -75,7 +75,7 @@ pub struct Told {
 }
 
 /// Changes whenever a log, or how far it is decided or applied, does.
-type LogSeen = (u16, u64, Index, Index, Index, usize);
+type LogSeen = (u16, u64, Index, Index, Index, usize, bool);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
@@ -103,7 +103,8 @@ pub struct Handover {
     target: Option<NodeId>,
     /// This one has no space: the other is to have some.
     for_space: bool,
-    /// No node takes over: this one ends its period, so that leaders can be spread.
+    /// No node takes over: this one ends its period, so that leaders can be spread or shards
+    /// split.
     for_spread: bool,
     /// The node stops once it is over, however it went.
     stops: bool,

@@ -45,6 +45,8 @@ impl Replication {
             Word::HandOver(step) => self.on_handover_step(context, step),
             Word::Full(full) => self.membership.fullness.is_general = full,
             Word::AllQuiet => self.on_all_quiet(),
+            Word::HeardShards(count) => self.on_split_decided(context, count),
+            Word::StopForSplit => self.stop_for_split(context),
         }
     }
 
@@ -82,6 +84,7 @@ impl Replication {
         let ready = number.map(|number| Ready {
             number,
             is_caught_up: self.is_caught_up(),
+            is_everywhere: self.is_everywhere_for_split(),
             logs: self.own_logs(store),
         });
         let stand =
@@ -107,10 +110,11 @@ impl Replication {
         if !self.holds_all_leases(context) {
             return (None, self.seek_leases(context));
         }
+        let is_everywhere = self.is_everywhere_for_split();
         let seen = |(shard, replica): (u16, &Replica)| {
             let point = store.release.point(ShardId(shard));
             let (term, last) = (replica.group.term().0, replica.group.last());
-            (shard, term, last, point, replica.applied, replica.pending.len())
+            (shard, term, last, point, replica.applied, replica.pending.len(), is_everywhere)
         };
         (Some(self.replicas.iter().map(seen).collect()), false)
     }
@@ -289,7 +293,8 @@ impl Replication {
         if self.handover.has_drained() || late {
             return;
         }
-        for shard in 0..store.shards.count() as u16 {
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.awake.next(&mut cursor) {
             let quiet = |held: &engine::keyspace::Shard| held.effects.is_empty();
             if store.release.lacks_marker(ShardId(shard))
                 && store.shards.get(usize::from(shard)).is_some_and(quiet)

@@ -14,6 +14,7 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::limits::UNCOMMITTED_BYTES_MAX;
 use crate::mesh::lead::Lead;
+use crate::mesh::members::Out;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::Here;
 use crate::replica::Replication;
@@ -142,6 +143,10 @@ impl Replication {
         self.membership.removed
     }
 
+    pub(crate) fn why_no_part(&self) -> &'static str {
+        self.membership.out.map_or("READONLY This node was removed from the cluster", Out::refusal)
+    }
+
     /// Why a command cannot run where another node leads and this one stops: its clients have to
     /// go elsewhere.
     pub(crate) fn refuse_as_replica(
@@ -152,11 +157,8 @@ impl Replication {
         let Serving::AsReplica(leader) = self.replicas.serving else { return None };
         let acts = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
             || spec.needs_primary();
-        if let Some(why) = self.membership.out.filter(|_| acts) {
-            return Some(why.refusal().into());
-        }
-        if self.membership.removed && acts {
-            return Some("READONLY This node was removed from the cluster".into());
+        if self.takes_no_part() && acts {
+            return Some(self.why_no_part().into());
         }
         if spec.has(WRITE) {
             return Some(READ_ONLY.into());

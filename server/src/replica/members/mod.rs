@@ -2,16 +2,18 @@
 //!
 //! - [`peers`]: the nodes. [`orders`], [`plan`]: they come and go. [`versions`]: their programs.
 //! - [`moves`], [`names`], [`entrances`]: their addresses. [`space`], [`hanging`]: their disks.
-//! - [`topology`]: the view of cluster and Sentinel clients.
+//! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: they get more shards.
 
 pub mod entrances;
 pub mod hanging;
+mod limits;
 pub mod moves;
 pub mod names;
 pub mod orders;
 pub mod peers;
 pub mod plan;
 pub mod space;
+pub mod split;
 pub mod topology;
 pub mod versions;
 
@@ -40,6 +42,8 @@ pub struct Membership {
     pub(crate) changed: bool,
     /// Links with who has gone are to end, once what was said last is out.
     peers_changed: bool,
+    /// What this core's groups were told last: this node leaves elections to others.
+    is_reluctant: bool,
     /// This node is none of them any more.
     pub(crate) removed: bool,
     /// It takes no part for this reason.
@@ -66,6 +70,24 @@ pub struct Membership {
     has_had_leader: bool,
     pub(crate) fullness: Fullness,
     pub(crate) hanging: Hanging,
+    pub(crate) split: Splitting,
+}
+
+/// A split of the shards; on the first core.
+#[derive(Default)]
+pub struct Splitting {
+    /// The revision of the roster that has asked.
+    revision: u64,
+    /// Of this node, and at the leader of the others. An empty text is a yes.
+    answers: BTreeMap<NodeId, String>,
+    /// When this node began to wait as the leader: while it serves, and while it does not.
+    asked_ns: Option<u64>,
+    held_ns: Option<u64>,
+    next_answer_ns: u64,
+    /// The plan is kept as decided. The node stops then.
+    stops_ns: Option<u64>,
+    /// Why this node gave up the last one.
+    pub(crate) failure: Option<String>,
 }
 
 #[derive(Default)]

@@ -3,10 +3,13 @@
 
 use std::net::SocketAddr;
 
-use replication::group::roster::{Duty, Known, Roster, decode_address, encode_address, take};
+use replication::group::roster::{
+    Duty, Known, Roster, Split, decode_address, encode_address, take,
+};
 use replication::group::{Members, NodeId};
 use replication::link::hello::DirectoryId;
 use replication::link::meeting::{self, Welcome};
+use replication::version::Version;
 
 use super::plan::{FIRST, is_growing, without};
 use crate::config::cluster::{Cluster, NODES_MAX};
@@ -15,7 +18,7 @@ use crate::mesh::kinds::JOIN;
 use crate::mesh::members::MembersOrder;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
-use crate::replica::spread::limits::SPREAD_NODES_MAX;
+use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 
 impl Replication {
@@ -35,6 +38,9 @@ impl Replication {
         if goal == members {
             return Ok(node);
         }
+        if members.roster.layout.split != Split::None {
+            return Err("the shards are being split; ask again in a moment".into());
+        }
         if let Some(known) = members.roster.nodes.iter().find(|of| of.duty == Duty::Leaving)
             && order != MembersOrder::Undrain(known.node)
         {
@@ -43,6 +49,7 @@ impl Replication {
         if !self.is_followed() || !self.change_first(store, &goal) {
             return Err("another change is under way; ask again in a moment".into());
         }
+        self.membership.split.failure = None;
         tracing::info!(
             core = context.id,
             change = order.name(),
@@ -99,6 +106,10 @@ impl Replication {
             }
             MembersOrder::Together => {
                 goal.roster.layout = self.check_together(members)?;
+                own
+            }
+            MembersOrder::Split(count) => {
+                goal.roster.layout = self.check_split(context, members, count)?;
                 own
             }
             MembersOrder::Balance(_) if !self.is_spread() => {
@@ -166,6 +177,13 @@ impl Replication {
         let most = if members.roster.layout.is_spread() { SPREAD_NODES_MAX } else { NODES_MAX };
         if members.roster.nodes.len() >= most {
             return Err(format!("a cluster has {most} nodes at most"));
+        }
+        if members.roster.nodes.len() >= NARROW_NODES_MAX && members.roster.version < Version::WIDE
+        {
+            return Err(format!(
+                "more than {NARROW_NODES_MAX} nodes need version 7 of the cluster. Upgrade all \
+                 nodes, then run quoring-ctl raise-version"
+            ));
         }
         match members.learners[..] {
             [second] if is_growing(context, members) && self.is_near(second) => Ok(()),

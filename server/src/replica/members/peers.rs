@@ -11,6 +11,7 @@ use replication::group::{Loss, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 
+use super::limits::ROSTERS_PER_GOSSIP_MAX;
 use crate::context::{COORDINATOR, Context};
 use crate::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
 use crate::mesh::kinds::{REMOVED, ROSTER};
@@ -153,7 +154,11 @@ impl Replication {
         self.membership.around = around;
         self.refresh_peers(context);
         let reluctant = !self.is_willing(context, NodeId(context.node.node));
-        self.for_each_replica(|_, _, replica| replica.group.set_reluctant(reluctant));
+        let was_reluctant = std::mem::replace(&mut self.membership.is_reluctant, reluctant);
+        // Dormant replicas are not woken for nothing.
+        if was_reluctant != reluctant || !self.is_spread() {
+            self.for_each_replica(|_, _, replica| replica.group.set_reluctant(reluctant));
+        }
         if self.membership.around.removed {
             self.on_removed(context);
         }
@@ -315,9 +320,15 @@ impl Replication {
         }
         roster.encode(&mut message);
         message.push(ROSTER);
-        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
+        let others: Vec<NodeId> = self.other_nodes().map(|(node, _)| node).collect();
+        // The roster grows with the nodes. Of many, some get it from each node, in turns.
+        let turns = others.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
+        let turn = now_ns / GOSSIP_NS + context.node.node;
+        for (place, node) in (0..).zip(others) {
             if self.links.is_linked(node) {
-                self.links.send(node, ShardId(first), &message);
+                if (place + turn).is_multiple_of(turns) {
+                    self.links.send(node, ShardId(first), &message);
+                }
                 self.say_entrance(context, node, first);
                 self.say_status(context, node, false);
             }

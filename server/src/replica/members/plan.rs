@@ -11,7 +11,7 @@
 //! Where leaders are spread only the first group changes here, and the balancer does the rest.
 
 use replication::fault::{Fault, is_planted};
-use replication::group::roster::{Duty, Layout, Leaders};
+use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
@@ -35,6 +35,7 @@ impl Replication {
     /// groups' members become what they are to be.
     pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         self.drive_peers(context, store);
+        self.drive_split(context);
         let acts = self.replicas.serving == Serving::Everything && !self.is_group_silent(context);
         if !acts || !self.handover.is_idle() {
             return;
@@ -164,8 +165,10 @@ impl Replication {
     fn take_next_step(&mut self, context: &mut Context, store: &mut Store) {
         let Some(members) = self.members_of_first(context) else { return };
         let own = NodeId(context.node.node);
-        if members.roster.layout.leaders == Leaders::Spreading {
-            if context.now.mono_ns >= self.membership.next_drain_ns {
+        let Layout { leaders, split, .. } = members.roster.layout;
+        if leaders == Leaders::Spreading || split != Split::None {
+            let is_due = split == Split::None || self.has_split_votes(context, store);
+            if is_due && context.now.mono_ns >= self.membership.next_drain_ns {
                 self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
                 self.drain_for_spread(context);
             }
@@ -230,7 +233,7 @@ impl Replication {
         (goal != *members).then_some(goal)
     }
 
-    fn first_members(&self) -> Option<&Members> {
+    pub(super) fn first_members(&self) -> Option<&Members> {
         self.replicas.get(FIRST.0).map(|first| first.group.members())
     }
 

@@ -2,12 +2,21 @@
 
 use crate::limits::GOSSIP_NS;
 
-/// The roster must fit the head of a checkpoint file, 4 KiB. A node takes up to 92 bytes of it.
-pub const SPREAD_NODES_MAX: usize = 32;
+/// Every node links with all others, and votes in the first shard.
+pub const SPREAD_NODES_MAX: usize = 128;
+
+/// Programs of version 6 need the roster to fit the head of a checkpoint file.
+pub const NARROW_NODES_MAX: usize = 32;
 
 /// A command waits so long for a leader of its shard, or three election timeouts if that is
 /// longer. Then it gets CLUSTERDOWN. Most clients give up after two seconds.
 pub const LEADER_WAIT_NS_MAX: u64 = 1_500_000_000;
+
+/// Once this node has heard of a shard's new leader, the others have within so long.
+pub const CLAIM_SPREADS_NS: u64 = 20_000_000;
+
+/// A tick looks at so many shards for such waits.
+pub const TIMED_PER_TICK_MAX: usize = 256;
 
 /// A line of the log names so many shards.
 pub const LOGGED_SHARDS_MAX: usize = 16;

@@ -35,6 +35,11 @@ pub struct Spread {
     tenures: Vec<Tenure>,
     /// The groups have had a tick since the flows looked, or a move can go on at once.
     pub(crate) has_ticked: bool,
+    /// Shards whose lead has gone, and when their subscribers hear of it. Clients then ask once for
+    /// the slots, which have to name the next leader.
+    pub(crate) left: Vec<(u16, u64)>,
+    /// The shard whose wait for a leader is looked at next.
+    next_timed: usize,
     /// Own reports of this turn.
     reports: Vec<Report>,
     /// Claims have changed since the flows looked.

@@ -46,7 +46,8 @@ impl Replication {
     ) {
         let own = NodeId(context.node.node);
         let sheds = !self.is_willing(context, own) || self.spread.stop_until_ns.is_some();
-        for shard in 0..store.shards.count() as u16 {
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.awake.next(&mut cursor) {
             let serves = self.spread.here(shard) == Here::Serves && self.spread.is_wanted;
             let tenure = &mut self.spread.tenures[usize::from(shard)];
             tenure.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);

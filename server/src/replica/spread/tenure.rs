@@ -254,7 +254,7 @@ impl Replication {
     /// Whether a deadline of a shard's lead is near, so that every tick has to look.
     pub(crate) fn has_holds(&self) -> bool {
         let holds = |(shard, _)| self.spread.here(shard) == Here::Holds;
-        self.spread.stop_until_ns.is_some() || self.replicas.iter().any(holds)
+        self.spread.stop_until_ns.is_some() || self.replicas.iter_awake().any(holds)
     }
 }
 

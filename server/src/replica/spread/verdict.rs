@@ -3,7 +3,7 @@
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
-use super::limits::{LEADER_WAIT_NS_MAX, LOGGED_SHARDS_MAX};
+use super::limits::{CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LOGGED_SHARDS_MAX, TIMED_PER_TICK_MAX};
 use crate::context::Context;
 use crate::mesh::lead::Period;
 use crate::mesh::spread::{Claim, Here};
@@ -40,9 +40,7 @@ impl Replication {
             {
                 Verdict::Run
             }
-            (Here::No, Some(Claim { node, is_over: false, .. }))
-                if self.is_heard_by_first(node) =>
-            {
+            (Here::No, Some(Claim { node, is_over: false, .. })) if self.can_name(node) => {
                 Verdict::Moved(node)
             }
             _ if lead.is_down => Verdict::Down,
@@ -59,7 +57,11 @@ impl Replication {
     /// With each tick: commands do not wait for ever.
     pub(crate) fn time_waits(&mut self, context: &Context) {
         let (now_ns, timeout_ns) = (context.now.mono_ns, context.config.election_timeout_ns());
-        for shard in 0..self.spread.leads.len() {
+        let (count, spread) = (self.spread.leads.len(), &mut self.spread);
+        let first = spread.next_timed;
+        let end = count.min(first + TIMED_PER_TICK_MAX);
+        spread.next_timed = end % count;
+        for shard in first..end {
             let verdict = self.verdict(shard as u16, context.is_home(shard));
             let lead = &mut self.spread.leads[shard];
             let waits = matches!(verdict, Verdict::Wait | Verdict::Down);
@@ -67,7 +69,7 @@ impl Replication {
             let waited_ns = now_ns.saturating_sub(lead.waits_since_ns.unwrap_or(now_ns));
             lead.is_down = waited_ns > LEADER_WAIT_NS_MAX.max(3 * timeout_ns);
         }
-        if context.is_coordinator() {
+        if context.is_coordinator() && end == count {
             self.log_shards_down();
         }
     }
@@ -88,6 +90,24 @@ impl Replication {
     /// The number of parts of `maxmemory`; 0 while leaders are together.
     pub(crate) fn held_max(&self) -> u16 {
         if self.is_spread() { self.membership.around.outlook.held_max } else { 0 }
+    }
+
+    /// Whether clients can be sent to a node. One that was removed hears nobody, and its clients
+    /// find the way by any other node.
+    fn can_name(&self, node: NodeId) -> bool {
+        (self.is_heard_by_first(node) || self.takes_no_part())
+            && self.membership.around.outlook.announcements.contains_key(&node)
+    }
+
+    /// A node that has just started knows no leaders yet.
+    pub(crate) fn awaits_claims(&self) -> bool {
+        self.spread.leads.iter().any(|lead| lead.claim.is_none() && !lead.is_down)
+    }
+
+    /// The shards whose subscribers are told now that the lead has gone.
+    pub(crate) fn take_left_shards(&mut self, now_ns: u64) -> Vec<u16> {
+        let due = self.spread.left.extract_if(.., |(_, at_ns)| now_ns >= *at_ns);
+        due.map(|(shard, _)| shard).collect()
     }
 
     fn log_shards_down(&mut self) {
@@ -111,10 +131,13 @@ impl Replication {
         std::mem::replace(&mut lead.here, here)
     }
 
-    pub(crate) fn on_claims(&mut self, claims: &[(u16, Claim)]) {
+    pub(crate) fn on_claims(&mut self, claims: &[(u16, Claim)], now_ns: u64) {
         for (shard, claim) in claims {
             let lead = &mut self.spread.leads[usize::from(*shard)];
             (lead.claim, lead.waits_since_ns, lead.is_down) = (Some(*claim), None, false);
+            for left in self.spread.left.iter_mut().filter(|it| it.0 == *shard && !claim.is_over) {
+                left.1 = left.1.min(now_ns + CLAIM_SPREADS_NS);
+            }
         }
         self.spread.has_news = true;
     }

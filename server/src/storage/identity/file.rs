@@ -13,14 +13,17 @@ use replication::version::{NotApplied, Version, Versions};
 use serde::{Deserialize, Serialize};
 
 use super::{FILE, Identity, SPLIT_MARK};
+use crate::machine::split::SplitPlan;
 use crate::machine::toml_fault::toml_fault;
 use crate::storage::origin::{OriginFile, write_whole};
 
 /// 1 had neither the directory's own identity nor those of others, 2 no addresses, 3 no election
 /// timeout, 4 no version of the cluster, 5 no key. 4 is written still where the version would be 1,
 /// and 5 where the cluster has no key: the program before may then be started again.
-/// 7 is written only by a node that began as a lone server, and 8 only with encrypted keys.
-const FORMAT: u32 = 8;
+/// 7 is written only by a node that began as a lone server, 8 only with encrypted keys, and 9 only
+/// during a split.
+const FORMAT: u32 = 9;
+const FORMAT_WITHOUT_SPLIT: u32 = 8;
 const FORMAT_WITHOUT_ENCRYPTION: u32 = 7;
 const FORMAT_WITHOUT_GROWTH: u32 = 6;
 const FORMAT_WITHOUT_KEY: u32 = 5;
@@ -61,6 +64,9 @@ struct File {
     election_timeout_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     version: Option<u16>,
+    /// Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    split: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     met: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -96,6 +102,7 @@ impl File {
             said += &format!(" election timeout {election_timeout_ms}");
         }
         version.iter().for_each(|version| said += &format!(" version {version}"));
+        self.split.iter().for_each(|split| said += &format!(" split {split}"));
         format!("{:08x}", crc32c::crc32c(said.as_bytes()))
     }
 }
@@ -128,6 +135,8 @@ impl Identity {
         let keys = Keys::of(keys.collect::<Result<Vec<Key>, String>>()?);
         let encrypted_keys = file.encrypted_keys.map(|text| STANDARD.decode(text)).transpose();
         let encrypted_keys = encrypted_keys.map_err(|_| "encrypted_keys is not Base64")?;
+        let plan_of = |text| SplitPlan::decode(&STANDARD.decode(text).ok()?);
+        let split = file.split.map(|text| plan_of(text).ok_or("split is no plan")).transpose()?;
         let File { node, shards, voters, directory, met, addresses, epoch, lost, .. } = file;
         let election_timeout_ms = file.election_timeout_ms;
         let origin = file.origin.map(|origin| origin.read(&file.cluster)).transpose()?;
@@ -160,6 +169,7 @@ impl Identity {
             epoch,
             lost,
             election_timeout_ms,
+            split,
             origin: origin.unwrap_or_default(),
             keyring: Keyring::default(),
         })
@@ -171,7 +181,8 @@ impl Identity {
         let encrypted_keys = self.encrypt_keys().or_else(|| self.encrypted_keys.clone());
         let plain = self.keys.filter(|_| encrypted_keys.is_none());
         let format = match (plain, version) {
-            _ if encrypted_keys.is_some() => FORMAT,
+            _ if self.split.is_some() => FORMAT,
+            _ if encrypted_keys.is_some() => FORMAT_WITHOUT_SPLIT,
             _ if self.grown => FORMAT_WITHOUT_ENCRYPTION,
             (Some(_), _) => FORMAT_WITHOUT_GROWTH,
             (None, Some(_)) => FORMAT_WITHOUT_KEY,
@@ -193,6 +204,7 @@ impl Identity {
             lost: self.lost.clone(),
             election_timeout_ms: self.election_timeout_ms,
             version,
+            split: self.split.as_ref().map(|plan| STANDARD.encode(plan.encode())),
             met: self.met.iter().map(|(node, id)| (node.to_string(), hex(*id))).collect(),
             addresses: self.addresses.iter().map(|(node, at)| (node.to_string(), *at)).collect(),
             origin: None,

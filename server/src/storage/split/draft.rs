@@ -12,7 +12,8 @@ use engine::checkpoint::packer::Packer;
 use engine::keyspace::Shards;
 use engine::slot::{first_slot_of, shard_of_slot};
 use replication::checkpoint::catalogue::file_name;
-use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation};
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, OfGroup};
+use replication::group::Members;
 use replication::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use replication::log::BlockBuffer;
 use replication::log::envelope::Encryptor;
@@ -46,16 +47,22 @@ pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
             (files.newest_bytes() + logged_bytes).min(shard.data_bytes() as u64)
         },
     );
-    of_shards.sum::<u64>() + shard_count as u64 * FRAME_BYTES + SEGMENT_BYTES_LEAST
+    of_shards.sum::<u64>() + bytes_beside_data(shard_count)
 }
 
-/// Deals the keys of `old` out to the shards of `identity`.
+pub fn bytes_beside_data(shard_count: usize) -> u64 {
+    shard_count as u64 * FRAME_BYTES + SEGMENT_BYTES_LEAST
+}
+
+/// Deals the keys of `old` out to the shards of `identity`. Those of a cluster have `members`.
 pub fn write_checkpoints(
     disk: &mut dyn Disk,
     draft: &Path,
     identity: &Identity,
+    members: Option<&Members>,
     mut old: Shards,
 ) -> io::Result<()> {
+    let group = members.map(|members| OfGroup { members: members.clone(), ended: None });
     let (folder, count) = (draft.join(DIRECTORY), identity.shards);
     disk.run(Step::MakeFolder(folder.clone()))?;
     let contents = Packer::foresee(count, old.held());
@@ -65,7 +72,9 @@ pub fn write_checkpoints(
     let key_bytes = data_bytes / key_count.max(1);
     for first in (0..count).step_by(SPLIT_SHARDS_AT_ONCE) {
         let wanted = first..count.min(first + SPLIT_SHARDS_AT_ONCE);
-        let begin = |shard: usize| NewFile::new(&folder, identity, shard, &contents[shard]);
+        let begin = |shard: usize| {
+            NewFile::new(&folder, identity, (shard, group.as_ref()), &contents[shard])
+        };
         let mut files: Vec<_> = wanted.clone().map(begin).collect();
         let (mut packer, mut told_keys) = (Packer::of_range(count, wanted.clone()), 0);
         for source in sources(&wanted, count, old.count()) {
@@ -88,14 +97,19 @@ pub fn write_checkpoints(
 
 /// The only record is a release of all that the checkpoints have. So a start misses a checkpoint
 /// that is lost, and does not begin its shard empty.
-pub fn write_log(disk: &mut dyn Disk, draft: &Path, identity: &Identity) -> io::Result<()> {
+pub fn write_log(
+    disk: &mut dyn Disk,
+    draft: &Path,
+    identity: &Identity,
+    incarnation: Incarnation,
+) -> io::Result<()> {
     let released: Vec<_> = (0..identity.shards as u16).map(|id| (ShardId(id), INDEX)).collect();
     let (log, payload) = (identity.log(0), encode_release(1, &released));
     let header = RecordHeader {
         kind: RecordKind::Release,
         fragment: Fragment::WHOLE,
         lsn: Lsn(1),
-        incarnation: Incarnation(1),
+        incarnation,
         durable: Lsn(0),
         term: Term(0),
         index: Index(0),
@@ -132,7 +146,12 @@ struct NewFile {
 }
 
 impl NewFile {
-    fn new(folder: &Path, identity: &Identity, shard: usize, contents: &Contents) -> NewFile {
+    fn new(
+        folder: &Path,
+        identity: &Identity,
+        (shard, group): (usize, Option<&OfGroup>),
+        contents: &Contents,
+    ) -> NewFile {
         let (Identity { cluster, node, .. }, shard) = (identity, ShardId(shard as u16));
         let of_file = CheckpointIdentity {
             cluster: *cluster,
@@ -142,7 +161,7 @@ impl NewFile {
             term: Term(1),
             stamp: shard.0.into(),
         };
-        let writer = CheckpointWriter::new(of_file, None, &contents.encode(), &identity.keyring);
+        let writer = CheckpointWriter::new(of_file, group, &contents.encode(), &identity.keyring);
         NewFile { path: folder.join(file_name(shard, INDEX)), writer }
     }
 

@@ -1,4 +1,4 @@
-//! A lone server's directory gets more shards, at a start (ADR 57). It blocks.
+//! A directory gets more shards, at a start (ADR 57, and 59 for a cluster's node). It blocks.
 //!
 //! The new checkpoints, log and identity are written into the folder `splitting`, and read back.
 //! Then a mark replaces `node.toml`, the new files replace the old ones, and the new identity
@@ -7,10 +7,10 @@
 //! Invariant: no old file changes before the mark is on stable storage.
 //! Invariant: the new files are whole and on stable storage before the mark is there.
 //!
-//! - [`disk`]: the steps that change files. `draft`: the new files. [`summary`]: their check.
+//! - [`disk`]: the steps that change files. [`draft`]: the new files. [`summary`]: their check.
 
 pub mod disk;
-mod draft;
+pub mod draft;
 pub mod summary;
 
 use std::fs;
@@ -25,6 +25,7 @@ use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::{FILE, Identity, SPLIT_MARK, random};
 use super::new_directory::PARENT_FILE;
+use super::newest::next_incarnation;
 use super::recovery::{Recovered, recover_directory};
 use super::segments::core_directories;
 use crate::config::cluster::Cluster;
@@ -42,7 +43,7 @@ const MARK_FILE: &str = "mark";
 /// A split of a locked directory.
 pub struct Split<'a> {
     pub directory: &'a Path,
-    /// Of a server that never had peers, with its data keys.
+    /// With its data keys. That of a cluster's node has a decided split.
     pub identity: &'a Identity,
     pub settings: &'a Settings,
     pub shard_count: usize,
@@ -57,41 +58,25 @@ impl Split<'_> {
         old: Recovered,
         on_freed: fn(),
     ) -> Result<(Identity, Recovered), StartError> {
-        assert!(!self.identity.is_grouped(), "other nodes would keep the old shards");
+        let is_agreed = self.identity.decided_split().is_some();
+        assert!(is_agreed || !self.identity.is_grouped(), "other nodes would keep the old shards");
         assert!(self.shard_count > self.identity.shards, "a split makes more shards");
         let (directory, draft) = (self.directory, self.directory.join(DRAFT));
-        let prepared = self.check_folders().and_then(|()| self.prepare(disk, old, on_freed));
+        let prepared = check_folders(directory).and_then(|()| self.prepare(disk, old, on_freed));
         let new = prepared.map_err(|error| {
             // The next start removes what stays.
             let _ = disk.run(Step::RemoveFolder(draft.clone()));
             let (shown, has) = (directory.display(), self.identity.shards);
-            format!(
-                "cannot split the shards of {shown}: {error}. Its data are as before. To serve \
-                 them meanwhile, start with --shards {has}"
-            )
+            let way = match is_agreed {
+                true => "The cluster has decided on the split: the next start tries again".into(),
+                false => format!("To serve them meanwhile, start with --shards {has}"),
+            };
+            format!("cannot split the shards of {shown}: {error}. Its data are as before. {way}")
         })?;
         let marked = disk.run(Step::Rename(draft.join(MARK_FILE), directory.join(FILE)));
         let replaced = marked.map_err(Into::into).and_then(|()| replace_files(disk, directory));
         replaced.map_err(|error| interrupted(directory, &error))?;
         Ok(new)
-    }
-
-    /// Folders are replaced by their names, which works within one file system only.
-    fn check_folders(&self) -> Result<(), StartError> {
-        let device = fs::metadata(self.directory)?.dev();
-        let mut folders = core_directories(self.directory)?;
-        folders.push(self.directory.join(DIRECTORY));
-        for folder in folders {
-            if fs::symlink_metadata(&folder).is_ok_and(|it| it.is_symlink() || it.dev() != device) {
-                let shown = folder.display();
-                return Err(format!(
-                    "{shown} is a link or a mount point. Put its files into a plain folder of \
-                     that name"
-                )
-                .into());
-            }
-        }
-        Ok(())
     }
 
     fn prepare(
@@ -100,18 +85,13 @@ impl Split<'_> {
         old: Recovered,
         on_freed: fn(),
     ) -> Result<(Identity, Recovered), StartError> {
-        let needed_bytes = draft::bytes_for(&old, self.shard_count);
-        let free_bytes = volume_of(self.directory)?.available_bytes;
-        if free_bytes < needed_bytes {
-            let (needed, free) = (needed_bytes.div_ceil(1 << 20), free_bytes >> 20);
-            return Err(format!(
-                "it needs {needed} MiB of free space, and there are {free}. Make room"
-            )
-            .into());
-        }
-        // With another id, no old file and no old archive can pass for one of the new shards.
+        check_room(self.directory, draft::bytes_for(&old, self.shard_count))?;
+        let members = self.identity.decided_split().map(|plan| &plan.members);
+        // With another id, no old file and no old archive can pass for one of the new shards. The
+        // nodes of a cluster know each other by theirs.
+        let cluster = if members.is_some() { self.identity.cluster } else { random()? };
         let identity =
-            Identity { cluster: random()?, shards: self.shard_count, ..self.identity.clone() };
+            Identity { cluster, shards: self.shard_count, split: None, ..self.identity.clone() };
         let parent = format!(
             "a split of the {} shards of {:032x}\n",
             old.files.len(),
@@ -119,9 +99,9 @@ impl Split<'_> {
         );
         let (draft, before) = (self.directory.join(DRAFT), Summary::of(&old.shards));
         disk.run(Step::MakeFolder(draft.clone()))?;
-        draft::write_checkpoints(disk, &draft, &identity, old.shards)?;
+        draft::write_checkpoints(disk, &draft, &identity, members, old.shards)?;
         on_freed();
-        draft::write_log(disk, &draft, &identity)?;
+        draft::write_log(disk, &draft, &identity, next_incarnation(&old.tails))?;
         disk.write_file(&draft.join(PARENT_FILE), parent.into_bytes())?;
         disk.write_file(&draft.join(MARK_FILE), SPLIT_MARK.into())?;
         disk.run(Step::WriteIdentity(draft.clone(), Box::new(identity.clone())))?;
@@ -134,6 +114,49 @@ impl Split<'_> {
             false => Err("the new shards were read back, and differ from the old ones".into()),
         }
     }
+}
+
+/// Whether a running node's directory could be split, as far as can be told without its data.
+pub fn check_ahead(directory: &Path, shard_count: usize, memory_bytes: u64) -> Result<(), String> {
+    let check = || {
+        check_folders(directory)?;
+        let mut stored_bytes = 0;
+        for folder in core_directories(directory)?.into_iter().chain([directory.join(DIRECTORY)]) {
+            // Files come and go meanwhile.
+            let files = fs::read_dir(folder).into_iter().flatten().flatten();
+            stored_bytes += files.flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
+        }
+        let data_bytes = stored_bytes.min(memory_bytes);
+        check_room(directory, data_bytes + draft::bytes_beside_data(shard_count))
+    };
+    check().map_err(|error: StartError| error.to_string())
+}
+
+fn check_room(directory: &Path, needed_bytes: u64) -> Result<(), StartError> {
+    let free_bytes = volume_of(directory)?.available_bytes;
+    if free_bytes >= needed_bytes {
+        return Ok(());
+    }
+    let (needed, free) = (needed_bytes.div_ceil(1 << 20), free_bytes >> 20);
+    Err(format!("it needs {needed} MiB of free space, and there are {free}. Make room").into())
+}
+
+/// Folders are replaced by their names, which works within one file system only.
+fn check_folders(directory: &Path) -> Result<(), StartError> {
+    let device = fs::metadata(directory)?.dev();
+    let mut folders = core_directories(directory)?;
+    folders.push(directory.join(DIRECTORY));
+    for folder in folders {
+        if fs::symlink_metadata(&folder).is_ok_and(|it| it.is_symlink() || it.dev() != device) {
+            let shown = folder.display();
+            return Err(format!(
+                "{shown} is a link or a mount point. Put its files into a plain folder of \
+                 that name"
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Completes a split that was interrupted behind its mark, or removes the files of one before it.

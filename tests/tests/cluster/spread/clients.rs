@@ -152,9 +152,15 @@ fn check_lead_moves(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     assert_eq!(run(tracker, "CLIENT TRACKING ON"), "OK");
     assert_eq!(run(tracker, &format!("GET {key}")), "nil");
 
-    lead(nodes, shard, to);
+    let slots = nodes.ask(from, "CLUSTER SLOTS");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            assert_eq!(subscriber.read().unwrap().flat(), format!("sunsubscribe {channel} 0"));
+            assert_ne!(run(subscriber, "CLUSTER SLOTS"), slots, "clients ask only once");
+        });
+        lead(nodes, shard, to);
+    });
     assert_eq!(blocked.read().unwrap().flat(), moved(nodes, &queue, to));
-    assert_eq!(subscriber.read().unwrap().flat(), format!("sunsubscribe {channel} 0"));
     assert_eq!(run(subscriber, &format!("SSUBSCRIBE {channel}")), moved(nodes, &channel, to));
     assert_eq!(tracker.read().unwrap().flat(), "invalidate nil");
     assert_eq!(nodes.ask(to, &format!("SET {key} changed")), "OK");

@@ -1,0 +1,124 @@
+//! An operator splits the shards of the cluster, among its faults.
+
+use std::io;
+use std::path::Path;
+
+use engine::hash::Hasher64;
+use replication::checkpoint::FileOperation;
+use replication::group::roster::Split;
+use replication::log::BlockBuffer;
+use replication::version::Version;
+use server::config::Config;
+use server::machine::split::SplitPlan;
+use server::mesh::members::MembersOrder;
+use server::storage::identity::Identity;
+use server::storage::newest::next_incarnation;
+use server::storage::split::disk::{self, Step};
+use server::storage::split::draft::{write_checkpoints, write_log};
+
+use super::plan::Trouble;
+use super::world::{Event, World};
+use crate::sim::disk::Disk;
+use crate::sim::node::{identity_of, recover_disk_of};
+
+const STEP_NS_MAX: u64 = 600_000_000;
+const STEP_OPERATIONS: usize = 15;
+
+impl World {
+    /// The operator repeats the order until all nodes have the new shards.
+    pub fn split(&mut self) {
+        let Some(count) = self.splits_into else { return };
+        let members = self.members();
+        let has_split = |at: &usize| self.machines[*at].shards() == count;
+        if !members.is_empty() && members.iter().all(has_split) {
+            self.splits_into = None;
+            return self.allow_operations(self.plan.operations / 2);
+        }
+        self.allow_operations(STEP_OPERATIONS);
+        self.order(MembersOrder::Raise(Some(Version::WIDE)));
+        self.order(MembersOrder::Split(count));
+        let delay_ns = self.rng.below(STEP_NS_MAX);
+        self.after(delay_ns, Event::Split);
+    }
+
+    /// A directory that is set aside would keep its shards.
+    pub fn bears_in_split(&self, kind: Trouble) -> bool {
+        self.splits_into.is_none()
+            || !matches!(kind, Trouble::OldDirectory | Trouble::Rot | Trouble::Wipe)
+    }
+
+    /// With the first node that has split, the shards of the world are the new ones.
+    pub fn note_split(&mut self, machine: usize) {
+        let count = self.machines[machine].shards();
+        if count > self.plan.shards {
+            self.history.note(self.now_ns, || format!("there are {count} shards"));
+            self.plan.shards = count;
+            self.outcome.splits += 1;
+            self.digests.clear();
+            self.leaders.clear();
+        }
+    }
+
+    /// After each turn. Troubles seldom meet the few turns of a split, so they are brought there.
+    pub fn look_at_split(&mut self, machine: usize) {
+        let own = &self.machines[machine];
+        let first = own.node().and_then(|node| node.core(0).see().members(0));
+        let turns = match first.map(|members| members.roster.layout.split) {
+            _ if self.calm || self.splits_into.is_none() => return,
+            Some(Split::Asked(_)) => 300,
+            Some(Split::Decided(_)) => 40,
+            _ => return,
+        };
+        if self.rng.below(turns) == 0 {
+            let victim = self.rng.below(self.machines.len() as u64) as usize;
+            self.history.note(self.now_ns, || format!("node {} loses power", victim + 1));
+            let back_ns = self.back_ns();
+            self.stop(victim, true, back_ns);
+        }
+    }
+}
+
+/// The disk that a start makes of this one. `tests/tests/server/splits` cuts the power in between.
+pub fn split_disk(config: &Config, mut old: Disk, plan: SplitPlan) -> Result<Disk, String> {
+    let before = Identity { split: Some(plan.clone()), ..identity_of(config) };
+    let recovered = recover_disk_of(config, &before, &mut old, Hasher64::new([1; 4]))?;
+    let identity = Identity { shards: plan.shards.into(), ..identity_of(config) };
+    let (mut new, folder) = (NewDisk::default(), Path::new(""));
+    write_log(&mut new, folder, &identity, next_incarnation(&recovered.tails))
+        .and_then(|()| {
+            write_checkpoints(&mut new, folder, &identity, Some(&plan.members), recovered.shards)
+        })
+        .map_err(|error| error.to_string())?;
+    for (name, bytes) in new.0 {
+        if name.ends_with(".log") {
+            old = Disk::default();
+            old.log(0).insert(1, bytes.into());
+            continue;
+        }
+        let mut buffer = BlockBuffer::with_capacity(bytes.len());
+        buffer.extend(&bytes);
+        old.files.finish(0, &FileOperation::Create { name });
+        old.files.finish(0, &FileOperation::Write { offset: 0, buffer });
+        old.files.finish(0, &FileOperation::Sync);
+    }
+    Ok(old)
+}
+
+/// Names and bytes of files, in the order of their making.
+#[derive(Default)]
+struct NewDisk(Vec<(String, Vec<u8>)>);
+
+impl disk::Disk for NewDisk {
+    fn run(&mut self, step: Step) -> io::Result<()> {
+        let name = step.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
+        match step {
+            Step::Create(_) => self.0.push((name, Vec::new())),
+            Step::Append(_, bytes) => {
+                let file = self.0.iter_mut().find(|(known, _)| *known == name);
+                file.ok_or(io::ErrorKind::NotFound)?.1.extend(bytes);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

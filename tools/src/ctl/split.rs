@@ -1,0 +1,56 @@
+//! `quoring-ctl split`: gives a running cluster more shards, and waits until all nodes serve them.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+
+use super::nodes::tell;
+use super::status::{Server, command};
+
+const LOOK_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// The new number: at least one for each core of all nodes that the cluster is to have
+    #[arg(long, value_name = "COUNT")]
+    shards: u16,
+    /// Wait so long until every node has them
+    #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+    wait: u64,
+}
+
+/// Returns false if the time to wait has run out.
+pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let count = options.shards;
+    let look = || command(server, &["NODES", "SPLIT"]);
+    if !look()?.starts_with(&format!("shards={count} ")) {
+        tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink())?;
+        writeln!(out, "all nodes start again, and answer LOADING while they split their shards")?;
+        out.flush()?;
+    }
+    let began = Instant::now();
+    loop {
+        // The node is away, or loads.
+        let state = look().unwrap_or_default();
+        if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
+            bail!("the split was given up, and the cluster serves as before: {why}");
+        }
+        let are_all_back = || command(server, &["NODES"]).is_ok_and(|nodes| are_linked(&nodes));
+        if state.starts_with(&format!("shards={count} ")) && are_all_back() {
+            writeln!(out, "the cluster has {count} shards")?;
+            return Ok(true);
+        }
+        if began.elapsed().as_secs() >= options.wait {
+            writeln!(out, "not all nodes are back yet: see their logs, and quoring-ctl nodes")?;
+            return Ok(false);
+        }
+        std::thread::sleep(LOOK_PERIOD);
+    }
+}
+
+/// Only nodes with the same shards link.
+fn are_linked(nodes: &str) -> bool {
+    let mut lines = nodes.lines().filter(|line| line.starts_with("node="));
+    nodes.contains(" leads=yes ") && lines.all(|line| line.contains(" link=up "))
+}
