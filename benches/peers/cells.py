@@ -201,30 +201,52 @@ def memory(options: argparse.Namespace) -> Iterator[Row]:
         yield against_best(f"{cell}: bytes", grown, target)
 
 
+def core_counts(options: argparse.Namespace, stack: ExitStack, *more: object) -> Servers:
+    """Quoring with one core, with two, and with two that leave processor 1 to the client."""
+    servers = {}
+    for name, count, processors in (("1", 1, "0"), ("2", 2, "0,1"), ("shared", 2, "0")):
+        words: list[object] = ["taskset", "-c", processors, options.quoring, "--cores", count]
+        servers[name] = launch([*words, "--durability", "none", *more], stack, {})
+        connect(servers[name].port).close()
+    return servers
+
+
 def cores(options: argparse.Namespace) -> Iterator[Row]:
     with ExitStack() as stack:
-        servers = {}
-        for count in ("1", "2"):
-            words: list[object] = [options.quoring, "--durability", "none", "--cores", count]
-            servers[count] = launch(words, stack, {})
-            connect(servers[count].port).close()
+        servers = core_counts(options, stack)
         for test, threads in (("set", 2), ("get", 2), ("set", 1), ("get", 1)):
             load = f"-c 50 -P 16 -r {KEYS} -d 64 --threads {threads} -t {test}"
             work = partial(turn, requests=300_000, load=load, processors="0,1")
             cpu = take_turns(servers, options.turns, work)["cpu"]
             cell = f"{test.upper()}, two cores beside one, client threads: {threads}: CPU µs"
             yield Row(cell, cpu["2"], cpu["1"], cpu["2"] / cpu["1"], 1.25, True)
+        for test in ("set", "get"):
+            load = f"-c 50 -P 16 -r {KEYS} -d 64 -t {test}"
+            work = partial(turn, requests=300_000, load=load, processors="1")
+            cpu = take_turns(servers, options.turns, work)["cpu"]
+            cell = f"{test.upper()}, two cores on one processor beside one: CPU µs"
+            yield Row(cell, cpu["shared"], cpu["1"], cpu["shared"] / cpu["1"], 1.25, True)
+
+
+def whole_pipelines(command: str, server: Node) -> Figures:
+    """Two clients at once, each with the keys of one shard at the port of its core."""
+    count, requests = int(server.ask("INFO", "server").split("\ncores:")[1].split()[0]), 300_000
+    before = server.cpu_seconds()
+    with ExitStack() as stack:
+        for core, tag in enumerate("ba"):
+            words = f"taskset -c 1 redis-benchmark -p {server.port + 1 + core % count} -c 25 -P 16"
+            words += f" -n {requests} -r {KEYS // 2} {command} {{{tag}}}:__rand_int__"
+            line = words.split() + ["v" * 64] * (command == "SET")
+            stack.enter_context(subprocess.Popen(line, stdout=subprocess.DEVNULL))
+    return {"cpu": 1e6 * (server.cpu_seconds() - before) / (2 * requests)}
 
 
 def ports(options: argparse.Namespace) -> Iterator[Row]:
-    """A cluster client at the ports of two cores. It splits each pipeline between them."""
+    """Cluster clients at the ports of two cores. Some split each pipeline between them."""
     with ExitStack() as stack:
-        servers = {}
-        for count in ("1", "2"):
-            words: list[object] = [options.quoring, "--durability", "none", "--cores", count]
-            words += ["--cluster-enabled", "yes", "--cluster-endpoint", "core"]
-            servers[count] = launch([*words, "--cluster-port-step", 1], stack, {})
-            connect(servers[count].port).close()
+        flags = "--cluster-enabled yes --cluster-endpoint core --cluster-port-step 1"
+        servers = core_counts(options, stack, *flags.split())
+        del servers["shared"]
 
         def stage(server: Node, workload: str) -> Figures:
             words = f"taskset -c 1 {options.bench} --at 127.0.0.1:{server.port} -w {workload} -q"
@@ -238,7 +260,11 @@ def ports(options: argparse.Namespace) -> Iterator[Row]:
 
         for test in ("set", "get"):
             cpu = take_turns(servers, options.turns, partial(stage, workload=test))["cpu"]
-            cell = f"{test.upper()}, two cores with a port each beside one: CPU µs"
+            cell = f"{test.upper()}, a port for each core, split pipelines: CPU µs"
+            yield Row(cell, cpu["2"], cpu["1"], cpu["2"] / cpu["1"], 1.05, True)
+        for command in ("SET", "GET"):
+            cpu = take_turns(servers, options.turns, partial(whole_pipelines, command))["cpu"]
+            cell = f"{command}, a port for each core, whole pipelines: CPU µs"
             yield Row(cell, cpu["2"], cpu["1"], cpu["2"] / cpu["1"], 1.05, True)
 
 

@@ -3,15 +3,14 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
 
 use std::io::Write;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use server::config::Durability;
 use server::config::flags::Flags;
 use server::config::log_filter::log_filter;
 use server::runtime::log_output::LogOutput;
-use server::runtime::supervisor;
-use server::startup::{self, Stop};
+use server::runtime::{restart, supervisor};
+use server::startup;
 use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
 use tracing_subscriber::EnvFilter;
@@ -48,7 +47,14 @@ fn start(flags: Flags) -> Result<(), StartError> {
     // together, to stand still together.
     let processors = server::runtime::processors::allowed()?.len();
     let share = std::thread::available_parallelism().map_or(processors, usize::from);
-    let config = flags.into_config(processors.min(share))?;
+    let mut config = flags.into_config(processors.min(share))?;
+    restart::keep_name();
+    for (name, value) in restart::carried_settings() {
+        config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
+    }
+    if restart::is_probe() {
+        return startup::probe(&config);
+    }
     // The allocator asks for huge pages; a fault on one clears 2 MB, or waits until there is one.
     if config.disable_thp
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
@@ -59,19 +65,8 @@ fn start(flags: Flags) -> Result<(), StartError> {
         return Ok(rehearsal::run(&config, &least)?);
     }
     let keeps = config.durability != Durability::None;
-    if startup::run(config, |_| supervisor::tell_ready())? == Stop::ForSplit {
-        return Err(format!("cannot start again for the split: {}", start_again()).into());
-    }
+    startup::run(config, |_| supervisor::tell_ready())?;
     let stopped = if keeps { "stopped; everything acknowledged is durable" } else { "stopped" };
     tracing::info!("{stopped}");
     Ok(())
-}
-
-/// The same process runs the same command anew. Returns only if it cannot.
-fn start_again() -> std::io::Error {
-    let mut arguments = std::env::args_os();
-    // By its path the process keeps its name. A file that was replaced since has none.
-    let path = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
 }

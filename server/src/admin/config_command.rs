@@ -81,7 +81,8 @@ fn config_set(
         let reason = "Unable to update TLS configuration. Check server logs.";
         return refuse_set(connection, name, reason);
     }
-    for (name, _) in &changes {
+    for (name, value) in &changes {
+        context.host.note_setting(name, value);
         context.audit_client("setting-changed", connection, |line| line.text("name", name));
     }
     inquiries.ask(Question::Settings(changes), Purpose::Ok);

@@ -433,10 +433,18 @@ impl Links {
             }
         };
         self.check_channel(conn, &other)?;
-        let agreed = own.agree(&other)?;
+        let node = NodeId(other.node);
+        let agreed = own.agree(&other).map_err(|error| match error {
+            // It was removed before a split.
+            LinkError::OtherShards { shards, own, .. }
+                if shards < own && self.has_removed(node) =>
+            {
+                LinkError::RemovedNode { node: node.0 }
+            }
+            error => error,
+        })?;
         // What there is to apply may be more than when this side spoke.
         Hello { version: self.required, ..own }.check_versions(&other)?;
-        let node = NodeId(other.node);
         if own.purpose == Purpose::Client {
             return self.on_client_hello(conn, own, &other);
         }
@@ -446,10 +454,11 @@ impl Links {
                 self.leave(conn, to);
                 return Ok(());
             }
-            match (self.peers.contains_key(&node), (1..=self.last_node).contains(&node.0)) {
-                (true, _) => {}
-                (false, true) => return Err(LinkError::RemovedNode { node: other.node }),
-                (false, false) => return Err(LinkError::UnknownNode { node: other.node }),
+            if self.has_removed(node) {
+                return Err(LinkError::RemovedNode { node: other.node });
+            }
+            if !self.peers.contains_key(&node) {
+                return Err(LinkError::UnknownNode { node: other.node });
             }
             if node > self.place.node {
                 self.on_asked(conn, node);
@@ -468,6 +477,10 @@ impl Links {
         self.note_address(conn, node, other.link, dialled.is_none());
         self.on_linked(conn, &other);
         Ok(())
+    }
+
+    fn has_removed(&self, node: NodeId) -> bool {
+        !self.peers.contains_key(&node) && (1..=self.last_node).contains(&node.0)
     }
 
     /// A connection is the link that its hello names.

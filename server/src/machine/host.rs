@@ -45,6 +45,15 @@ pub trait Host: Send {
     /// SIGTERM or SHUTDOWN has come: the process does not start again for a split.
     fn note_stop_asked(&self) {}
 
+    /// CONFIG SET has changed this: it holds after such a start too.
+    fn note_setting(&self, _name: &str, _value: &[u8]) {}
+
+    /// Whether such a start would find its settings, files and keys. `None`: ask again with the
+    /// same number.
+    fn probe_start(&self, _number: u64) -> Option<Result<(), String>> {
+        Some(Ok(()))
+    }
+
     /// Changes the settings of TLS for all cores, and reads their files again. `false`: the result
     /// is unusable, nothing has changed, and the log says why.
     fn change_tls(&self, _edit: &dyn Fn(&mut TlsSettings)) -> bool {

@@ -1,4 +1,4 @@
-//! What a node of a cluster keeps of a split of the shards (`docs/adr/0059`).
+//! A split of the shards: what a cluster's node keeps of it (`docs/adr/0059`), and its memory.
 
 use replication::group::Members;
 use replication::group::roster::take;
@@ -26,5 +26,19 @@ impl SplitPlan {
         let [decided @ (0 | 1), low, high] = take(&mut bytes)? else { return None };
         let (shards, members) = (u16::from_le_bytes([low, high]), Members::decode(bytes)?);
         Some(SplitPlan { shards, members, is_decided: decided == 1 })
+    }
+}
+
+/// The memory of a shard without keys, at most.
+const SHARD_BYTES: u64 = 25_000;
+
+/// Shards count against `maxmemory`, so too many would push out the keys. They get a tenth of it.
+pub fn check_memory(shard_count: usize, maxmemory_bytes: u64) -> Result<(), String> {
+    let most = maxmemory_bytes / 10 / SHARD_BYTES;
+    match maxmemory_bytes == 0 || shard_count as u64 <= most {
+        true => Ok(()),
+        false => Err(format!(
+            "A shard takes 25 KB, and maxmemory has room for {most}. Raise it, or ask for fewer"
+        )),
     }
 }

@@ -218,7 +218,7 @@ pub struct Outlook {
     pub(crate) held_max: u16,
     /// With this one they are a majority of the voters.
     pub(crate) has_majority: bool,
-    /// The term of the first shard.
+    /// Rises with the term of the first shard.
     pub(crate) epoch: u64,
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use replication::link::channel::Credential;
 
 use super::newest::note_reach;
+use super::restart::Restart;
 use super::tls::{Acceptor, NodeTls};
 use super::{disk, timer};
 use crate::machine::acquaintances::Acquaintances;
@@ -25,6 +26,7 @@ pub struct Notes {
     /// How many cores' logs have been removed.
     pub removed: AtomicUsize,
     pub is_stop_asked: AtomicBool,
+    pub restart: Restart,
 }
 
 pub struct Machine {
@@ -90,6 +92,14 @@ impl Host for Machine {
 
     fn note_stop_asked(&self) {
         self.notes.is_stop_asked.store(true, Ordering::Relaxed);
+    }
+
+    fn note_setting(&self, name: &str, value: &[u8]) {
+        self.notes.restart.note_setting(name, value);
+    }
+
+    fn probe_start(&self, number: u64) -> Option<Result<(), String>> {
+        self.notes.restart.probe(number)
     }
 
     fn note_removed(&self, is_removed: bool) {

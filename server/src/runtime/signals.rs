@@ -9,7 +9,7 @@
 
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,8 @@ const SAME_REQUEST_MAX: Duration = Duration::from_secs(1);
 pub struct Signals {
     /// The cores to stop, once there are any.
     cores: Arc<OnceLock<Arc<Shared>>>,
+    /// The cores have ended, and the process is about to start again.
+    are_over: Arc<AtomicBool>,
 }
 
 impl Signals {
@@ -35,13 +37,19 @@ impl Signals {
     pub fn listen() -> Result<Signals, RuntimeError> {
         ignore(libc::SIGHUP)?;
         let signals = block_signals()?;
-        let cores = Arc::new(OnceLock::new());
-        let listening = Signals { cores: cores.clone() };
+        let listening = Signals { cores: Arc::default(), are_over: Arc::default() };
+        let heard = listening.clone();
         std::thread::Builder::new()
             .name("signals".into())
-            .spawn(move || stop_when_asked(&signals, &cores))
+            .spawn(move || stop_when_asked(&signals, &heard))
             .map_err(|error| RuntimeError::Signals { error })?;
         Ok(listening)
+    }
+
+    /// From now on a signal ends the process at once. Returns whether one has come before.
+    pub fn end_at_once(&self) -> bool {
+        self.are_over.store(true, Ordering::SeqCst);
+        self.cores.get().is_some_and(|cores| cores.shutdown.load(Ordering::SeqCst))
     }
 
     /// From now on these cores are asked to stop.
@@ -74,7 +82,7 @@ fn ignore(signal: libc::c_int) -> Result<(), RuntimeError> {
 }
 
 /// The thread of the signals. It ends with the process.
-fn stop_when_asked(signals: &OwnedFd, cores: &OnceLock<Arc<Shared>>) {
+fn stop_when_asked(signals: &OwnedFd, Signals { cores, are_over }: &Signals) {
     let mut asked: Option<Instant> = None;
     loop {
         // One `signalfd_siginfo`.
@@ -94,7 +102,10 @@ fn stop_when_asked(signals: &OwnedFd, cores: &OnceLock<Arc<Shared>>) {
             None => {
                 asked = Some(Instant::now());
                 supervisor::tell_stopping();
-                cores.shutdown.store(true, Ordering::Release);
+                cores.shutdown.store(true, Ordering::SeqCst);
+                if are_over.load(Ordering::SeqCst) {
+                    end_process(0);
+                }
                 cores.ring_all();
             }
             Some(first) if first.elapsed() < SAME_REQUEST_MAX => {}

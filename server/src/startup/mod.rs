@@ -67,16 +67,11 @@ use banner::Banner;
 use reception::{Hearing, Reception};
 use tls::TlsStart;
 
-/// Why a server has stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
-    Asked,
-    /// Its cluster splits the shards, which takes a new start.
-    ForSplit,
-}
+pub use split::probe;
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
-pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<Stop, StartError> {
+/// For a split of its cluster's shards the process starts again instead.
+pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
     encryption::protect_memory(&config)?;
@@ -112,7 +107,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<Stop, 
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner::new(io, &prepared.recovered);
     let listening = hearing.map(Hearing::end).transpose()?.unwrap_or_default();
-    let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals) };
+    let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let notes = Arc::new(Notes::default());
     let starts = prepared.into_starts(&config, chance[0], &notes, &access, &tls);
     let users = door::check_users(&config, &starts[0].system)?;
@@ -128,10 +123,11 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<Stop, 
         banner.announce(running, &config, &users);
         on_ready(running);
     })?;
-    let Some(_lock) = lock else { return Ok(Stop::Asked) };
+    let Some(lock) = lock else { return Ok(()) };
     keys::put_back(&config.dir);
     check_left(&config.dir, notes.removed.load(Ordering::Relaxed) > 0)?;
-    Ok(if notes.is_stop_asked.load(Ordering::Relaxed) { Stop::Asked } else { split::stop(&config) })
+    drop(lock);
+    split::start_again_if_due(&config, &notes, &signals)
 }
 
 /// A data directory of this server's own, and the clients that wait until it is ready.

@@ -1,13 +1,21 @@
-//! A start with another `--shards` than its directory has: the refusals, and the split.
+//! A start with another `--shards` than its directory has: the refusals, and the split. The
+//! start that a cluster's split brings about.
 
-use super::Stop;
+use std::sync::atomic::Ordering;
+
+use super::access::AccessStart;
+use super::encryption;
+use super::tls::TlsStart;
 use crate::config::Config;
-use crate::storage::archive;
+use crate::machine::split::check_memory;
+use crate::runtime::host::Notes;
+use crate::runtime::signals::Signals;
 use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::recovery::Recovered;
 use crate::storage::split::Split;
 use crate::storage::split::disk::RealDisk;
+use crate::storage::{archive, keys};
 
 /// The number of shards with which this start serves. Refuses before any data is loaded.
 pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
@@ -37,7 +45,10 @@ pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, Start
     } else if asked < has {
         format!("Shards are split, and never merged. {copy} --dir NEW --shards {asked}")
     } else {
-        let Err(reason) = check_archive(config, has) else { return Ok(asked) };
+        let checked = check_memory(asked, config.maxmemory_bytes);
+        let Err(reason) = checked.and_then(|()| check_archive(config, has)) else {
+            return Ok(asked);
+        };
         reason
     };
     Err(format!(
@@ -63,12 +74,28 @@ pub fn run(
     Ok(new)
 }
 
-/// Why a server has stopped that nobody has asked to.
-pub fn stop(config: &Config) -> Stop {
-    match Identity::load(&config.dir).is_ok_and(|identity| identity.decided_split().is_some()) {
-        true => Stop::ForSplit,
-        false => Stop::Asked,
+/// Whether a start with these settings would come as far as the split. Changes nothing.
+pub fn probe(config: &Config) -> Result<(), StartError> {
+    if config.archive.is_on() {
+        return Err("its settings have got an archive since it started".into());
     }
+    encryption::protect_memory(config)?;
+    TlsStart::load(config)?;
+    AccessStart::load(config)?;
+    Ok(Identity::load(&config.dir)?.unlock(keys::unlock(&config.dir, &config.encryption)?)?)
+}
+
+/// The cores have ended. Returns unless that was for a split, and nobody has asked for the end.
+pub fn start_again_if_due(
+    config: &Config,
+    notes: &Notes,
+    signals: &Signals,
+) -> Result<(), StartError> {
+    let is_due = Identity::load(&config.dir).is_ok_and(|it| it.decided_split().is_some());
+    if !is_due || notes.is_stop_asked.load(Ordering::Relaxed) || signals.end_at_once() {
+        return Ok(());
+    }
+    Err(format!("cannot start again for the split: {}", notes.restart.run()).into())
 }
 
 /// An archive has one number of shards. Without this check the server would run without a backup.

@@ -16,14 +16,21 @@ use crate::context::Context;
 use crate::placement::{ShardSet, add_shard};
 
 impl Store {
+    /// The shard of a command that has one key.
+    #[inline(always)]
+    pub(crate) fn only_shard(&self, spec: &CommandSpec, args: Args<'_>) -> Option<u16> {
+        let at = single_key_at(spec).filter(|at| *at < args.len())?;
+        (!needs_all_shards(spec, args)).then(|| self.shards.shard_of(args.at(at)) as u16)
+    }
+
     pub(crate) fn shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
         let mut needed = ShardSet::new();
+        if let Some(shard) = self.only_shard(spec, args) {
+            needed.push(shard);
+            return needed;
+        }
         if needs_all_shards(spec, args) {
             return self.all_shards();
-        }
-        if let Some(at) = single_key_at(spec).filter(|at| *at < args.len()) {
-            needed.push(self.shards.shard_of(args.at(at)) as u16);
-            return needed;
         }
         if spec.has(SYSTEM) {
             return ShardSet::from_slice(&[SYSTEM_SHARD]);

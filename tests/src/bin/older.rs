@@ -10,5 +10,5 @@ fn main() -> Result<(), StartError> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let mut config = Flags::from_command_line().into_config(1)?;
     config.applied = Versions::UNSAID;
-    startup::run(config, |_| {}).map(drop)
+    startup::run(config, |_| {})
 }

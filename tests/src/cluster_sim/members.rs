@@ -85,7 +85,9 @@ impl World {
         let members = self.members();
         // Else there would be no replicas in the end, or no majority of those that are sound.
         let sound = self.machines.iter().all(|machine| !machine.is_rotten);
-        if sound && members.len() > 2 && members.contains(&machine) {
+        // One that still asks would get another number than its machine has.
+        let has_joined = members.contains(&machine) && self.joining != Some(machine);
+        if sound && members.len() > 2 && has_joined {
             self.outcome.removed += 1;
             self.order(MembersOrder::Remove(NodeId(machine as u64 + 1)));
         }

@@ -25,14 +25,19 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     let count = options.shards;
     let look = || command(server, &["NODES", "SPLIT"]);
     if !look()?.starts_with(&format!("shards={count} ")) {
-        tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink())?;
-        writeln!(out, "all nodes start again, and answer LOADING while they split their shards")?;
+        let told = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
+        told.map_err(|why| match format!("{why:#}").contains("closed the connection") {
+            true => why.context("another split may be under way. See NODES SPLIT in a moment"),
+            false => why,
+        })?;
+        writeln!(out, "once all nodes agree they start again, and answer LOADING for a while")?;
         out.flush()?;
     }
     let began = Instant::now();
     loop {
         // The node is away, or loads.
-        let state = look().unwrap_or_default();
+        let looked = look();
+        let state = looked.as_deref().unwrap_or_default();
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
             bail!("the split was given up, and the cluster serves as before: {why}");
         }
@@ -42,7 +47,9 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             return Ok(true);
         }
         if began.elapsed().as_secs() >= options.wait {
-            writeln!(out, "not all nodes are back yet: see their logs, and quoring-ctl nodes")?;
+            let seen = looked.and_then(|_| command(server, &["NODES"]));
+            let seen = seen.unwrap_or_else(|why| format!("{why:#}")).replace('\r', "");
+            writeln!(out, "not all nodes are back yet; see their logs\n{}", seen.trim_end())?;
             return Ok(false);
         }
         std::thread::sleep(LOOK_PERIOD);

@@ -72,6 +72,9 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
              shards are of different moments, which nothing here can show"
         )?;
     }
+    if let Some(plan) = identity.decided_split() {
+        writeln!(out, "its cluster has decided on {} shards: the next start splits", plan.shards)?;
+    }
     // A damaged log has gaps of course.
     let logs_sound = tails.len() == cores.len()
         // What a group's later leader replaced is there twice: its rules are those of a start.

@@ -329,7 +329,8 @@ commands! {
         run: Server(Failover), place: Node,
     }
     "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int \
-        | SHARDS | SPREAD [replicas:int] | TOGETHER | BALANCE (ON | OFF | PLAN):balancing \
+        | SPLIT [count:int] | SHARDS | SPREAD [replicas:int] | TOGETHER \
+        | BALANCE (ON | OFF | PLAN):balancing \
         | MOVE (shard:int from:int to:int):replica | LEAD (shard:int node:int):lead \
         | GROW (token [ADVERTISE host] [PEER-PORT port:int]):growth]:change" {
         summary: "Shows or changes the nodes of the cluster, or makes a lone server the first.",

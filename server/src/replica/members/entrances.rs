@@ -36,7 +36,7 @@ impl Replication {
         let greeted = std::mem::replace(&mut self.membership.greeted, linked);
         for node in self.membership.greeted.difference(&greeted).copied().collect::<Vec<_>>() {
             self.say_entrance(context, node, first);
-            self.say_status(context, node, true);
+            self.say_status(context, Some(node));
         }
     }
 

@@ -29,6 +29,9 @@ impl Replication {
         store: &mut Store,
         order: MembersOrder,
     ) -> Result<NodeId, String> {
+        if matches!(order, MembersOrder::Split(_)) && !self.replicas.is_grouped() {
+            return Err("a lone server splits at a start with a larger --shards".into());
+        }
         self.check_primary()?;
         let members = self.members_of_first(context).ok_or("this node has no cluster")?;
         if let MembersOrder::MoveShard { shard, from, to } = order {
@@ -279,7 +282,9 @@ impl Replication {
         let shards = context.homes.len() as u16;
         if question.shards != 0 && question.shards != shards {
             let asked = question.shards;
-            return meeting::Answer::Wait(format!("the cluster has {shards} shards, not {asked}"));
+            return meeting::Answer::Wait(format!(
+                "the cluster has {shards} shards, not {asked}: leave out --shards"
+            ));
         }
         let own_ms = context.config.election_timeout_ms as u16;
         if let Some(why) = question.differs_in_timeout(own_ms) {

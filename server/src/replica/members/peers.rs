@@ -330,9 +330,9 @@ impl Replication {
                     self.links.send(node, ShardId(first), &message);
                 }
                 self.say_entrance(context, node, first);
-                self.say_status(context, node, false);
             }
         }
+        self.say_status(context, None);
     }
 
     /// Another node says who is in the cluster.

@@ -19,7 +19,7 @@ use super::limits::{SPLIT_ASKED_NS_MAX, SPLIT_HELD_NS_MAX};
 use super::plan::FIRST;
 use crate::context::Context;
 use crate::limits::{GROUP_HEARTBEAT_TICKS, SHARDS_MAX};
-use crate::machine::split::SplitPlan;
+use crate::machine::split::{SplitPlan, check_memory};
 use crate::mesh::kinds::SPLIT;
 use crate::mesh::lead::Word;
 use crate::replica::Replication;
@@ -97,15 +97,13 @@ impl Replication {
         let (own, now_ns) = (NodeId(context.node.node), context.now.mono_ns);
         let Some(first) = self.replicas.get(FIRST.0) else { return };
         let split = &mut self.membership.split;
+        let Some(probed) = context.host.probe_start(split.revision) else { return };
         let answer = split.answers.entry(own).or_insert_with(|| {
             let mut members = first.group.members().clone();
             members.roster.layout.split = Split::None;
             members.voters.sort_unstable();
             let plan = SplitPlan { shards: count, members, is_decided: false };
-            match context.host.acquaintances() {
-                _ if context.config.archive.is_on() => HAS_ARCHIVE.into(),
-                kept => kept.note_split(Some(plan)).err().map_or(String::new(), |e| e.to_string()),
-            }
+            agree(context, plan, probed).err().unwrap_or_default()
         });
         let leader = first.group.leader().filter(|leader| *leader != own);
         if let Some(leader) = leader.filter(|_| now_ns >= split.next_answer_ns) {
@@ -187,7 +185,13 @@ impl Replication {
                 && first.group.step_to(&voters, &learners, &roster).is_ok();
         });
         if is_proposed && !is_agreed {
-            self.note_split_failure("a node did not get all entries in time".into());
+            let is_late = |node: &&NodeId| {
+                let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
+                groups.any(|group| group.lag_of(**node) != Some(0))
+            };
+            let late = voters.iter().find(is_late).map(|node| format!("node {}", node.0));
+            let late = late.unwrap_or("a node".into());
+            self.note_split_failure(format!("{late} did not get all entries in time"));
         }
         is_proposed
     }
@@ -216,6 +220,16 @@ impl Replication {
         self.for_each_replica(|_, _, replica| replica.group.resign());
         self.drain(context);
     }
+}
+
+/// Keeps the plan, unless this node could not carry it out.
+fn agree(context: &Context, plan: SplitPlan, probed: Result<(), String>) -> Result<(), String> {
+    if context.config.archive.is_on() {
+        return Err(HAS_ARCHIVE.into());
+    }
+    probed.map_err(|why| format!("it could not start again: {why}"))?;
+    check_memory(plan.shards.into(), context.config.maxmemory_bytes)?;
+    context.host.acquaintances().note_split(Some(plan)).map_err(|error| error.to_string())
 }
 
 /// A later roster than that of the plan means that its split was given up.

@@ -19,6 +19,9 @@ use crate::replica::lead::Serving;
 /// An id has the core above the node's number: room for a million nodes and 4,095 cores.
 const CORE_SHIFT: u32 = 20;
 
+/// An epoch has the roster's revision above the term, since terms begin anew at a split.
+const EPOCH_SHIFT: u32 = 16;
+
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     pub node: NodeId,
@@ -185,8 +188,11 @@ impl Replication {
     pub(crate) fn on_announcement(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
         let is_wanted = keeps_outlook(context) && self.membership.peers.contains_key(&from);
         if let Some(said) = Announcement::decode(body).filter(|_| is_wanted) {
-            self.membership.outlook.announcements.insert(from, said);
-            self.refresh_outlook(context);
+            let before = self.membership.outlook.announcements.insert(from, said.clone());
+            // The next tick would do for a node that is known and heard.
+            if before != Some(said) || !self.is_heard_by_first(from) {
+                self.refresh_outlook(context);
+            }
         }
     }
 
@@ -221,7 +227,8 @@ impl Replication {
         let outlook = &mut self.membership.outlook;
         outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
         (outlook.shunned, outlook.held_max) = (shunned, self.spread.held_max);
-        (outlook.heard, outlook.epoch) = (heard, first.group.term().0);
+        let revision = first.group.members().roster.layout.revision;
+        (outlook.heard, outlook.epoch) = (heard, (revision << EPOCH_SHIFT) + first.group.term().0);
         outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.core_ports.retain(|node, _| self.membership.peers.contains_key(node));

@@ -60,7 +60,8 @@ pub struct Spread {
     moves: BTreeMap<u16, Move>,
     next_round_ns: u64,
     next_loans_ns: u64,
-    /// The most shards that a node holds.
+    /// How many shards each node holds, and the most of these.
+    held: BTreeMap<NodeId, u16>,
     pub(crate) held_max: u16,
     /// How many shards the log has as down.
     logged_down: usize,

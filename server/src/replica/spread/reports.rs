@@ -86,25 +86,39 @@ impl Replication {
         }
     }
 
-    /// A core of this node has reported.
+    /// A core of this node has reported. Mere figures wait for the next gossip.
     pub(crate) fn on_own_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
-        let message = self.own_status(context).encode(reports.iter());
-        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
-            if self.links.is_linked(node) {
-                self.links.send(node, ShardId(0), &message);
-            }
+        let is_news = |new: &&Report| {
+            !self.report_of(new.shard).is_some_and(|known| {
+                (known.claim, known.revision, &known.voters, &known.learners)
+                    == (new.claim, new.revision, &new.voters, &new.learners)
+            })
+        };
+        let news: Vec<&Report> = reports.iter().filter(is_news).collect();
+        if !news.is_empty() {
+            self.send_to_all(&self.own_status(context).encode(news.into_iter()));
         }
         self.take_reports(context, reports);
     }
 
-    /// Said with the node's entrance. A node that was just linked gets the reports too.
-    pub(crate) fn say_status(&mut self, context: &Context, to: NodeId, with_reports: bool) {
+    /// The node's status with all its reports: to one that was just linked, or else to all.
+    pub(crate) fn say_status(&mut self, context: &Context, to: Option<NodeId>) {
         if self.is_spread() {
-            let is_own =
-                |report: &&Report| with_reports && report.claim.node.0 == context.node.node;
+            let is_own = |report: &&Report| report.claim.node.0 == context.node.node;
             let reports = self.spread.known.iter().flatten().filter(is_own);
             let message = self.own_status(context).encode(reports);
-            self.links.send(to, ShardId(0), &message);
+            match to {
+                Some(node) => _ = self.links.send(node, ShardId(0), &message),
+                None => self.send_to_all(&message),
+            }
+        }
+    }
+
+    fn send_to_all(&mut self, message: &[u8]) {
+        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
+            if self.links.is_linked(node) {
+                self.links.send(node, ShardId(0), message);
+            }
         }
     }
 
@@ -151,14 +165,18 @@ impl Replication {
             if !report.has(NodeId(context.node.node)) && !report.claim.is_over && place != 0 {
                 outside.entry(context.homes[place]).or_default().push(report.clone());
             }
-            has_moved |= known.as_ref().is_none_or(|known| !known.members().eq(report.members()));
+            if known.as_ref().is_none_or(|known| !known.members().eq(report.members())) {
+                let held = &mut self.spread.held;
+                report.members().for_each(|node| *held.entry(node).or_default() += 1);
+                let before = known.iter().flat_map(Report::members);
+                before.for_each(|node| *held.entry(node).or_default() -= 1);
+                has_moved = true;
+            }
             *known = Some(report);
         }
         if has_moved {
-            let mut held = BTreeMap::<NodeId, u16>::new();
-            let all = self.spread.known.iter().flatten().flat_map(Report::members);
-            all.for_each(|node| *held.entry(node).or_default() += 1);
-            self.spread.held_max = held.into_values().max().unwrap_or(0);
+            self.spread.held.retain(|_, count| *count > 0);
+            self.spread.held_max = self.spread.held.values().copied().max().unwrap_or(0);
         }
         for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
             tell(context, core, SpreadNews::Claims(claims.clone()));

@@ -139,9 +139,7 @@ impl Replication {
     pub(crate) fn begin_spread_stop(&mut self, context: &Context) {
         self.spread.stop_until_ns = Some(context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
         if context.is_coordinator() {
-            for (node, _) in self.other_nodes().collect::<Vec<_>>() {
-                self.say_status(context, node, false);
-            }
+            self.say_status(context, None);
         }
     }
 

@@ -39,6 +39,7 @@ const IDENTITY: Identity = Identity {
     grown: false,
     keyring: replication::cipher::Keyring::NONE,
     election_timeout_ms: 0,
+    split: None,
     cluster: 7,
     keys: None,
     node: 1,

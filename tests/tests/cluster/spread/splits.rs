@@ -20,11 +20,14 @@ fn a_cluster_splits_under_a_writer_and_then_spreads() {
     nodes.restart(3);
     nodes.cluster.await_equal().unwrap();
 
+    assert_eq!(nodes.ask(2, "CONFIG SET maxclients 77 maxmemory 100mb"), "OK");
+    nodes.refuses("split --shards 1024", "node 2: A shard takes 25 KB");
     assert!(nodes.order("split --shards 6").ends_with("the cluster has 6 shards\n"));
     assert_eq!(nodes.router().repeat("DEBUG DIGEST"), digest);
     let mut writer = Writer::start(nodes.router());
     nodes.order("split --shards 9");
     writer.await_round();
+    assert_eq!(nodes.ask(2, "CONFIG GET maxclients"), "maxclients 77");
     // Its flags still say 4 shards.
     nodes.cluster.kill(1).unwrap();
     nodes.restart(2);
@@ -52,5 +55,15 @@ fn a_node_that_cannot_split_ends_the_attempt_and_all_go_on() {
         text.unwrap().contains("split = ")
     };
     await_that("no node keeps the plan", || !(0..3).any(has_plan));
+    writer.finish();
+}
+
+#[test]
+fn nodes_that_could_not_start_again_do_not_stop() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let nodes = Nodes::start_with(3, STEADY_MS, &format!(" --config {}", file.path().display()));
+    let writer = Writer::start_strict(nodes.router());
+    std::fs::write(file.path(), "maxmemroy = \"1gb\"\n").unwrap();
+    nodes.refuses("split --shards 8", "maxmemroy");
     writer.finish();
 }

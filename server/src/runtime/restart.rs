@@ -1,0 +1,101 @@
+//! The process runs its own command anew, for a split of its cluster's shards (`docs/adr/0059`).
+
+use std::ffi::CString;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+/// Set for a process that only checks whether a start would succeed.
+const PROBE: &str = "QUORING_PROBE";
+/// Set for the new program: `name=value` of each changed setting, with values in Base64.
+const SETTINGS: &str = "QUORING_CHANGED_SETTINGS";
+
+pub type Settings = Vec<(String, Vec<u8>)>;
+type Verdict = Arc<OnceLock<Result<(), String>>>;
+
+pub struct Restart {
+    /// Changed since the operator's start, in that order.
+    settings: Mutex<Settings>,
+    /// The last probe, with its number.
+    probe: Mutex<Option<(u64, Verdict)>>,
+}
+
+impl Default for Restart {
+    fn default() -> Restart {
+        Restart { settings: Mutex::new(carried_settings()), probe: Mutex::default() }
+    }
+}
+
+impl Restart {
+    pub fn note_setting(&self, name: &str, value: &[u8]) {
+        let mut settings = lock(&self.settings);
+        settings.retain(|(known, _)| known != name);
+        settings.push((name.into(), value.into()));
+    }
+
+    /// `None` while the probe runs. Another number begins another one.
+    pub fn probe(&self, number: u64) -> Option<Result<(), String>> {
+        let mut probe = lock(&self.probe);
+        if let Some((_, verdict)) = probe.as_ref().filter(|(known, _)| *known == number) {
+            return verdict.get().cloned();
+        }
+        let (verdict, command) = (probe.insert((number, Arc::default())).1.clone(), self.command());
+        let run = move || verdict.set(run_probe(command));
+        let spawned = std::thread::Builder::new().name("probe".into()).spawn(run);
+        spawned.err().map(|error| Err(error.to_string()))
+    }
+
+    /// Returns only if it fails.
+    pub fn run(&self) -> io::Error {
+        self.command().exec()
+    }
+
+    /// The program that runs, even if its file was replaced since.
+    fn command(&self) -> Command {
+        let (mut command, mut arguments) = (Command::new("/proc/self/exe"), std::env::args_os());
+        command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+        let word = |(name, value): &(String, Vec<u8>)| format!("{name}={}", STANDARD.encode(value));
+        command.env(SETTINGS, lock(&self.settings).iter().map(word).collect::<Vec<_>>().join(" "));
+        command
+    }
+}
+
+pub fn is_probe() -> bool {
+    std::env::var_os(PROBE).is_some()
+}
+
+/// What the program before has left for this one.
+pub fn carried_settings() -> Settings {
+    let text = std::env::var(SETTINGS).unwrap_or_default();
+    let pairs = text.split(' ').filter_map(|word| word.split_once('='));
+    pairs.filter_map(|(name, value)| Some((name.into(), STANDARD.decode(value).ok()?))).collect()
+}
+
+/// The kernel would call the process `exe`.
+pub fn keep_name() {
+    let first = std::env::args_os().next().filter(|_| std::env::var_os(SETTINGS).is_some());
+    let name = first.and_then(|path| CString::new(Path::new(&path).file_name()?.as_bytes()).ok());
+    name.iter().for_each(|name| _ = rustix::thread::set_name(name));
+}
+
+fn run_probe(mut command: Command) -> Result<(), String> {
+    let _ = super::processors::unpin_thread();
+    let output = command.env(PROBE, "1").stdin(Stdio::null()).output();
+    let output = output.map_err(|error| error.to_string())?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    let why = said.rsplit_once("quoring: ").map(|(_, why)| why.split_whitespace());
+    Err(why.map_or(output.status.to_string(), |words| words.collect::<Vec<_>>().join(" ")))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
