@@ -158,8 +158,17 @@ def durable(options: argparse.Namespace) -> Iterator[Row]:
 
 
 def tails(options: argparse.Namespace) -> Iterator[Row]:
-    """An open loop at half the best peer's peak. Only Quoring has persistence."""
-    with all_servers(options, "sync", False) as servers, tempfile.NamedTemporaryFile("r") as file:
+    """The second series tells what is left without the disk."""
+    yield from tails_with(options, "sync", "")
+    yield from tails_with(options, "none", ", no persistence")
+
+
+def tails_with(options: argparse.Namespace, durability: str, label: str) -> Iterator[Row]:
+    """An open loop at half the best peer's peak. The peers have no persistence."""
+    with (
+        all_servers(options, durability, False) as servers,
+        tempfile.NamedTemporaryFile("r") as file,
+    ):
 
         def stage(server: Node, workload: str, rate: str) -> Figures:
             words = f"taskset -c 1 {options.bench} --at 127.0.0.1:{server.port} -w {workload} -q"
@@ -172,7 +181,7 @@ def tails(options: argparse.Namespace) -> Iterator[Row]:
             peak = max(stage(servers[name], workload, "max")["rate"] for name in options.peers)
             work = partial(stage, workload=workload, rate=str(int(peak / 2)))
             tail = take_turns(servers, options.turns, work)["tail"]
-            yield against_best(f"`{workload}` at {peak / 2:,.0f}/s: p99.9 ms", tail, 1.0)
+            yield against_best(f"`{workload}` at {peak / 2:,.0f}/s{label}: p99.9 ms", tail, 1.0)
 
 
 def string(number: int) -> tuple[bytes, bytes]:

@@ -25,6 +25,8 @@ from pathlib import Path
 NODES = 6
 PATIENCE_S = 300
 PAUSE_S = 0.01
+# The time before a move with which it is compared.
+QUIET_S = 20
 # Below those that connections take: a node that is down must find its ports free again.
 PORTS = iter(random.sample(range(10_000, 30_000), 1000))
 
@@ -224,27 +226,39 @@ def kills(cluster: Cluster) -> None:
 def move(cluster: Cluster) -> None:
     cluster.found()
     cluster.order("NODES BALANCE OFF")
-    shard, tag, value = cluster.shards()[1], cluster.tag_of(1), "v" * 1000
+    shard, tag = cluster.shards()[1], cluster.tag_of(1)
     client, count = Client(cluster.ports[int(shard["leader"])]), cluster.options.megabytes * 500
-    client.fill(f"HSET {tag}hash {number} {value}" for number in range(count))
-    client.fill(f"SET {tag}{number} {value}" for number in range(count))
+
+    def value() -> str:
+        """It does not compress."""
+        return random.randbytes(500).hex()
+
+    client.fill(f"HSET {tag}hash {number} {value()}" for number in range(count))
+    client.fill(f"SET {tag}{number} {value()}" for number in range(count))
     for node in shard["voters"].split(","):
         cluster.ask("SAVE", int(node))
     writers = [Writer(cluster, shard) for shard in range(cluster.options.shards)]
-    time.sleep(11)
+    for _ in range(cluster.options.moves):
+        time.sleep(QUIET_S + 1)
+        to = move_once(cluster, writers)
+        if cluster.ask(f"HLEN {tag}hash", to) != f":{count}":
+            sys.exit("the hash is not at its new leader")
+    finish(writers)
+
+
+def move_once(cluster: Cluster, writers: list[Writer]) -> int:
+    """The replica of the leader goes to another node, which is returned."""
     shard, began = cluster.shards()[1], time.perf_counter()
-    to = next(str(node) for node in cluster.ports if str(node) not in shard["voters"])
+    to = next(node for node in cluster.ports if str(node) not in shard["voters"])
     cluster.order(f"NODES MOVE 1 {shard['leader']} {to}")
     until("the move", lambda: "to_voters" not in cluster.shards()[1])
     ended, others = time.perf_counter(), writers[:1] + writers[2:]
     print(f"{int(shard['bytes']) / 1e9:.2f} GB moved in {ended - began:.1f} s")
     for name, own in (("the shard", writers[1:2]), ("others", others)):
-        for when, span in (("before", (began - 10, began)), ("meanwhile", (began, ended))):
+        for when, span in (("before", (began - QUIET_S, began)), ("meanwhile", (began, ended))):
             times = window_ms(own, *span)
-            print(f"{name} {when}: p99 {p99(times):.1f} ms, longest {max(times):.1f}")
-    if cluster.ask(f"HLEN {tag}hash", int(to)) != f":{count}":
-        sys.exit("the hash is not at its new leader")
-    finish(writers)
+            print(f"{name} {when}: p99 {p99(times):.1f} ms, longest {max(times):.1f}", flush=True)
+    return to
 
 
 def grow(cluster: Cluster) -> None:
@@ -280,6 +294,7 @@ def main() -> None:
     parser.add_argument("--dir", help="where the data directories are made")
     parser.add_argument("--shards", type=int, default=12)
     parser.add_argument("--kills", type=int, default=100)
+    parser.add_argument("--moves", type=int, default=2)
     parser.add_argument("--megabytes", type=int, default=2000, help="half of them in one hash")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--flags", action="append", default=[], help="for every server")

@@ -150,9 +150,9 @@ fn other_formats_are_refused() {
 
     let node = directory.path().join("node.toml");
     let text = std::fs::read_to_string(&node).unwrap();
-    std::fs::write(&node, text.replace("format = 4", "format = 9")).unwrap();
+    std::fs::write(&node, text.replace("format = 4", "format = 99")).unwrap();
     let said = refuses(directory.path());
-    assert!(said.contains("node.toml") && said.contains("format 9"), "{said}");
+    assert!(said.contains("node.toml") && said.contains("format 99"), "{said}");
     std::fs::write(&node, text).unwrap();
     Running::start(directory.path());
 }

@@ -332,15 +332,15 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let address = cluster.servers[leader].as_ref().unwrap().address();
     let (at, port) = (address.to_string(), address.port().to_string());
     let (code, said) = ctl(&["nodes", "--at", &at]);
-    assert!(code == 0 && said.contains("cluster version=6"), "{said}");
+    assert!(code == 0 && said.contains("cluster version=7"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
-    assert!(code == 0 && said.contains("cluster version   6; this program applies 1-6"), "{said}");
-    for version in [&[][..], &["6"]] {
+    assert!(code == 0 && said.contains("cluster version   7; this program applies 1-7"), "{said}");
+    for version in [&[][..], &["7"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
-    let (code, said) = ctl(&["raise-version", "7", "--at", &at]);
-    assert!(code == 2 && said.contains("applies versions 1 to 6, not 7"), "{said}");
+    let (code, said) = ctl(&["raise-version", "8", "--at", &at]);
+    assert!(code == 2 && said.contains("applies versions 1 to 7, not 8"), "{said}");
 }
 
 #[test]

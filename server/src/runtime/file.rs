@@ -30,6 +30,7 @@ use side::{SideFile, SidePending};
 
 pub mod call;
 pub mod prepare;
+mod shrink;
 mod side;
 
 pub use side::SideOperation;
@@ -362,6 +363,7 @@ impl<B: LogBuffer> LogFiles<B> {
         let Ok(path) = path_for_kernel(&disk::segment_path(&self.directory, number)) else {
             unreachable!("the directory has been opened under this path");
         };
+        shrink::take_over(rustix::fs::CWD, &path);
         let slot = self.occupy(Pending::Remove { path });
         self.push(ring, slot)
     }

@@ -141,7 +141,7 @@ fn a_split_server_grows_and_then_splits_no_more() {
         client.await_reply("DEBUG DIGEST", &digest).unwrap();
     }
     server.kill().unwrap();
-    check_says(&site.refuses("data", "--shards 8").unwrap(), &["only a lone server", "--shards 4"]);
+    check_says(&site.refuses("data", "--shards 8").unwrap(), &["quoring-ctl split", "--shards 4"]);
     site.ctl("detach @data", true);
     check_says(&site.refuses("data", "--shards 8").unwrap(), &["detached", "import --dir NEW"]);
 }

@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use std::ffi::CString;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use super::call::{FileCall, LogBuffer, name_for_kernel, own};
 use crate::machine::io::OsError;
@@ -84,7 +84,9 @@ impl SideFile {
             SideOperation::Remove { name } => {
                 // Closed first: the blocks are then freed with the name, off the loop.
                 self.file = None;
-                SidePending::Remove { name: name_for_kernel(&name)? }
+                let name = name_for_kernel(&name)?;
+                super::shrink::take_over(self.directory.as_fd(), &name);
+                SidePending::Remove { name }
             }
         };
         self.under_way = true;

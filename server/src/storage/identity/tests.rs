@@ -12,9 +12,9 @@ fn an_identity_is_kept_and_damage_is_refused() {
     assert_eq!(Identity::load_or_create(directory.path(), 9, None).unwrap(), first);
     let path = directory.path().join(FILE);
     let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, text.replace("format = 4", "format = 9")).unwrap();
+    std::fs::write(&path, text.replace("format = 4", "format = 99")).unwrap();
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
-    assert!(error.contains("format 9"), "{error}");
+    assert!(error.contains("format 99"), "{error}");
     std::fs::write(&path, text.replace("shards = 4", "shards = 5")).unwrap();
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
     assert!(error.contains("node.toml: it is corrupt"), "{error}");
