@@ -9,9 +9,11 @@
 
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, poll};
 
 use super::error::RuntimeError;
 use super::shared::Shared;
@@ -26,8 +28,8 @@ const SAME_REQUEST_MAX: Duration = Duration::from_secs(1);
 pub struct Signals {
     /// The cores to stop, once there are any.
     cores: Arc<OnceLock<Arc<Shared>>>,
-    /// The cores have ended, and the process is about to start again.
-    are_over: Arc<AtomicBool>,
+    /// Held from the reading of a signal until it has had its effect.
+    reading: Arc<Mutex<()>>,
 }
 
 impl Signals {
@@ -37,7 +39,7 @@ impl Signals {
     pub fn listen() -> Result<Signals, RuntimeError> {
         ignore(libc::SIGHUP)?;
         let signals = block_signals()?;
-        let listening = Signals { cores: Arc::default(), are_over: Arc::default() };
+        let listening = Signals { cores: Arc::default(), reading: Arc::default() };
         let heard = listening.clone();
         std::thread::Builder::new()
             .name("signals".into())
@@ -46,10 +48,11 @@ impl Signals {
         Ok(listening)
     }
 
-    /// From now on a signal ends the process at once. Returns whether one has come before.
-    pub fn end_at_once(&self) -> bool {
-        self.are_over.store(true, Ordering::SeqCst);
-        self.cores.get().is_some_and(|cores| cores.shutdown.load(Ordering::SeqCst))
+    /// From now on signals stay pending, for the program that this process runs next. Returns
+    /// whether one has come before.
+    pub fn leave_pending(&self) -> bool {
+        std::mem::forget(self.reading.lock());
+        self.cores.get().is_some_and(|cores| cores.shutdown.load(Ordering::Acquire))
     }
 
     /// From now on these cores are asked to stop.
@@ -82,11 +85,13 @@ fn ignore(signal: libc::c_int) -> Result<(), RuntimeError> {
 }
 
 /// The thread of the signals. It ends with the process.
-fn stop_when_asked(signals: &OwnedFd, Signals { cores, are_over }: &Signals) {
+fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
     let mut asked: Option<Instant> = None;
     loop {
+        let ready = poll(&mut [PollFd::new(signals, PollFlags::IN)], None);
+        let _reading = reading.lock();
         // One `signalfd_siginfo`.
-        match rustix::io::read(signals, &mut [0u8; 128]) {
+        match ready.and_then(|_| rustix::io::read(signals, &mut [0u8; 128])) {
             Ok(_) => {}
             Err(rustix::io::Errno::INTR) => continue,
             Err(error) => {
@@ -102,10 +107,7 @@ fn stop_when_asked(signals: &OwnedFd, Signals { cores, are_over }: &Signals) {
             None => {
                 asked = Some(Instant::now());
                 supervisor::tell_stopping();
-                cores.shutdown.store(true, Ordering::SeqCst);
-                if are_over.load(Ordering::SeqCst) {
-                    end_process(0);
-                }
+                cores.shutdown.store(true, Ordering::Release);
                 cores.ring_all();
             }
             Some(first) if first.elapsed() < SAME_REQUEST_MAX => {}

@@ -92,7 +92,7 @@ pub fn start_again_if_due(
     signals: &Signals,
 ) -> Result<(), StartError> {
     let is_due = Identity::load(&config.dir).is_ok_and(|it| it.decided_split().is_some());
-    if !is_due || notes.is_stop_asked.load(Ordering::Relaxed) || signals.end_at_once() {
+    if !is_due || notes.is_stop_asked.load(Ordering::Relaxed) || signals.leave_pending() {
         return Ok(());
     }
     Err(format!("cannot start again for the split: {}", notes.restart.run()).into())
