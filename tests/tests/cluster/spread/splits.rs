@@ -12,13 +12,14 @@ fn a_cluster_splits_under_a_writer_and_then_spreads() {
     for command in ["MSET a 1 b 2 c 3", "ACL SETUSER app on >secret +@all", "SET ends 1 EX 9000"] {
         assert_eq!(router.repeat(command), "OK");
     }
-    let digest = router.repeat("DEBUG DIGEST");
     nodes.refuses("split --shards 3", "the cluster has 4 shards");
     nodes.cluster.kill(2).unwrap();
     nodes.ctl_until("nodes", |_, said| said.contains("link=down") && said.contains("leads=yes"));
     nodes.refuses("split --shards 6", "node 3 is down");
     nodes.restart(3);
     nodes.cluster.await_equal().unwrap();
+    // Each node gives its own, and a follower may be behind until then.
+    let digest = router.repeat("DEBUG DIGEST");
 
     assert_eq!(nodes.ask(2, "CONFIG SET maxclients 77 maxmemory 100mb"), "OK");
     nodes.refuses("split --shards 1024", "node 2: A shard takes 25 KB");
