@@ -26,7 +26,8 @@ use super::plan::Plan;
 use super::spoiling::Spoiling;
 use crate::sim::disk::Disk;
 use crate::sim::hosts::Hosts;
-use crate::sim::node::{Known, Node, TurnClock, recover_disk};
+use crate::sim::node::{Known, Node, TurnClock};
+use crate::sim::recovery::recover_disk;
 
 /// Machine `n` has node `n + 1`, and listens to others at this port plus `n`.
 const PEER_PORT: u16 = 20_000;

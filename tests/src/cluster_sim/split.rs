@@ -19,7 +19,7 @@ use server::storage::split::draft::{write_checkpoints, write_log};
 use super::plan::Trouble;
 use super::world::{Event, World};
 use crate::sim::disk::Disk;
-use crate::sim::node::{identity_of, recover_disk_of};
+use crate::sim::recovery::{identity_of, recover_disk_of};
 
 const STEP_NS_MAX: u64 = 600_000_000;
 const STEP_OPERATIONS: usize = 15;

@@ -11,8 +11,8 @@ use server::config::Config;
 use super::map::Flip;
 use crate::sim::client::Reply;
 use crate::sim::disk::Disk;
-use crate::sim::node::recover_disk;
 use crate::sim::quiet::Quiet;
+use crate::sim::recovery::recover_disk;
 
 /// Two of them on the first core, so that it writes several records at once.
 pub const SHARDS: usize = 3;

@@ -3,6 +3,7 @@
 //!
 //! # Layout
 //! - [`disk`]: what was synced apart from what is being written. [`node`]: cores, mesh and clock.
+//! - [`recovery`]: shards from such a disk.
 //! - [`quiet`]: one client and no troubles, for tests that want a disk or a core in a given state.
 //!   `hand`: nothing goes on by itself. `volumes`: disks that fill up and are freed.
 //! - [`client`]: virtual clients that speak RESP. [`workload`]: what they do.
@@ -27,6 +28,7 @@ pub mod outcome;
 pub mod own_keys;
 pub mod planted;
 pub mod quiet;
+pub mod recovery;
 pub mod scripts;
 pub mod streams;
 pub mod tally;

@@ -9,17 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine::hash::Hasher64;
-use engine::keyspace::{Shard, Shards};
 use engine::rng::Rng;
-use replication::ids::{Incarnation, ShardId};
 use replication::link::channel::{Channel, Credential};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
-use replication::log::recovery::read_chain;
-use replication::log::{LogIdentity, Tail, recover};
-use replication::release::resolve::Placed;
+use replication::log::LogIdentity;
 use server::config::Config;
-use server::config::cluster::Cluster;
 use server::core::Core;
 use server::machine::acquaintances::{Acquaintances, Remembered};
 use server::machine::founding::{GrowthOrder, Prepared};
@@ -30,18 +25,13 @@ use server::mesh::lead::FailoverOrder;
 use server::mesh::members::MembersOrder;
 use server::mesh::message::Message;
 use server::startup::starts::deal_out;
-use server::storage::catalogue::Files;
-use server::storage::checkpoints::{CheckpointDirectory, LoadPlan};
-use server::storage::identity::Identity;
-use server::storage::newest::Newest;
-use server::storage::orders::{LogDone, RebuildOrder, Rebuilt, StorageOperation};
-use server::storage::rebuild::{apply_logs, load_checkpoint};
-use server::storage::recovery::{Recovered, check_released};
-use server::storage::replay::{Bases, EntryStream, apply_in_order, place};
+use server::storage::checkpoints::CheckpointDirectory;
+use server::storage::orders::{LogDone, StorageOperation};
 
-use super::disk::{Available, Disk, LogSource, Reach, UnderWay};
+use super::disk::{Available, Disk, Reach, UnderWay};
 use super::encryption::Keys;
 use super::hosts::Hosts;
+use super::recovery::{identity_of, rebuild, recover_disk};
 
 pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 };
 
@@ -204,20 +194,6 @@ pub struct Node {
     pub hosts: Hosts,
     /// There is a network with other nodes: the world connects.
     has_peers: bool,
-}
-
-struct Entries(std::iter::Peekable<std::vec::IntoIter<Placed<Vec<u8>>>>);
-
-impl EntryStream for Entries {
-    type Payload = Vec<u8>;
-
-    fn peek(&mut self) -> Option<Incarnation> {
-        self.0.peek().map(|entry| entry.incarnation)
-    }
-
-    fn next(&mut self) -> Option<Placed<Vec<u8>>> {
-        self.0.next()
-    }
 }
 
 impl Node {
@@ -388,121 +364,6 @@ impl Node {
             }
         }
     }
-}
-
-/// Whose disk a node of this configuration has.
-pub fn identity_of(config: &Config) -> Identity {
-    let (shards, keyring) =
-        (config.shards.unwrap_or(config.cores), config.encryption.keyring.clone());
-    match &config.cluster {
-        None => {
-            let LogIdentity { cluster, node, .. } = IDENTITY;
-            Identity { cluster, node, shards, keyring, ..Identity::default() }
-        }
-        Some(Cluster { id, node, nodes, founders, founded, epoch, lost, grown, .. }) => Identity {
-            keyring,
-            grown: *grown,
-            cluster: *id,
-            node: node.0,
-            shards,
-            founded: *founded,
-            voters: founders.iter().map(|node| node.0).collect(),
-            addresses: nodes.iter().map(|(node, address)| (node.0, *address)).collect(),
-            epoch: *epoch,
-            lost: lost.iter().map(|node| node.0).collect(),
-            ..Identity::default()
-        },
-    }
-}
-
-/// What a start finds on the disk, which is cleaned up by it as the server's directory is.
-pub fn recover_disk(
-    config: &Config,
-    disk: &mut Disk,
-    hasher: Hasher64,
-) -> Result<Recovered, String> {
-    recover_disk_of(config, &identity_of(config), disk, hasher)
-}
-
-pub fn recover_disk_of(
-    config: &Config,
-    identity: &Identity,
-    disk: &mut Disk,
-    hasher: Hasher64,
-) -> Result<Recovered, String> {
-    let (shards, files, bases) = load_checkpoints(config, identity, disk, hasher)?;
-    let (mut logs, mut tails) = (Vec::new(), Vec::<Tail>::new());
-    for core in 0..disk.log_count() {
-        let (entries, tail) = read_log(disk, identity, core, false)?;
-        for number in &tail.leftovers {
-            disk.log(core).remove(number);
-        }
-        tails.push(tail);
-        logs.push(entries);
-    }
-    let newest = disk.newest().for_node(identity);
-    newest.check(&tails)?;
-    newest.check_checkpoints(&tails, &bases.indexes())?;
-    let covered: Vec<_> = files.iter().map(Files::newest).collect();
-    disk.newest = Newest::of(&tails, Some(&covered[..]).filter(|_| !identity.is_member()));
-    disk.reach = Reach::default();
-    check_released(&tails, &bases).map_err(|error| error.to_string())?;
-    let (shards, replayed) = apply_in_order(&mut logs, &bases, shards, &config.engine_settings())
-        .map_err(|error| error.to_string())?;
-    Ok(Recovered { shards, tails, replayed, files })
-}
-
-/// `live`: it is being written.
-fn read_log(
-    disk: &mut Disk,
-    identity: &Identity,
-    core: u16,
-    live: bool,
-) -> Result<(Entries, Tail), String> {
-    let mut entries = Vec::new();
-    let read = if live { read_chain } else { recover };
-    let tail =
-        read(&mut LogSource(disk.log(core)), identity.log(core), &identity.keyring, &mut |entry| {
-            entries.push(place(entry, <[u8]>::to_vec));
-            Ok(())
-        });
-    let tail = tail.map_err(|error| format!("log of core {core}: {error}"))?;
-    Ok((Entries(entries.into_iter().peekable()), tail))
-}
-
-fn load_checkpoints(
-    config: &Config,
-    identity: &Identity,
-    disk: &mut Disk,
-    hasher: Hasher64,
-) -> Result<(Shards, Vec<Files>, Bases), String> {
-    let (settings, names) = (config.engine_settings(), disk.files.list());
-    let applied = config.applied;
-    let plan = LoadPlan { identity, settings: &settings, hasher: &hasher, names: &names, applied };
-    let mut shards = Shards::new(identity.shards, hasher.clone());
-    let (mut files, mut bases) = (Vec::new(), Vec::new());
-    for id in 0..identity.shards as u16 {
-        let loaded = plan.load(&disk.files, ShardId(id)).map_err(|error| error.to_string())?;
-        let empty = || Box::new(Shard::new(id, hasher.clone()));
-        shards.put(loaded.shard.unwrap_or_else(empty));
-        files.push(loaded.files);
-        bases.push(loaded.base);
-        disk.damaged.extend(loaded.decision.damaged.into_iter().map(|(name, _)| name));
-        loaded.decision.remove.iter().for_each(|name| disk.files.remove(name));
-    }
-    Ok((shards, files, Bases::new(identity, applied, bases.into_iter())))
-}
-
-/// A shard again from what is on the disk of a node that runs, as the server's job does it.
-fn rebuild(disk: &mut Disk, order: &RebuildOrder) -> Result<Rebuilt, String> {
-    let names = disk.files.list();
-    let loaded = load_checkpoint(order, &disk.files, &names).map_err(|error| error.to_string())?;
-    let mut logs = Vec::new();
-    for core in 0..disk.log_count() {
-        logs.push(read_log(disk, &order.identity, core, true)?.0);
-    }
-    let rebuilt = apply_logs(order, loaded, &mut logs).map_err(|error| error.to_string())?;
-    Ok(rebuilt.0)
 }
 
 fn log_done(
