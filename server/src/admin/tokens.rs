@@ -88,10 +88,10 @@ pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pa
 
 /// The connections whose token has ended. The caller disconnects them.
 #[cold]
-pub(crate) fn take_expired(context: &mut Context, clients: &Clients) -> Vec<ConnId> {
+pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64) -> Vec<ConnId> {
     let (mut expired, mut next_ns) = (Vec::new(), u64::MAX);
     for connection in clients.connections.iter() {
-        if connection.login.expires_ns > context.now.mono_ns {
+        if connection.login.expires_ns > now_ns {
             next_ns = next_ns.min(connection.login.expires_ns);
         } else if !is_planted(Fault::TokenOutlivesExpiry) {
             context.audit_client("token-expired", connection, |line| line);

@@ -38,11 +38,7 @@ impl Machine for Core {
         context.stats.turns += 1;
         context.begin_turn_meter();
         context.budget.renew();
-        if now.mono_ns >= context.tokens.next_expiry_ns {
-            take_expired(context, &self.clients)
-                .into_iter()
-                .for_each(|it| self.close_connection(it));
-        }
+        self.close_expired();
         self.refresh_serving();
         self.run_rest();
     }
@@ -83,6 +79,7 @@ impl Machine for Core {
             self.replication.spread.checked_ns =
                 self.context.now.mono_ns.max(self.context.host.monotonic_ns());
         }
+        self.close_expired();
         match input {
             Input::Accepted { conn, port: Port::Client, peer, local } => {
                 self.clients.on_accepted(&mut self.context, conn, peer, local);
@@ -161,6 +158,21 @@ impl Machine for Core {
 }
 
 impl Core {
+    /// Closes the clients whose tokens have expired. The clock is read anew, since a command may
+    /// have come while the turn stood still.
+    #[inline]
+    fn close_expired(&mut self) {
+        let context = &mut self.context;
+        if context.tokens.next_expiry_ns == u64::MAX {
+            return;
+        }
+        let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
+        if now_ns >= context.tokens.next_expiry_ns {
+            let expired = take_expired(context, &self.clients, now_ns);
+            expired.into_iter().for_each(|conn| self.close_connection(conn));
+        }
+    }
+
     /// Runs the commands that have waited for room, and a slice of housekeeping.
     fn run_stage(&mut self) {
         if !self.waiting.resting.is_empty() {

@@ -155,13 +155,20 @@ impl Replication {
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {
         let term = self.replicas.get(SYSTEM_SHARD).map(|first| first.group.term());
         let period = (self.period(), term.unwrap_or(Term(0)));
-        let (now_ns, own) = (context.now.mono_ns, &mut self.system);
-        let until_ns = now_ns + duration_ns(context);
+        // The turn may have stood still since it read the clock. A report that came meanwhile gets
+        // a lease from its own time, and only from a node that still leads.
+        let now_ns = context.now.mono_ns;
+        let until_ns = now_ns.max(context.host.monotonic_ns()) + duration_ns(context);
+        let leads = match self.is_spread() {
+            true => self.is_leased(SYSTEM_SHARD),
+            false => !self.withholds_replies(context),
+        };
+        let own = &mut self.system;
         if own.inherited.is_none_or(|(of, _)| of != period) {
             (own.inherited, own.wanted) = (Some((period, until_ns)), records.revision());
             own.holders.clear();
         }
-        for (node, report) in std::mem::take(&mut own.unanswered) {
+        for (node, report) in std::mem::take(&mut own.unanswered).into_iter().filter(|_| leads) {
             if report.revision >= self.system.wanted {
                 self.system.holders.insert(node, Holder { revision: report.revision, until_ns });
                 self.send_system(node, SYSTEM_LEASE, &[report.sent_ns], &[]);
