@@ -33,7 +33,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
         writeln!(out, "once all nodes agree they start again, and answer LOADING for a while")?;
         out.flush()?;
     }
-    let began = Instant::now();
+    let (began, mut was_asked) = (Instant::now(), false);
     loop {
         // The node is away, or loads.
         let looked = look();
@@ -41,8 +41,13 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
             bail!("the split was given up, and the cluster serves as before: {why}");
         }
+        was_asked |= state.contains(" split=asked ");
+        let is_split = state.starts_with(&format!("shards={count} "));
+        if was_asked && !is_split && state.contains(" split=none") {
+            bail!("the split was given up, or another one was made: see the logs of the nodes");
+        }
         let are_all_back = || command(server, &["NODES"]).is_ok_and(|nodes| are_linked(&nodes));
-        if state.starts_with(&format!("shards={count} ")) && are_all_back() {
+        if is_split && are_all_back() {
             writeln!(out, "the cluster has {count} shards")?;
             return Ok(true);
         }

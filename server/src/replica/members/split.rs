@@ -227,9 +227,14 @@ fn agree(context: &Context, plan: SplitPlan, probed: Result<(), String>) -> Resu
     if context.config.archive.is_on() {
         return Err(HAS_ARCHIVE.into());
     }
+    // A start may go through the roster of an earlier attempt again.
+    let (kept, revision) = (context.host.acquaintances(), plan.members.roster.layout.revision);
+    if kept.split().is_some_and(|later| later.members.roster.layout.revision > revision) {
+        return Err("it has agreed to a later split".into());
+    }
     probed.map_err(|why| format!("it could not start again: {why}"))?;
     check_memory(plan.shards.into(), context.config.maxmemory_bytes)?;
-    context.host.acquaintances().note_split(Some(plan)).map_err(|error| error.to_string())
+    kept.note_split(Some(plan)).map_err(|error| error.to_string())
 }
 
 /// A later roster than that of the plan means that its split was given up.
