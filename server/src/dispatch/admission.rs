@@ -221,17 +221,17 @@ impl Core {
             spec.run,
             Run::Server(ServerCommand::Eval | ServerCommand::Exec | ServerCommand::Watch)
         );
-        let only = match self.store.shards.count() {
-            1 => Some(0),
-            _ => self.store.only_shard(spec, args).filter(|_| !exec),
-        };
+        if self.store.shards.count() == 1 && self.store.shards.holds(0) {
+            return self.run_here(connection, spec, args, &[0]);
+        }
+        let only = self.store.only_shard(spec, args).filter(|_| !exec);
         if let Some(shard) = only.filter(|shard| self.store.shards.holds((*shard).into())) {
             return self.run_here(connection, spec, args, &[shard]);
         }
-        let needed = match exec {
-            true => self.shards_of_job(connection, spec, args),
-            false if only.is_some() && self.store.shards.count() > 1 => only.into_iter().collect(),
-            false => self.store.shards_needed(spec, args),
+        let needed = match only {
+            Some(shard) => ShardSet::from_slice(&[shard]),
+            None if exec => self.shards_of_job(connection, spec, args),
+            None => self.store.shards_needed(spec, args),
         };
         match self.route(&needed) {
             Route::Here => self.run_here(connection, spec, args, &needed),
