@@ -234,8 +234,8 @@ impl CheckpointWriter {
             // A start removes what stays behind.
             Step::Remove | Step::Over => return self.end_abandoned(),
         };
-        // It may have been given up while the operation was under way.
-        self.failure.get_or_insert(Abandoned { what, errno: Some(errno) });
+        // It may have been given up while the operation was under way. The disk's error counts.
+        self.failure = Some(Abandoned { what, errno: Some(errno) });
         self.leave_step();
     }
 
