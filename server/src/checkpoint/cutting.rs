@@ -68,6 +68,14 @@ impl Attempt {
         }
     }
 
+    /// The shards without a note; behind the release, those without a confirmation.
+    pub fn awaited(&self) -> Vec<u16> {
+        let is_done = |note: &Option<(Note, NodeId, bool)>| {
+            note.is_some_and(|(.., is_confirmed)| is_confirmed || self.time_ms.is_none())
+        };
+        (0..).zip(&self.notes).filter(|(_, note)| !is_done(note)).map(|it| it.0).collect()
+    }
+
     pub fn is_confirmed(&self) -> bool {
         self.notes.iter().all(|note| matches!(note, Some((_, _, true))))
     }

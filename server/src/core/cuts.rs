@@ -117,7 +117,8 @@ pub(super) fn decline(core: &mut Core, reason: Reason) {
 
 pub(super) fn give_up(core: &mut Core, reason: Reason) {
     let own = &mut core.checkpoints.archiving;
-    let Some(Attempt { id, .. }) = own.cutting.attempt.take() else { return };
+    let Some(attempt) = own.cutting.attempt.take() else { return };
+    tracing::debug!(?reason, awaited = ?attempt.awaited(), "a cut is given up");
     own.cutting.late_count += u32::from(reason == Reason::Late);
     own.due_ns = 0;
     match reason {
@@ -126,7 +127,7 @@ pub(super) fn give_up(core: &mut Core, reason: Reason) {
         Reason::Occupied => leave_cut_out(core, OCCUPIED),
         Reason::NoArchive => leave_cut_out(core, NO_ARCHIVE),
     }
-    tell_nodes(core, &CutMessage::bare(Step::Release, id));
+    tell_nodes(core, &CutMessage::bare(Step::Release, attempt.id));
 }
 
 fn hold(core: &mut Core, asker: NodeId, id: u64, most_ms: u8) {

@@ -5,6 +5,7 @@
 //! runs again as a long job, which has its shards to itself over several turns.
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::DENYOOM;
 use engine::command::table::find_command;
@@ -66,6 +67,12 @@ impl Core {
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> ShardSet {
+        // An EXEC that only answers an error. Where leaders are spread its shards may never come.
+        if matches!(spec.run, Run::Server(ServerCommand::Exec))
+            && connection.transaction.as_ref().is_none_or(|transaction| transaction.failed)
+        {
+            return ShardSet::new();
+        }
         let roams = |spec: &CommandSpec, args| {
             spec.is_script()
                 && self.scripts.find(spec, args).is_some_and(|(_, habits)| habits.roams)

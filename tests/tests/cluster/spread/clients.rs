@@ -25,6 +25,8 @@ fn commands_go_by_slot_and_follow_a_lead_that_moves() {
     // A lead that moves, on a node with one core and on one with two.
     check_lead_moves(nodes, 1, 2, 3);
     check_lead_moves(nodes, 2, 3, 1);
+    check_failed_exec(nodes, 1, 3, 2);
+    check_failed_exec(nodes, 0, 1, 2);
     check_notice(nodes);
 }
 
@@ -171,6 +173,28 @@ fn check_lead_moves(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     assert_eq!(replies, ["OK", "QUEUED", "nil"]);
     assert_eq!(run(watcher, &format!("GET {key}")), "changed");
     assert_eq!(run(blocked, &format!("BLPOP {queue} 0")), format!("{queue} job"));
+}
+
+/// A transaction that has failed ends without its shards, of which one is led elsewhere by then.
+fn check_failed_exec(nodes: &Nodes, shard: usize, from: usize, to: usize) {
+    lead(nodes, shard, from);
+    lead(nodes, 3, from);
+    let (key, other) = (key_of(shard, "key"), key_of(3, "key"));
+    let [watcher, mixer, idler] = &mut [from; 3].map(|node| nodes.client(node));
+    assert_eq!(run(watcher, &format!("WATCH {key}")), "OK");
+    assert_eq!(run(idler, &format!("WATCH {key}")), "OK");
+    for command in ["MULTI".into(), format!("SET {other} 1"), format!("SET {key} 1")] {
+        run(mixer, &command);
+    }
+    lead(nodes, shard, to);
+    assert_eq!(run(watcher, "MULTI"), "OK");
+    for client in [watcher, mixer] {
+        assert_eq!(run(client, &format!("SET {key} 2")), moved(nodes, &key, to));
+        assert!(run(client, "EXEC").starts_with("EXECABORT "));
+    }
+    assert_eq!(run(idler, "EXEC"), "ERR EXEC without MULTI");
+    lead(nodes, shard, LEADERS[shard]);
+    lead(nodes, 3, LEADERS[3]);
 }
 
 fn check_notice(nodes: &Nodes) {
