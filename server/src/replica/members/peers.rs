@@ -292,7 +292,11 @@ impl Replication {
         let Some((_, replica)) = self.replicas.iter().next() else { return };
         let has_leader = replica.group.leader().is_some();
         self.membership.has_had_leader |= has_leader;
-        let is_led = has_leader && !matches!(self.replicas.serving, Serving::Waits);
+        // A learner has no election timeout, so it keeps the name of a leader that is gone.
+        let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
+        let is_heard = |leader| is_voter || self.links.is_linked(leader);
+        let is_led = replica.group.leader().is_some_and(is_heard)
+            && !matches!(self.replicas.serving, Serving::Waits);
         let begins = self.membership.leaderless_ns == 0;
         if is_led && !self.has_moved(context) || begins {
             self.membership.leaderless_ns = now_ns;
