@@ -254,7 +254,11 @@ impl Packed {
     /// that is likely to go on growing until then. Each size that a growing array passes through
     /// costs a copy, and the allocator a page of blocks of that size.
     pub fn make_room(&mut self, item_len: usize, block_bytes_max: usize) {
-        let needed = self.bytes.len() + packed_bytes(item_len);
+        self.make_room_for_bytes(packed_bytes(item_len), block_bytes_max);
+    }
+
+    fn make_room_for_bytes(&mut self, bytes: usize, block_bytes_max: usize) {
+        let needed = self.bytes.len() + bytes;
         let capacity = self.bytes.capacity();
         if needed > capacity {
             let doubled = (2 * capacity).min(block_bytes_max.saturating_sub(HEADER_BYTES));
@@ -341,6 +345,16 @@ impl Packed {
             self.bytes.extend_from_slice(&other.bytes[COUNT_BYTES..]);
             self.set_len(len);
         }
+    }
+
+    /// Moves all entries of another array in front of these. Neither is empty. The other one keeps
+    /// its block.
+    pub fn take_in_front(&mut self, other: &mut Self, block_bytes_max: usize) {
+        let (len, entries) = (self.len() + other.len(), &other.bytes[COUNT_BYTES..]);
+        self.make_room_for_bytes(entries.len(), block_bytes_max);
+        self.bytes.insert(COUNT_BYTES, entries);
+        self.set_len(len);
+        other.bytes.truncate(0);
     }
 
     pub fn shrink_to_fit(&mut self) {

@@ -21,6 +21,9 @@ use crate::effect::log::put_bytes;
 /// What a node's block has besides its entries.
 const NODE_FRAME_BYTES: usize = 12;
 
+/// A push at the head moves the first node's bytes. So that node hands them on once it has so many.
+const HEAD_BYTES_MAX: usize = 1024;
+
 struct Node {
     body: Body,
     /// Here too, so that to find an index does not touch every node.
@@ -132,7 +135,10 @@ impl Nodes {
             End::Head => 0,
             End::Tail => self.deque.len().saturating_sub(1),
         };
-        if self.deque.get(node).is_some_and(|node| node.has_room(item.len(), limit)) {
+        let has_room = |node: &Node| node.has_room(item.len(), limit);
+        if (end == End::Tail || self.shorten_head(item.len(), limit))
+            && self.deque.get(node).is_some_and(|node| node.len == 0 || has_room(node))
+        {
             self.edit(node, |packed| {
                 packed.make_room(item.len(), limit.bytes_max);
                 match end {
@@ -144,6 +150,29 @@ impl Nodes {
             let at = if end == End::Head { 0 } else { self.deque.len() };
             self.put_node(at, std::iter::once(item).collect());
         }
+    }
+
+    /// Before a push at the head: the first node gives its items to the second one when it is long
+    /// enough, or when they fill that one. It is empty then, until the push. False: it is too long
+    /// and has to keep them, so the item needs a new node.
+    fn shorten_head(&mut self, item_len: usize, limit: NodeLimit) -> bool {
+        // A compressed node would be opened each time.
+        let (Some(head), Some(next), 0) = (self.deque.front(), self.deque.get(1), self.saved_bytes)
+        else {
+            return true;
+        };
+        let is_long = head.body.entry_bytes() >= HEAD_BYTES_MAX;
+        let bytes = head.body.entry_bytes() + next.body.entry_bytes() + NODE_FRAME_BYTES;
+        let len = head.len() + next.len();
+        if bytes > limit.bytes_max || len > limit.len_max {
+            return !is_long;
+        }
+        if is_long || bytes + packed_bytes(item_len) > limit.bytes_max || len == limit.len_max {
+            let mut items = self.edit(0, std::mem::take);
+            self.edit(1, |next| next.take_in_front(&mut items, limit.bytes_max));
+            self.edit(0, |head| *head = items);
+        }
+        true
     }
 
     pub(super) fn insert(&mut self, index: usize, item: &[u8], limit: NodeLimit) {
@@ -365,7 +394,12 @@ impl Nodes {
         let bytes = one.body.entry_bytes() + two.body.entry_bytes();
         let fits = bytes + NODE_FRAME_BYTES <= limit.bytes_max / 4 * 3
             && one.len() + two.len() <= limit.len_max / 4 * 3;
-        if fits && let Some(two) = self.deque.remove(node + 1) {
+        // Pushes at the head would take the two apart again.
+        let is_wanted = node > 0 || self.deque.len() == 2;
+        if fits
+            && is_wanted
+            && let Some(two) = self.deque.remove(node + 1)
+        {
             self.len -= two.len();
             self.packed_bytes -= two.body.memory_bytes();
             self.saved_bytes -= two.body.saved_bytes();

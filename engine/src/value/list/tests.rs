@@ -184,6 +184,31 @@ fn sizes() {
 }
 
 #[test]
+fn pushes_at_the_head_hand_items_on_and_leave_a_walk_its_own() {
+    let (limits, mut rng) = (EncodingLimits::default(), crate::rng::Rng::new(1));
+    let (mut list, mut model) = (List::new(), Vec::new());
+    for _ in 0..8 {
+        let before = model.len() as u64;
+        let is_walked = list.begin_walk();
+        for number in 0..500 {
+            let length = if rng.below(100) == 0 { rng.below(9000) } else { rng.below(150) };
+            model.insert(0, vec![number as u8; length as usize]);
+            list.push(End::Head, &model[0], &limits);
+            if rng.below(5) == 0 {
+                model.remove(0);
+                list.delete(0..1, &limits);
+            }
+        }
+        same(&list, &model);
+        if is_walked {
+            let walked = std::iter::from_fn(|| list.next_piece()).map(|piece| piece.elements);
+            assert_eq!(walked.sum::<u64>(), before);
+            list.end_walk(&limits);
+        }
+    }
+}
+
+#[test]
 fn inner_nodes_stay_compressed_through_changes_and_walks() {
     let limits = EncodingLimits { list_compress_depth: 1, ..EncodingLimits::default() };
     let (mut list, item) = (List::new(), [b'x'; 100]);
