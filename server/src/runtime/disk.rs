@@ -338,6 +338,12 @@ impl FileReader {
         let path = || self.path.clone();
         read.map_err(|error| RuntimeError::File { what: "cannot read", path: path(), error })
     }
+
+    /// These bytes are not read again soon: the kernel may use their pages for the next ones.
+    pub fn uncache(&self, offset: u64, bytes: u64) {
+        let advice = rustix::fs::Advice::DontNeed;
+        let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(bytes), advice);
+    }
 }
 
 /// Makes a segment before any core runs: `header`, then zeros up to `size_bytes`, every block

@@ -136,9 +136,16 @@ pub fn with_checkpoints<T>(
     read(&Directory { path: &directory, progress: &progress }, &names)
 }
 
+/// More than the kernel's largest unit of cache, which it drops only as a whole.
+const CACHED_BEHIND_BYTES: u64 = 4 << 20;
+
 /// A piece of a checkpoint's file. Blocks.
 pub fn read_piece(order: &PieceOrder) -> Result<Piece, StartError> {
     let file = FileSource::open(&order.directory.join(DIRECTORY).join(&order.name))?;
+    // Else a transfer would fill the page cache with gigabytes that nobody reads again.
+    if let Some(behind) = order.offset.checked_sub(CACHED_BEHIND_BYTES) {
+        file.0.uncache(behind.saturating_sub(CACHED_BEHIND_BYTES), CACHED_BEHIND_BYTES);
+    }
     Ok(order.read(file, TRANSFER_PIECE_BYTES)?)
 }
 
