@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """A cluster with spread leaders: kills, the move of a large shard, and growth to six nodes.
 
+`control` gives the disk the work of a move, without one.
 A client for each shard increments a counter, one write at a time, and follows MOVED. In the end
 each counter must have all that was acknowledged, and no more than what was in doubt.
 """
@@ -8,6 +9,7 @@ each counter must have all that was acknowledged, and no more than what was in d
 import argparse
 import binascii
 import itertools
+import mmap
 import os
 import random
 import socket
@@ -27,6 +29,9 @@ PATIENCE_S = 300
 PAUSE_S = 0.01
 # The time before a move with which it is compared.
 QUIET_S = 20
+# As the server has them by default.
+PIECE_BYTES = 256 << 10
+MOVED_BYTES_PER_S = 64 << 20
 # Below those that connections take: a node that is down must find its ports free again.
 PORTS = iter(random.sample(range(10_000, 30_000), 1000))
 
@@ -252,13 +257,38 @@ def move_once(cluster: Cluster, writers: list[Writer]) -> int:
     to = next(node for node in cluster.ports if str(node) not in shard["voters"])
     cluster.order(f"NODES MOVE 1 {shard['leader']} {to}")
     until("the move", lambda: "to_voters" not in cluster.shards()[1])
-    ended, others = time.perf_counter(), writers[:1] + writers[2:]
-    print(f"{int(shard['bytes']) / 1e9:.2f} GB moved in {ended - began:.1f} s")
-    for name, own in (("the shard", writers[1:2]), ("others", others)):
+    print(f"{int(shard['bytes']) / 1e9:.2f} GB moved in {time.perf_counter() - began:.1f} s")
+    compare_since(began, {"the shard": writers[1:2], "others": writers[:1] + writers[2:]})
+    return to
+
+
+def compare_since(began: float, groups: dict[str, list[Writer]]) -> None:
+    ended = time.perf_counter()
+    for name, own in groups.items():
         for when, span in (("before", (began - QUIET_S, began)), ("meanwhile", (began, ended))):
             times = window_ms(own, *span)
             print(f"{name} {when}: p99 {p99(times):.1f} ms, longest {max(times):.1f}", flush=True)
-    return to
+
+
+def control(cluster: Cluster) -> None:
+    """No move. This script writes a file and copies it on the same disk, at the rate of a move."""
+    cluster.found()
+    writers = [Writer(cluster, shard) for shard in range(cluster.options.shards)]
+    time.sleep(QUIET_S + 1)
+    began, piece = time.perf_counter(), mmap.mmap(-1, PIECE_BYTES)
+    piece.write(random.randbytes(PIECE_BYTES))
+    flags, count = os.O_CREAT | os.O_RDWR | os.O_DIRECT, cluster.options.megabytes * 10**6
+    original, copy = (os.open(f"{cluster.folder}/{name}", flags) for name in ("original", "copy"))
+    for file in (original, copy):
+        since = time.perf_counter()
+        for offset in range(0, count, PIECE_BYTES):
+            if file == copy:
+                os.preadv(original, [piece], offset)
+            os.pwrite(file, piece, offset)
+            time.sleep(max(0, since + offset / MOVED_BYTES_PER_S - time.perf_counter()))
+        os.fsync(file)
+    compare_since(began, {"all": writers})
+    finish(writers)
 
 
 def grow(cluster: Cluster) -> None:
@@ -287,7 +317,7 @@ def grow(cluster: Cluster) -> None:
 
 
 def main() -> None:
-    parts = {"kills": kills, "move": move, "grow": grow}
+    parts = {"kills": kills, "move": move, "control": control, "grow": grow}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("part", choices=parts)
     parser.add_argument("--quoring", type=Path, default=Path("target/release/quoring"))
