@@ -67,10 +67,14 @@ impl Machine for Core {
         self.clients.connections.get_mut(conn).is_some_and(|it| it.awaits_long_word(bytes_min))
     }
 
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<Vec<u8>> {
+    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
         let is_long = self.awaits_long_word(conn);
         let connection = self.clients.connections.get_mut(conn).filter(|_| is_long)?;
-        Some(connection.query.lend(connection.parser.bytes_wanted()))
+        let (config, wanted) = (&self.context.config, connection.parser.bytes_wanted());
+        // A slow client must not look idle, and one above the limit is closed when it gets there.
+        let is_watched = config.timeout_s > 0 || wanted > config.query_bytes_max();
+        let awaited = if is_watched { 0 } else { wanted - connection.query.len() };
+        Some((connection.query.lend(wanted), awaited))
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {

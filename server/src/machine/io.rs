@@ -183,8 +183,9 @@ pub trait Machine {
         false
     }
 
-    /// A buffer with room for the rest of that word, so that it needs no copy.
-    fn lend_buffer(&mut self, _conn: ConnId) -> Option<Vec<u8>> {
+    /// A buffer with room for the rest of that word, so that it needs no copy; and the number of
+    /// bytes that may collect in it before the machine hears of them.
+    fn lend_buffer(&mut self, _conn: ConnId) -> Option<(Vec<u8>, usize)> {
         None
     }
 

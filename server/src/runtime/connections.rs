@@ -474,14 +474,17 @@ impl Slot {
         if self.receive != Receive::Idle {
             return self.cancel_receive(ring, conn.index);
         }
-        let (Some(fd), Some(buffer)) = (&self.fd, machine.lend_buffer(conn)) else { return Ok(()) };
+        let (Some(fd), Some((buffer, awaited))) = (&self.fd, machine.lend_buffer(conn)) else {
+            return Ok(());
+        };
         let room = self.filling.insert(buffer).spare_capacity_mut();
         let len = room.len().min(FILL_BYTES_MAX);
+        let len = if awaited > 0 { len.min(awaited) } else { len };
         assert!(len > 0, "a receive of nothing would look like the end");
         self.receive = Receive::Armed;
         let token = Token::new(Kind::Receive, self.generation, conn.index);
         // SAFETY: `filling` is taken only when this has completed, and the table outlives the ring.
-        unsafe { uring.push_fill(fd.as_fd(), &mut room[..len], token) }
+        unsafe { uring.push_fill(fd.as_fd(), &mut room[..len], awaited > 0, token) }
     }
 
     fn cancel_receive(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {

@@ -158,7 +158,8 @@ impl Uring {
         unsafe { self.push(entry.user_data(token.pack())) }
     }
 
-    /// Receives once, into `room`.
+    /// Receives once, into `room`. `is_whole`: until that is full, unless the connection ends or
+    /// this is cancelled.
     ///
     /// # Safety
     /// As [`Uring::push`], for the room.
@@ -166,10 +167,12 @@ impl Uring {
         &mut self,
         fd: BorrowedFd<'_>,
         room: &mut [MaybeUninit<u8>],
+        is_whole: bool,
         token: Token,
     ) -> Result<(), RuntimeError> {
         let fd = types::Fd(fd.as_raw_fd());
-        let receive = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32);
+        let receive = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32)
+            .flags(if is_whole { libc::MSG_WAITALL } else { 0 });
         // SAFETY: the caller's promise.
         unsafe { self.push(receive.build().user_data(token.pack())) }
     }

@@ -429,7 +429,7 @@ fn deliver(core: &mut Core, input: Waiting) {
         return;
     }
     if let Waiting::Received(conn, bytes) = &input
-        && let Some(mut buffer) = core.lend_buffer(*conn)
+        && let Some((mut buffer, _)) = core.lend_buffer(*conn)
     {
         buffer.extend_from_slice(bytes);
         return core.on_input(Input::Filled { conn: *conn, buffer, count: bytes.len() });

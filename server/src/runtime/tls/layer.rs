@@ -66,7 +66,7 @@ impl<M: Machine> Machine for Layer<M> {
         self.wires.get(conn).is_none() && self.machine.awaits_long_word(conn)
     }
 
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<Vec<u8>> {
+    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
         self.machine.lend_buffer(conn)
     }
 

@@ -86,7 +86,7 @@ impl<M: Machine> Machine for NodeLayer<M> {
         line_of(&mut self.lines, conn).is_none() && self.machine.awaits_long_word(conn)
     }
 
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<Vec<u8>> {
+    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
         self.machine.lend_buffer(conn)
     }
 
