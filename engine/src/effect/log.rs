@@ -48,6 +48,11 @@ impl EffectLog {
         std::mem::take(&mut self.bytes)
     }
 
+    /// Undoes [`EffectLog::take`].
+    pub fn put_back(&mut self, payload: Vec<u8>) {
+        self.bytes = payload.into();
+    }
+
     /// Begins the next entry. A buffer that one large entry blew up is given back; to shrink it
     /// would leave up to twice as much in use, as the allocator shrinks in place.
     pub fn clear(&mut self) {

@@ -59,7 +59,7 @@ use chance::Chance;
 pub use entry::{Base, Entry, EntryKind, Members, Vote};
 pub use lease::DRIFT_PER_MILLE;
 use lease::{Lease, Length, Round};
-use outgoing::{encode, without_superseded};
+use outgoing::{into_envelope, without_superseded};
 use promise::Promise;
 use storage::EntryStore;
 pub use work::{Envelope, GroupConfig, GroupError, GroupStart, Refusal, Role, Work};
@@ -237,8 +237,24 @@ impl Group {
         bytes: &[u8],
         is_here: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        let message =
-            Message::parse_from_bytes(bytes).map_err(|error| GroupError(error.to_string()))?;
+        self.take_message(Message::parse_from_bytes(bytes), is_here)
+    }
+
+    /// As [`Group::receive`]. The entries stay where they are.
+    pub fn receive_shared(
+        &mut self,
+        bytes: &Bytes,
+        is_here: impl FnOnce(Index) -> bool,
+    ) -> Result<(), GroupError> {
+        self.take_message(Message::parse_from_carllerche_bytes(bytes), is_here)
+    }
+
+    fn take_message(
+        &mut self,
+        parsed: protobuf::ProtobufResult<Message>,
+        is_here: impl FnOnce(Index) -> bool,
+    ) -> Result<(), GroupError> {
+        let message = parsed.map_err(|error| GroupError(error.to_string()))?;
         let asks_read = message.get_msg_type() == MessageType::MsgReadIndex;
         let installs = message.get_msg_type() == MessageType::MsgSnapshot;
         if installs && !is_here(Index(message.get_snapshot().get_metadata().index)) {
@@ -285,12 +301,7 @@ impl Group {
         }
         let mut messages = without_superseded(std::mem::take(&mut self.outbox));
         messages.iter_mut().for_each(|message| self.note_confirmed(message));
-        work.messages.extend(messages.iter().filter_map(|message| {
-            let bytes = encode(message)?;
-            let checkpoint = (message.get_msg_type() == MessageType::MsgSnapshot)
-                .then(|| Index(message.get_snapshot().get_metadata().index));
-            Some(Envelope { to: NodeId(message.to), bytes, checkpoint })
-        }));
+        work.messages.extend(messages.into_iter().filter_map(into_envelope));
         self.settle();
         Some(work)
     }

@@ -1,12 +1,53 @@
 //! A group's outgoing messages, before they are sent.
 
+use bytes::Bytes;
+use protobuf::wire_format::WireType::WireTypeLengthDelimited;
 use protobuf::{CodedOutputStream, Message as _};
 use raft::eraftpb::{Message, MessageType};
 
+use super::{Envelope, NodeId};
 use crate::buggify::{Point, is_taken};
+use crate::ids::Index;
+use crate::link::PART_BYTES;
+
+/// Numbers of fields in `eraftpb.proto`.
+const ENTRIES_OF_MESSAGE: u32 = 7;
+const DATA_OF_ENTRY: u32 = 4;
+
+pub fn into_envelope(mut message: Message) -> Option<Envelope> {
+    let checkpoint = (message.get_msg_type() == MessageType::MsgSnapshot)
+        .then(|| Index(message.get_snapshot().get_metadata().index));
+    let (bytes, long_entry) = match message.entries.last() {
+        Some(last) if last.data.len() >= PART_BYTES => {
+            encode_up_to_data(&mut message).map(|(bytes, data)| (bytes, Some(data)))?
+        }
+        _ => (encode(&message)?, None),
+    };
+    let is_heartbeat = matches!(
+        message.get_msg_type(),
+        MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse
+    );
+    Some(Envelope { to: NodeId(message.to), bytes, long_entry, is_heartbeat, checkpoint })
+}
+
+/// Fields may stand in any order. So the data of the last entry come last, and are not copied.
+#[cold]
+fn encode_up_to_data(message: &mut Message) -> Option<(Vec<u8>, Bytes)> {
+    let mut entry = message.entries.pop()?;
+    let (entry_bytes, data) = (entry.compute_size(), entry.take_data());
+    let mut bytes = encode(message)?;
+    let mut stream = CodedOutputStream::vec(&mut bytes);
+    stream.write_tag(ENTRIES_OF_MESSAGE, WireTypeLengthDelimited).ok()?;
+    stream.write_raw_varint32(entry_bytes).ok()?;
+    entry.write_to(&mut stream).ok()?;
+    stream.write_tag(DATA_OF_ENTRY, WireTypeLengthDelimited).ok()?;
+    stream.write_raw_varint64(data.len() as u64).and_then(|()| stream.flush()).ok()?;
+    drop(stream);
+    Some((bytes, data))
+}
 
 /// With room for the byte that the host adds, which else would move all entries once more.
-pub fn encode(message: &Message) -> Option<Vec<u8>> {
+fn encode(message: &Message) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(message.compute_size() as usize + 1);
     let mut stream = CodedOutputStream::vec(&mut bytes);
     message.write_to_with_cached_sizes(&mut stream).and_then(|()| stream.flush()).ok()?;
@@ -63,6 +104,19 @@ mod tests {
         message.set_msg_type(MessageType::MsgAppend);
         message.set_entries(vec![Default::default(); count].into());
         message
+    }
+
+    #[test]
+    fn a_long_entry_is_not_copied_and_reads_as_any_other() {
+        for count in 1..3 {
+            let mut message = append(2, 5, count, 4);
+            let data = Bytes::from((0..PART_BYTES).map(|at| at as u8).collect::<Vec<_>>());
+            let last = message.entries.last_mut().unwrap();
+            (last.index, last.term, last.data) = (7, 1, data.clone());
+            let Envelope { bytes, long_entry, .. } = into_envelope(message.clone()).unwrap();
+            assert_eq!(long_entry.map(|entry| entry.as_ptr()), Some(data.as_ptr()));
+            assert!(Message::parse_from_bytes(&[&bytes[..], &data].concat()).unwrap() == message);
+        }
     }
 
     #[test]

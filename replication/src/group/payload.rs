@@ -76,6 +76,21 @@ pub fn encode_parts<'a>(
     bytes.into()
 }
 
+/// As [`encode_entry`] in the buffer of the effects. To move them there takes a fraction of the
+/// time of a copy to pages that were never used.
+pub fn encode_in_place(
+    transaction: Option<&Transaction>,
+    at: (Index, Index),
+    mut effects: Vec<u8>,
+    version: Version,
+) -> Bytes {
+    let (head, effect_bytes) = (encode_entry(transaction, at, &[], version), effects.len());
+    effects.resize(effect_bytes + head.len(), 0);
+    effects.copy_within(..effect_bytes, head.len());
+    effects[..head.len()].copy_from_slice(&head);
+    effects.into()
+}
+
 /// The bytes of an entry that voids those of its shard from `from` on, up to itself.
 pub fn encode_void(from: Index) -> Bytes {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + 8);
@@ -261,6 +276,15 @@ mod tests {
             let incarnation = Incarnation(1);
             let record = Placed { incarnation, shard, index, term, decided: DECIDED, content };
             assert_eq!(from_record(&record), Some(entry));
+        }
+    }
+
+    #[test]
+    fn an_entry_is_the_same_in_place() {
+        let tx = transaction();
+        for (tx, version) in [(None, Version(1)), (Some(&tx), Version::SHORT_HEADS)] {
+            let in_place = encode_in_place(tx, AT, b"effects".to_vec(), version);
+            assert_eq!(in_place, encode_entry(tx, AT, b"effects", version));
         }
     }
 

@@ -1,5 +1,7 @@
 //! A group's configuration, its requests to the host, and its refusals.
 
+use bytes::Bytes;
+
 use super::terms::TermRuns;
 use super::{Base, Entry, Members, NodeId, Vote};
 use crate::ids::{Index, Term};
@@ -55,6 +57,10 @@ pub enum Role {
 pub struct Envelope {
     pub to: NodeId,
     pub bytes: Vec<u8>,
+    /// The rest of the message, behind `bytes`.
+    pub long_entry: Option<Bytes>,
+    /// Or the answer to one. Leases rest on these, so they should not wait for entries.
+    pub is_heartbeat: bool,
     /// It tells of the checkpoint as of this entry, and must not arrive before that has; the host
     /// says with [`Group::on_checkpoint_sent`] how that went.
     pub checkpoint: Option<Index>,

@@ -4,13 +4,16 @@
 //! | --- | --- | --- |
 //! | 0 | 4 | length of the payload |
 //! | 4 | 2 | shard whose group it is for |
-//! | 6 | 1 | kind: 1 a message of the group or the last part of one, 2 a part that others follow |
-//! | 7 | 1 | 0 |
+//! | 6 | 1 | kind: 1 a message or its last part, 2 a part that others follow, 3 see below |
+//! | 7 | 1 | 0; or in a part, n: the message has less than 2 to the power of n bytes |
 //! | 8 | 4 | number of the frame on this link, from 0 |
 //! | 12 | 4 | CRC32C of bytes 0..12 and the payload, begun with the link's seed |
 //! | 16 | | payload |
 //!
-//! The parts of a message follow each other; a message of one frame is its last part.
+//! The parts of a message follow each other; a message of one frame is its last part. From version
+//! 4 on a whole message may stand between them. It has kind 3.
+
+use bytes::Bytes;
 
 use super::{FRAME_BYTES_MAX, LinkError, MESSAGE_BYTES_MAX};
 use crate::ids::ShardId;
@@ -18,12 +21,22 @@ use crate::ids::ShardId;
 pub const FRAME_HEAD_BYTES: usize = 16;
 const MESSAGE: u8 = 1;
 const PART: u8 = 2;
+const PASSING: u8 = 3;
 
 /// A message for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     pub shard: ShardId,
     pub payload: &'a [u8],
+}
+
+/// A message that has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Received<'a> {
+    pub shard: ShardId,
+    pub payload: &'a [u8],
+    /// The payload of one that came in parts. It can be kept without a copy.
+    pub block: Option<&'a Bytes>,
 }
 
 /// Writes frames in their order.
@@ -45,17 +58,29 @@ impl FrameWriter {
         assert!(payload.len() <= MESSAGE_BYTES_MAX, "{} bytes", payload.len());
         while payload.len() > FRAME_BYTES_MAX {
             let (part, rest) = payload.split_at(FRAME_BYTES_MAX);
-            self.write_one(PART, Frame { shard, payload: part }, out);
+            self.write_part(Frame { shard, payload: part }, frame.payload.len(), out);
             payload = rest;
         }
-        self.write_one(MESSAGE, Frame { shard, payload }, out);
+        self.write_one([MESSAGE, 0], Frame { shard, payload }, out);
     }
 
-    fn write_one(&mut self, kind: u8, frame: Frame<'_>, out: &mut Vec<u8>) {
+    /// Appends a part of a message of so many bytes. [`FrameWriter::write`] appends the last one.
+    pub fn write_part(&mut self, part: Frame<'_>, message_bytes: usize, out: &mut Vec<u8>) {
+        assert!(part.payload.len() <= FRAME_BYTES_MAX, "{} bytes", part.payload.len());
+        self.write_one([PART, (usize::BITS - message_bytes.leading_zeros()) as u8], part, out);
+    }
+
+    /// Appends a short message, also between the parts of another one.
+    pub fn write_passing(&mut self, frame: Frame<'_>, out: &mut Vec<u8>) {
+        assert!(frame.payload.len() <= FRAME_BYTES_MAX, "{} bytes", frame.payload.len());
+        self.write_one([PASSING, 0], frame, out);
+    }
+
+    fn write_one(&mut self, kind_and_size: [u8; 2], frame: Frame<'_>, out: &mut Vec<u8>) {
         let mut head = [0; FRAME_HEAD_BYTES];
         head[..4].copy_from_slice(&(frame.payload.len() as u32).to_le_bytes());
         head[4..6].copy_from_slice(&frame.shard.0.to_le_bytes());
-        head[6] = kind;
+        head[6..8].copy_from_slice(&kind_and_size);
         head[8..12].copy_from_slice(&self.next.to_le_bytes());
         let checksum = checksum(self.seed, &head, frame.payload);
         head[12..].copy_from_slice(&checksum.to_le_bytes());
@@ -72,16 +97,17 @@ pub struct FrameReader {
     next: u32,
     bytes: Vec<u8>,
     used: usize,
-    /// Parts of a message whose last one has not come; once that has, all of it.
+    /// Parts of a message whose last one has not come.
     parts: Vec<u8>,
-    whole: bool,
+    /// The message that was read last, if it came in parts.
+    joined: Option<Bytes>,
     failed: Option<LinkError>,
 }
 
 impl FrameReader {
     pub fn new(seed: u32) -> FrameReader {
         let (bytes, parts) = (Vec::new(), Vec::new());
-        FrameReader { seed, next: 0, bytes, used: 0, parts, whole: false, failed: None }
+        FrameReader { seed, next: 0, bytes, used: 0, parts, joined: None, failed: None }
     }
 
     /// Takes what was received. What is kept is never more than a message and this.
@@ -94,17 +120,15 @@ impl FrameReader {
     /// The least length of the message that has begun to come.
     pub fn awaited_bytes(&self) -> usize {
         let head = self.bytes[self.used..].first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
-        head as usize + if self.whole { 0 } else { self.parts.len() }
+        head as usize + self.parts.len()
     }
 
     /// The next whole message, `None` until more has come.
-    pub fn read(&mut self) -> Result<Option<Frame<'_>>, LinkError> {
+    pub fn read(&mut self) -> Result<Option<Received<'_>>, LinkError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        if std::mem::take(&mut self.whole) {
-            self.parts = Vec::new();
-        }
+        self.joined = None;
         loop {
             let range = match self.check() {
                 Ok(Some(range)) => range,
@@ -114,17 +138,22 @@ impl FrameReader {
                     return Err(error);
                 }
             };
-            let (at, kind) = (self.used + 4, self.bytes[self.used + 6]);
-            let shard = ShardId(u16::from_le_bytes([self.bytes[at], self.bytes[at + 1]]));
+            let [low, high, kind, size] = std::array::from_fn(|at| self.bytes[self.used + 4 + at]);
+            let shard = ShardId(u16::from_le_bytes([low, high]));
             self.used = range.end;
             self.next = self.next.wrapping_add(1);
-            if kind == MESSAGE && self.parts.is_empty() {
-                return Ok(Some(Frame { shard, payload: &self.bytes[range] }));
+            if kind == MESSAGE && self.parts.is_empty() || kind == PASSING {
+                return Ok(Some(Received { shard, payload: &self.bytes[range], block: None }));
+            }
+            if self.parts.is_empty() {
+                // To grow would copy all that has come. Pages are not used before they are filled.
+                let most_bytes = 1usize.checked_shl(size.into()).unwrap_or(usize::MAX);
+                let _ = self.parts.try_reserve_exact(most_bytes.min(MESSAGE_BYTES_MAX));
             }
             self.parts.extend_from_slice(&self.bytes[range]);
             if kind == MESSAGE {
-                self.whole = true;
-                return Ok(Some(Frame { shard, payload: &self.parts }));
+                let block = self.joined.insert(std::mem::take(&mut self.parts).into());
+                return Ok(Some(Received { shard, payload: block, block: Some(block) }));
             }
         }
     }
@@ -143,7 +172,7 @@ impl FrameReader {
             return Ok(None);
         };
         let sound = u32_at(12) == checksum(self.seed, head, payload);
-        if !sound || u32_at(8) != self.next || !matches!(head[6], MESSAGE | PART) {
+        if !sound || u32_at(8) != self.next || !matches!(head[6], MESSAGE | PART | PASSING) {
             return Err(LinkError::Damaged);
         }
         let start = self.used + FRAME_HEAD_BYTES;

@@ -11,7 +11,7 @@
 //! - [`backoff`]: when a broken link is tried again.
 //!
 //! A link may drop a message, and loses what was under way when it breaks: groups send again. It
-//! never delivers one twice, out of order or changed.
+//! never delivers one twice or changed. Those of one shard keep their order, except heartbeats.
 
 pub mod backoff;
 pub mod channel;
@@ -27,11 +27,17 @@ mod tests;
 use crate::version::{NotApplied, Version};
 
 /// Versions of the protocol that this program speaks.
-pub const VERSIONS: std::ops::RangeInclusive<u16> = 3..=3;
+pub const VERSIONS: std::ops::RangeInclusive<u16> = 3..=4;
+
+/// The first one in which a short message may stand between the parts of a long one.
+pub const VERSION_OF_PASSING: u16 = 4;
 
 /// Longest payload of a frame: what claims to be longer is damage or no frame. Groups cut what they
 /// send to a fraction of it where they can; an entry that is longer goes in parts.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
+
+/// A long message leaves in sends of this length: to copy and seal one takes about a millisecond.
+pub const PART_BYTES: usize = 1 << 20;
 
 /// Longest message: one entry as long as the log takes, and what is around it.
 pub const MESSAGE_BYTES_MAX: usize = crate::log::limits::PAYLOAD_BYTES_MAX + FRAME_BYTES_MAX;

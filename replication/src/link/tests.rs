@@ -114,9 +114,10 @@ fn a_hello_lies_as_its_table_says() {
     bytes.extend(b"\x2c\x01");
     bytes.extend([0; 22]);
     bytes.extend(0xdd563c4e_u32.to_le_bytes());
-    assert_eq!(hellos().1.encode().as_slice(), bytes);
+    let older = Hello { versions: (3, 3), ..hellos().1 };
+    assert_eq!(older.encode().as_slice(), bytes);
     let (founded, version, applied) = (Version(2), Version(2), range(1, 0x0103));
-    let newer = Hello { founded, version, applied, ..hellos().1 };
+    let newer = Hello { founded, version, applied, ..older };
     bytes.truncate(102);
     bytes.extend(b"\x01\0\0\0\x02\x01\x01\0");
     bytes.extend([0; 14]);
@@ -248,7 +249,7 @@ fn a_length_beyond_the_bound_is_refused_before_it_is_waited_for() {
 #[test]
 fn a_long_message_goes_in_parts() {
     let long: Vec<u8> = (0..LINK_BYTES_MAX + FRAME_BYTES_MAX / 2).map(|n| (n >> 7) as u8).collect();
-    let mut outbox = Outbox::new(5);
+    let mut outbox = Outbox::new(5, 3);
     assert!(outbox.push(Frame { shard: ShardId(3), payload: &long }));
     assert!(!outbox.push(Frame { shard: ShardId(3), payload: b"no room" }));
     let bytes = outbox.take().unwrap();
@@ -260,8 +261,49 @@ fn a_long_message_goes_in_parts() {
 }
 
 #[test]
+fn a_message_in_pieces_leaves_in_short_sends_and_keeps_its_place() {
+    for length in [PART_BYTES - 40, PART_BYTES - 36, PART_BYTES, 3 * PART_BYTES + 1] {
+        let long: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
+        let pieces = [b"head".to_vec().into(), long.into(), b"end".to_vec().into()];
+        let (mut outbox, mut stream) = (Outbox::new(5, 3), Vec::new());
+        assert!(outbox.push(Frame { shard: ShardId(1), payload: b"" }));
+        assert!(outbox.push_pieces(ShardId(2), &pieces));
+        assert!(outbox.push(Frame { shard: ShardId(3), payload: b"behind" }));
+        assert!(outbox.push(Frame { shard: ShardId(4), payload: b"" }));
+        while let Some(send) = outbox.take() {
+            assert!(send.len() <= PART_BYTES + 32, "{}", send.len());
+            stream.extend(&send);
+            outbox.on_sent(send);
+        }
+        assert_eq!((outbox.bytes(), outbox.has_unframed()), (0, false));
+        let got = read_all(&mut FrameReader::new(5), &stream, 1 << 16).unwrap();
+        assert!(got == [(1, vec![]), (2, pieces.concat()), (3, b"behind".to_vec()), (4, vec![])]);
+    }
+}
+
+#[test]
+fn heartbeats_and_other_shards_pass_a_message_that_fills_the_link() {
+    let long = vec![7; LINK_BYTES_MAX + 1];
+    let mut outbox = Outbox::new(5, VERSION_OF_PASSING);
+    assert!(outbox.push_pieces(ShardId(1), &[long.clone().into()]));
+    let (mut stream, mut is_behind) = (Vec::new(), false);
+    while let Some(send) = outbox.take() {
+        if stream.is_empty() {
+            assert!(outbox.push_unordered(Frame { shard: ShardId(1), payload: b"beat" }));
+            assert!(outbox.push(Frame { shard: ShardId(2), payload: b"other" }));
+        }
+        is_behind = is_behind || outbox.push(Frame { shard: ShardId(1), payload: b"behind" });
+        stream.extend(&send);
+        outbox.on_sent(send);
+    }
+    let got = read_all(&mut FrameReader::new(5), &stream, 1 << 16).unwrap();
+    let expected = [(1, &b"beat"[..]), (2, b"other"), (1, &long), (1, b"behind")];
+    assert!(got.iter().map(|(shard, bytes)| (*shard, &bytes[..])).eq(expected));
+}
+
+#[test]
 fn a_full_outbox_drops_and_empties_as_sends_end() {
-    let mut outbox = Outbox::new(5);
+    let mut outbox = Outbox::new(5, 3);
     let payload = vec![0; FRAME_BYTES_MAX];
     let frame = Frame { shard: ShardId(0), payload: &payload };
     assert!(outbox.push(frame));

@@ -316,13 +316,12 @@ impl Core {
             self.replication.links.answer(conn, answer.encode());
         }
         let Some(mut incoming) = incoming else { return self.admit_tunnelled() };
-        while let Some((from, shard, message)) = incoming.next_frame() {
+        while let Some((from, message)) = incoming.next_frame() {
             self.replication.route_group_message(
                 &mut self.context,
                 &mut self.store,
                 &self.checkpoints,
                 from,
-                shard,
                 message,
             );
         }

@@ -181,7 +181,7 @@ impl Connection {
         let Some(bytes) = standing.outbox.take() else { return Flush::Nothing };
         self.sending = Sending::Frames;
         // What comes next is of a later turn, by which this is known to be out, or will be said.
-        Flush::Send { bytes, await_sent: false }
+        Flush::Send { bytes, await_sent: standing.outbox.has_unframed() }
     }
 
     pub fn awaits_hello(&self) -> bool {
@@ -268,7 +268,7 @@ impl Table {
         let Some(connection) = self.get_mut(conn) else { return };
         assert!(connection.awaits_hello(), "a link begins once");
         let reader = Some(FrameReader::new(agreed.receive_seed));
-        let outbox = Outbox::new(agreed.send_seed);
+        let outbox = Outbox::new(agreed.send_seed, agreed.version);
         let (link, heard_ns) = (own.link, connection.since_ns);
         let announced = answer.then_some((other.directory, other.start));
         let node = NodeId(other.node);

@@ -42,10 +42,10 @@ use engine::rng::Rng;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
-use replication::ids::{Incarnation, ShardId};
+use replication::ids::Incarnation;
 use replication::link::LinkError;
 use replication::link::channel::Fingerprint;
-use replication::link::frame::{Frame, FrameReader};
+use replication::link::frame::{FrameReader, Received};
 use replication::link::hello::{DirectoryId, FIRST_BYTES, HELLO_BYTES, Hello, Purpose};
 use replication::link::meeting::{Answer, Question};
 use replication::link::proof::{Key, ONLY_ASKS};
@@ -127,11 +127,11 @@ pub struct Arrival {
 }
 
 impl Incoming {
-    /// The next message: of which node, for which shard's group.
-    pub fn next_frame(&mut self) -> Option<(NodeId, ShardId, &[u8])> {
-        let Frame { shard, payload } = self.reader.read().ok().flatten()?;
+    /// The next message, and its node.
+    pub fn next_frame(&mut self) -> Option<(NodeId, Received<'_>)> {
+        let message = self.reader.read().ok().flatten()?;
         self.frames += 1;
-        Some((self.from, shard, payload))
+        Some((self.from, message))
     }
 }
 
@@ -338,27 +338,6 @@ impl Links {
     pub fn on_ended(&mut self, conn: ConnId) {
         self.fall_back(conn);
         self.give_up(conn);
-    }
-
-    /// Sends a message to a node's replica of a shard, on a link that this core has with it: always
-    /// the same one while the same links stand. Returns whether it goes out: it is dropped if none
-    /// stands, or too much waits already.
-    pub fn send(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
-        let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.place))
-        else {
-            self.stats.dropped_unlinked += 1;
-            return false;
-        };
-        let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
-            unreachable!("a route in use has its connection");
-        };
-        if !standing.outbox.push(Frame { shard, payload }) {
-            self.stats.dropped_full += 1;
-            return false;
-        }
-        self.stats.frames_sent += 1;
-        self.mark_dirty(conn);
-        true
     }
 
     /// Whether a message to that node would find a link.

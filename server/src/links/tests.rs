@@ -5,8 +5,9 @@ mod net;
 mod proofs;
 mod protection;
 
+use replication::ids::ShardId;
 use replication::link::LINK_BYTES_MAX;
-use replication::link::frame::FrameWriter;
+use replication::link::frame::{Frame, FrameWriter};
 use replication::link::hello::{DirectoryId, FIRST_BYTES, Notice};
 use replication::link::meeting::Answer;
 use replication::link::start::Start;
@@ -154,7 +155,7 @@ fn an_older_program_is_told_which_version_is_spoken() {
         _ => None,
     });
     let answer = Hello::decode_first(said.unwrap().first_chunk().unwrap()).unwrap();
-    assert_eq!(answer.versions, (3, 3));
+    assert_eq!(answer.versions, (3, 4));
     let error = LinkError::NoCommonVersion { least: 2, most: 2 };
     assert_eq!(links.stats.last_error(), Some(&error));
 }

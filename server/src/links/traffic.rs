@@ -1,8 +1,12 @@
-//! The load of a link. Heartbeats wait behind a long message, so its progress counts as a sign of
-//! life.
+//! Messages on a link. With older programs heartbeats wait behind a long one, so its progress
+//! counts as a sign of life.
 
+use bytes::Bytes;
 use replication::group::NodeId;
 use replication::ids::ShardId;
+use replication::link::PART_BYTES;
+use replication::link::frame::Frame;
+use replication::link::outbox::Outbox;
 
 use super::Links;
 use super::connection::{Stage, Standing};
@@ -10,6 +14,51 @@ use crate::limits::LINK_LONG_BYTES_MIN;
 use crate::machine::io::ConnId;
 
 impl Links {
+    /// Sends a message to a node's replica of a shard, on a link that this core has with it: always
+    /// the same one while the same links stand. Returns whether it goes out: it is dropped if none
+    /// stands, or too much waits already.
+    pub fn send(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
+        self.queue(to, shard, |outbox| outbox.push(Frame { shard, payload }))
+    }
+
+    /// As [`Links::send`] for a message that may pass others.
+    pub fn send_unordered(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
+        self.queue(to, shard, |outbox| outbox.push_unordered(Frame { shard, payload }))
+    }
+
+    /// As [`Links::send`] for a long message, which is not copied as a whole.
+    pub fn send_pieces(&mut self, to: NodeId, shard: ShardId, pieces: &[Bytes]) -> bool {
+        // In the simulators short messages count as long. They are to leave in parts too.
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        self.queue(to, shard, |outbox| {
+            outbox.part_bytes = if bytes < PART_BYTES { bytes / 2 + 1 } else { PART_BYTES };
+            outbox.push_pieces(shard, pieces)
+        })
+    }
+
+    fn queue(
+        &mut self,
+        to: NodeId,
+        shard: ShardId,
+        push: impl FnOnce(&mut Outbox) -> bool,
+    ) -> bool {
+        let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.place))
+        else {
+            self.stats.dropped_unlinked += 1;
+            return false;
+        };
+        let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
+            unreachable!("a route in use has its connection");
+        };
+        if !push(&mut standing.outbox) {
+            self.stats.dropped_full += 1;
+            return false;
+        }
+        self.stats.frames_sent += 1;
+        self.mark_dirty(conn);
+        true
+    }
+
     /// What waits on the link that a message of this shard would take.
     pub fn queued_bytes(&mut self, to: NodeId, shard: ShardId) -> usize {
         self.link_of(to, shard).map_or(0, |link| link.outbox.bytes())

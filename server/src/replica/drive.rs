@@ -4,6 +4,7 @@ use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::{Entry, NodeId, Role};
 use replication::ids::{Lsn, ShardId};
+use replication::link::frame::Received;
 use replication::log::LogWriter;
 
 use super::Replication;
@@ -29,8 +30,7 @@ impl Replication {
         store: &mut Store,
         checkpoints: &Checkpoints,
         from: NodeId,
-        shard: u16,
-        message: &[u8],
+        Received { shard: ShardId(shard), payload: message, block }: Received<'_>,
     ) {
         let Some((&OF_GROUP, bytes)) = message.split_last() else {
             return self.on_transfer_message(
@@ -53,7 +53,11 @@ impl Replication {
         // Clients of a shard that is served have to be told first.
         let is_served = replica.executes();
         let is_here = |index| checkpoints.has(shard, index) && !is_served;
-        if let Err(error) = replica.group.receive(bytes, is_here) {
+        let result = match block {
+            Some(block) => replica.group.receive_shared(&block.slice_ref(bytes), is_here),
+            None => replica.group.receive(bytes, is_here),
+        };
+        if let Err(error) = result {
             context.stats.group_messages_unknown += 1;
             tracing::error!(
                 core = context.id,
@@ -174,20 +178,19 @@ impl Replication {
         store: &mut Store,
         checkpoints: &Checkpoints,
         from: NodeId,
-        shard: ShardId,
-        message: &[u8],
+        message: Received<'_>,
     ) {
-        match context.homes.get(usize::from(shard.0)) {
+        match context.homes.get(usize::from(message.shard.0)) {
             Some(home) if *home != context.id => {
                 // Groups send again; what waits for a core must not grow without bound.
                 if context.mesh_pressed {
                     self.links.stats.dropped_pressed += 1;
                 } else {
-                    context.outbox.add_group_message(*home, from, shard, message);
+                    context.outbox.add_group_message(*home, from, message.shard, message.payload);
                 }
             }
             // Also of a shard that there is not: it is counted there.
-            _ => self.on_group_message(context, store, checkpoints, from, shard.0, message),
+            _ => self.on_group_message(context, store, checkpoints, from, message),
         }
     }
 
@@ -199,8 +202,9 @@ impl Replication {
         checkpoints: &Checkpoints,
         messages: &GroupMessages,
     ) {
-        for (from, shard, message) in messages.iter() {
-            self.on_group_message(context, store, checkpoints, from, shard.0, message);
+        for (from, shard, payload) in messages.iter() {
+            let message = Received { shard, payload, block: None };
+            self.on_group_message(context, store, checkpoints, from, message);
         }
     }
 
@@ -253,8 +257,8 @@ impl Replication {
         self.drive_members(context, store, looks);
     }
 
-    /// Heartbeats and their answers wait behind a long message. While one is on its way, and for an
-    /// election timeout after that, the other side counts as heard.
+    /// Heartbeats and their answers may wait behind a long message. While one is on its way, and
+    /// for an election timeout after that, the other side counts as heard.
     fn excuse_silence(&mut self, context: &Context, shard: ShardId, replica: &mut Replica) {
         let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
         match group.leader() {

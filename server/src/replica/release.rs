@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use replication::fault::{Fault, is_planted};
-use replication::group::payload::encode_parts;
+use replication::group::payload::{encode_in_place, encode_parts};
 use replication::ids::{Index, Lsn, ShardId};
 use replication::release::{Report, Transaction};
 
@@ -121,15 +121,24 @@ impl Replication {
         let Some(replica) = self.replicas.get(shard.0) else { return };
         let (version, decided) = (emitted_version(context, replica), store.release.point(shard));
         let Some(held) = store.shards.get_mut(usize::from(shard.0)) else { return };
-        let effects = held.effects.spliced().parts();
-        let payload = encode_parts(transaction.as_deref(), (index, decided), effects, version);
         let Some(replica) = self.replicas.get_mut(shard.0) else { return };
+        let (effects, at) = (held.effects.spliced(), (index, decided));
+        let (payload, taken) = if context.is_long_entry(effects.len()) && !effects.has_inserts() {
+            let (length, effects) = (effects.len(), held.effects.take().buffer);
+            let payload = encode_in_place(transaction.as_deref(), at, effects, version);
+            (payload.clone(), Some(payload.slice(payload.len() - length..)))
+        } else {
+            (encode_parts(transaction.as_deref(), at, effects.parts(), version), None)
+        };
         if replica.propose(index, payload) {
             held.close_entry();
             if let Some(transaction) = transaction {
                 store.release.begin(shard, index, transaction);
             }
             store.release.note_marked(shard, decided);
+        } else if let Some(effects) = taken {
+            // They show that memory is ahead of the log.
+            held.effects.put_back(effects.to_vec());
         }
         // Whether it could be appended or not: who waits for it is told or closed.
         store.gate.add_entry(shard.0, index.0, Lsn(0));

@@ -38,14 +38,8 @@ impl Replication {
         }
         self.membership.changed |= !work.members.is_empty() || work.install.is_some();
         self.write_work(context, store, checkpoints, shard, replica, &work);
-        for Envelope { to, mut bytes, checkpoint } in work.messages.drain(..) {
-            match checkpoint {
-                None => {
-                    bytes.push(OF_GROUP);
-                    self.links.send(to, shard, &bytes);
-                }
-                Some(index) => self.send_checkpoint(context, shard, replica, (to, index), bytes),
-            }
+        for envelope in work.messages.drain(..) {
+            self.send_envelope(context, shard, replica, envelope);
         }
         // Records that call an entry decided stand behind what its members are then.
         for (term, index, members) in &work.members {
@@ -57,6 +51,28 @@ impl Replication {
             self.take_committed(context, store, shard, replica, work.entries);
         }
         self.take_committed(context, store, shard, replica, work.committed);
+    }
+
+    fn send_envelope(
+        &mut self,
+        context: &mut Context,
+        shard: ShardId,
+        replica: &mut Replica,
+        Envelope { to, mut bytes, long_entry, is_heartbeat, checkpoint }: Envelope,
+    ) {
+        if let Some(index) = checkpoint {
+            return self.send_checkpoint(context, shard, replica, (to, index), bytes);
+        }
+        if long_entry.is_some() || context.is_long_entry(bytes.len()) {
+            let end = Bytes::from_static(&[OF_GROUP]);
+            self.links.send_pieces(to, shard, &[bytes.into(), long_entry.unwrap_or_default(), end]);
+            return;
+        }
+        bytes.push(OF_GROUP);
+        match is_heartbeat {
+            true => self.links.send_unordered(to, shard, &bytes),
+            false => self.links.send(to, shard, &bytes),
+        };
     }
 
     fn write_work(

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::ids::{Incarnation, ShardId};
+use replication::link::frame::Received;
 use replication::link::proof::{Key, Keys};
 use replication::version::{Version, Versions};
 
@@ -350,7 +351,7 @@ impl Net {
             Input::Received(conn, bytes) => {
                 let Some(mut incoming) = seat.links.on_received(conn, &bytes) else { return };
                 let mut frames = Vec::new();
-                while let Some((from, shard, payload)) = incoming.next_frame() {
+                while let Some((from, Received { shard, payload, .. })) = incoming.next_frame() {
                     frames.push((from, shard, payload.to_vec()));
                 }
                 seat.links.on_read(incoming);
