@@ -233,7 +233,9 @@ impl Links {
         }
         let from = self.table.get_mut(conn).map(|connection| connection.address.ip());
         let Some((peer, ip)) = self.peers.get_mut(&node).zip(from) else { return };
-        peer.addresses.see(ip.to_canonical());
+        if !peer.addresses.see(ip.to_canonical()) {
+            peer.restart_rounds(self.now_ns);
+        }
         self.hurry(node);
     }
 

@@ -81,6 +81,17 @@ pub struct Route {
     pub tried: usize,
     /// This try is without TLS: the one before it, with TLS, was ended.
     pub is_plain: bool,
+    restart: Restart,
+}
+
+/// A round through a node's addresses may take seconds for each abandoned one. It begins anew when
+/// the node asks from the likeliest address. Only once, so that the last address is tried too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restart {
+    Unused,
+    /// If the try under way fails.
+    Wanted,
+    Used,
 }
 
 #[derive(Clone, Copy)]
@@ -151,6 +162,20 @@ impl Peer {
         }
     }
 
+    /// It has asked from its likeliest address.
+    pub fn restart_rounds(&mut self, now_ns: u64) {
+        let may_restart = |route: &&mut Route| !route.stands() && route.restart == Restart::Unused;
+        for route in self.routes.iter_mut().filter(may_restart) {
+            match route.state {
+                State::Due { .. } | State::Connecting { .. } if route.tried > 0 => {
+                    route.restart_round(now_ns);
+                }
+                State::Due { .. } => {}
+                _ => route.restart = Restart::Wanted,
+            }
+        }
+    }
+
     /// Whether it is where it is known to be, or where it came from, is to be tried.
     pub fn probe(&mut self, now_ns: u64) {
         let state = State::Due { at_ns: now_ns };
@@ -218,7 +243,7 @@ impl Peer {
             Ok(place) => {
                 let route = &mut self.routes[place];
                 route.backoff.on_made(now_ns);
-                (route.tried, route.is_plain) = (0, false);
+                (route.tried, route.is_plain, route.restart) = (0, false, Restart::Unused);
                 let stood = route.stands();
                 let before = std::mem::replace(&mut route.state, state).conn()?;
                 (before != conn).then_some((before, stood))
@@ -286,7 +311,13 @@ impl Peer {
 
 impl Route {
     fn new(link: u16, state: State, dials: bool) -> Route {
-        Route { link, state, dials, backoff: Backoff::default(), tried: 0, is_plain: false }
+        let (backoff, restart) = (Backoff::default(), Restart::Unused);
+        Route { link, state, dials, backoff, tried: 0, is_plain: false, restart }
+    }
+
+    fn restart_round(&mut self, now_ns: u64) {
+        self.state = State::Due { at_ns: now_ns };
+        (self.tried, self.is_plain, self.restart) = (0, false, Restart::Used);
     }
 
     pub fn conn(&self) -> Option<ConnId> {
@@ -324,12 +355,16 @@ impl Route {
     /// The next try is at the node's next address at once, or after a while at the first one.
     /// Returns whether there is to be any.
     fn on_failed(&mut self, addresses: usize, now_ns: u64, chance: u64) -> bool {
+        if self.restart == Restart::Wanted && addresses > 1 {
+            self.restart_round(now_ns);
+            return true;
+        }
         (self.tried, self.is_plain) = (self.tried + 1, false);
         if self.tried < addresses {
             self.state = State::Due { at_ns: now_ns };
             return true;
         }
-        self.tried = 0;
+        (self.tried, self.restart) = (0, Restart::Unused);
         if self.dials {
             self.state = State::Due { at_ns: self.backoff.on_failed(now_ns, chance) };
         }

@@ -165,3 +165,35 @@ fn link_that_outlives_an_older_address_is_told_of_once_more() {
         assert_eq!(links.take_reached(), told);
     }
 }
+
+#[test]
+fn a_node_that_asks_is_not_sought_at_abandoned_addresses_first() {
+    let mut links = links(1, 0, 1);
+    links.set_peers(&[(NodeId(2), address_of(2))]);
+    links.set_named(vec![address_of(8), address_of(9)]);
+    let connect = |outputs: Vec<Out>| {
+        outputs.into_iter().find_map(|output| match output {
+            Output::Connect { attempt, address } => Some((attempt, address)),
+            _ => None,
+        })
+    };
+    let fail = |links: &mut Links, attempt| {
+        links.on_connected(attempt, Err(OsError(libc::ECONNREFUSED)));
+        connect(end_turn(links)).unwrap()
+    };
+    let ask = |links: &mut Links, index| {
+        let hello = Hello::new(CLUSTER, (2, 0, 1), (1, 0), 0, 77, 7, (directory_of(2), None));
+        links.on_accepted(conn(index), address_of(2));
+        let hello = Hello { election_timeout_ms: 300, ..hello };
+        assert!(links.on_received(conn(index), &hello.encode()).is_none());
+        connect(end_turn(links))
+    };
+    let (first, _) = connect(end_turn(&mut links)).unwrap();
+    assert_eq!(fail(&mut links, first).1, address_of(8));
+    let (again, address) = ask(&mut links, 0).unwrap();
+    assert_eq!(address, address_of(2));
+    // However often it asks, the round comes to its end.
+    let (second, _) = fail(&mut links, again);
+    assert_eq!(ask(&mut links, 1), None);
+    assert_eq!(fail(&mut links, second).1, address_of(9));
+}
