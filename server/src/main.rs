@@ -9,7 +9,7 @@ use server::config::Durability;
 use server::config::flags::Flags;
 use server::config::log_filter::log_filter;
 use server::runtime::log_output::LogOutput;
-use server::runtime::{restart, supervisor};
+use server::runtime::{purger, restart, supervisor};
 use server::startup;
 use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
@@ -65,7 +65,10 @@ fn start(flags: Flags) -> Result<(), StartError> {
         return Ok(rehearsal::run(&config, &least)?);
     }
     let keeps = config.durability != Durability::None;
-    startup::run(config, |_| supervisor::tell_ready())?;
+    startup::run(config, |_| {
+        purger::start();
+        supervisor::tell_ready();
+    })?;
     let stopped = if keeps { "stopped; everything acknowledged is durable" } else { "stopped" };
     tracing::info!("{stopped}");
     Ok(())

@@ -56,6 +56,7 @@ pub mod names;
 pub mod newest;
 pub mod probe;
 pub mod processors;
+pub mod purger;
 pub mod restart;
 mod ring;
 mod scattered;

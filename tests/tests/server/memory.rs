@@ -323,12 +323,26 @@ fn purge_gives_back_what_was_deleted() {
         }
         until("memory is freed", || info(&mut client)["lazyfree_pending_objects"] == "0");
         let least = full - (KEYS * VALUE_BYTES) as u64 * 3 / 4;
-        // By itself the allocator does so in its own time.
-        (0..5).for_each(|_| check(&mut client, "MEMORY PURGE", Value::ok()));
-        let now = figure(&mut client, "used_memory_rss");
-        assert!(now <= least, "{now} of {full} bytes");
+        // The purger may be in the middle of the same work.
+        until("memory is given back", || {
+            check(&mut client, "MEMORY PURGE", Value::ok());
+            figure(&mut client, "used_memory_rss") <= least
+        });
         check(&mut client, "DBSIZE", Value::Integer(0));
     });
+}
+
+#[test]
+fn an_idle_server_gives_free_segments_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), &["--cores", "1", "--durability", "none"]);
+    let server = server.unwrap();
+    let mut client = server.client().unwrap();
+    check(&mut client, "SETRANGE big 199999999 x", Value::Integer(200_000_000));
+    check(&mut client, "BITOP NOT big big", Value::Integer(200_000_000));
+    assert!(figure(&mut client, "used_memory_rss") > 200_000_000);
+    check(&mut client, "DEL big", Value::Integer(1));
+    until("memory is given back", || figure(&mut client, "used_memory_rss") < 100_000_000);
 }
 
 #[test]
