@@ -164,7 +164,10 @@ def tails(options: argparse.Namespace) -> Iterator[Row]:
 
 
 def tails_with(options: argparse.Namespace, durability: str, label: str) -> Iterator[Row]:
-    """An open loop at half the best peer's peak. The peers have no persistence."""
+    """An open loop at half the best peer's peak without pipelines. The peers have no persistence.
+
+    A request that is due does not wait for the reply before it, or the loop would not be open.
+    """
     with (
         all_servers(options, durability, False) as servers,
         tempfile.NamedTemporaryFile("r") as file,
@@ -173,6 +176,7 @@ def tails_with(options: argparse.Namespace, durability: str, label: str) -> Iter
         def stage(server: Node, workload: str, rate: str) -> Figures:
             words = f"taskset -c 1 {options.bench} --at 127.0.0.1:{server.port} -w {workload} -q"
             words += f" --rate {rate} -d 1s --warm-up 200ms --keys 10000 --csv {file.name}"
+            words += " -P 1" if rate == "max" else " -P 16"
             subprocess.run(words.split(), stdout=subprocess.DEVNULL, check=True)
             row = next(csv.DictReader(Path(file.name).read_text().splitlines()))
             return {"rate": float(row["per_second"]), "tail": float(row["p99_9_us"]) / 1e3}
@@ -255,7 +259,6 @@ def ports(options: argparse.Namespace) -> Iterator[Row]:
     with ExitStack() as stack:
         flags = "--cluster-enabled yes --cluster-endpoint core --cluster-port-step 1"
         servers = core_counts(options, stack, *flags.split())
-        del servers["shared"]
 
         def stage(server: Node, workload: str) -> Figures:
             words = f"taskset -c 1 {options.bench} --at 127.0.0.1:{server.port} -w {workload} -q"
@@ -267,14 +270,17 @@ def ports(options: argparse.Namespace) -> Iterator[Row]:
                 used_us = 1e6 * (server.cpu_seconds() - before)
                 return {"cpu": used_us / float(next(csv.DictReader(file))["per_second"])}
 
+        def rows(cell: str, cpu: Figures) -> Iterator[Row]:
+            for name, label in (("2", ""), ("shared", ", one processor")):
+                ratio = cpu[name] / cpu["1"]
+                yield Row(f"{cell}{label}: CPU µs", cpu[name], cpu["1"], ratio, 1.05, True)
+
         for test in ("set", "get"):
             cpu = take_turns(servers, options.turns, partial(stage, workload=test))["cpu"]
-            cell = f"{test.upper()}, a port for each core, split pipelines: CPU µs"
-            yield Row(cell, cpu["2"], cpu["1"], cpu["2"] / cpu["1"], 1.05, True)
+            yield from rows(f"{test.upper()}, a port for each core, split pipelines", cpu)
         for command in ("SET", "GET"):
             cpu = take_turns(servers, options.turns, partial(whole_pipelines, command))["cpu"]
-            cell = f"{command}, a port for each core, whole pipelines: CPU µs"
-            yield Row(cell, cpu["2"], cpu["1"], cpu["2"] / cpu["1"], 1.05, True)
+            yield from rows(f"{command}, a port for each core, whole pipelines", cpu)
 
 
 def await_write(client: socket.socket) -> None:
