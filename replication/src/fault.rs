@@ -9,6 +9,16 @@ pub enum Fault {
     ReplyBeforeSync,
     /// A long entry counts as durable while it is only planned.
     LongEntryDurableEarly,
+    /// A follower reads several shards without comparing the transactions that they have applied.
+    ReadsUnaligned,
+    /// A follower trusts a shard from a checkpoint to match its other shards.
+    CheckpointUnaligned,
+    /// Cached scripts stay on the node that received them.
+    ScriptsUnshared,
+    /// A node keeps its own values of cluster settings.
+    SettingsIgnored,
+    /// The leader of a shard takes writes without a lease on users and libraries.
+    WritesUnleased,
     /// Reads show what is not released.
     ReadUnreleased,
     /// A write that ended counts although one before it has not.

@@ -12,6 +12,7 @@
 //! | 5 | users who log in by tokens; all links between nodes are encrypted |
 //! | 6 | rosters that say how leaders are spread |
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
+//! | 8 | cluster settings in the system keyspace |
 //!
 //! The version goes with the roster of each group's members (`group/roster.rs`): it is raised by an
 //! entry, and holds in that group from where this is applied.
@@ -28,7 +29,7 @@ impl Version {
     /// What this program can still take part in.
     pub const OLDEST: Version = Version(1);
     /// What it can be raised to; new clusters begin with it.
-    pub const NEWEST: Version = Version(7);
+    pub const NEWEST: Version = Version(8);
     /// The first one with short heads.
     pub const SHORT_HEADS: Version = Version(2);
     /// The first one with streams and with hash fields that expire.
@@ -41,6 +42,8 @@ impl Version {
     pub const SPREAD: Version = Version(6);
     /// The first one with more than 32 nodes, and whose shards can be split.
     pub const WIDE: Version = Version(7);
+    /// The first one with cluster settings.
+    pub const SETTINGS: Version = Version(8);
 
     /// Less 1 (u16, little-endian): programs that say none leave zeros, and apply the first.
     pub fn encode(self) -> [u8; 2] {

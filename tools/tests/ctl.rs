@@ -332,7 +332,7 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let address = cluster.servers[leader].as_ref().unwrap().address();
     let (at, port) = (address.to_string(), address.port().to_string());
     let (code, said) = ctl(&["nodes", "--at", &at]);
-    assert!(code == 0 && said.contains("cluster version=7"), "{said}");
+    assert!(code == 0 && said.contains("cluster version=8"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
     assert!(code == 0 && said.contains("cluster version   7; this program applies 1-7"), "{said}");
     for version in [&[][..], &["7"]] {

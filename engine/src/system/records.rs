@@ -16,10 +16,11 @@ pub type Table = Arc<BTreeMap<Bytes, Bytes>>;
 pub enum Section {
     Users = 0,
     Libraries = 1,
+    Settings = 2,
 }
 
 impl Section {
-    const ALL: [Section; 2] = [Section::Users, Section::Libraries];
+    const ALL: [Section; 3] = [Section::Users, Section::Libraries, Section::Settings];
 
     pub fn from_number(number: u16) -> Option<Section> {
         Section::ALL.get(usize::from(number)).copied()
