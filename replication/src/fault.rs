@@ -261,6 +261,12 @@ pub enum Fault {
     TokenOutlivesExpiry,
     /// The archive goes on behind missing entries as if they were there.
     GapUnrecorded,
+    /// A copy of a data directory continues the archive of its original.
+    CopyContinuesArchive,
+    /// Nobody checks that the archive's objects are still in the store.
+    ArchiveUninspected,
+    /// Writes go on while a stopping cluster archives its last ones.
+    StopUnpaused,
     /// A base counts before it is whole.
     BaseTooEarly,
     /// A restorable range goes on although the clock was set back.

@@ -71,8 +71,9 @@ impl Drives for Core {
                 crate::storage::archive::run(&mut step);
                 Box::new(LogDone::Archived(step))
             })),
-            StorageOperation::Rehearse(least) => Operation::Job(Box::new(move || {
-                Box::new(LogDone::Rehearsed(crate::storage::archive::rehearsal::spawn(&least)))
+            StorageOperation::Rehearse(least, location) => Operation::Job(Box::new(move || {
+                let result = crate::storage::archive::rehearsal::spawn(&least, &location);
+                Box::new(LogDone::Rehearsed(result))
             })),
             StorageOperation::Keys(order) => Operation::Job(Box::new(move || {
                 let result = crate::storage::keys::obey(&order);

@@ -70,6 +70,19 @@ pub fn apply_batch(
     result
 }
 
+/// As [`apply`], for effects that the caller has decoded and selected.
+pub fn apply_effects(
+    shards: &mut Shards,
+    place: usize,
+    settings: &Settings,
+    effects: &[Effect<'_>],
+) -> Result<(), ApplyError> {
+    set_muted(shards, place, true);
+    let result = effects.iter().try_for_each(|it| apply_effect(shards, place, settings, it));
+    set_muted(shards, place, false);
+    result
+}
+
 /// Whether applying a payload works through about so many elements, or more. A string is one
 /// element, however long. A short payload is not read.
 pub fn has_elements(payload: &[u8], least: usize) -> bool {
@@ -129,6 +142,7 @@ fn set_muted(shards: &mut Shards, place: usize, muted: bool) {
     }
 }
 
+#[inline(always)]
 fn apply_effect(
     shards: &mut Shards,
     place: usize,
@@ -176,6 +190,7 @@ fn apply_to_database(shard: &mut Shard, effect: &Effect<'_>) -> Option<()> {
 }
 
 /// `None` where the effect does not fit.
+#[inline(always)]
 fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Option<()> {
     match *change {
         Change::Delete => space.delete(key).then_some(()),

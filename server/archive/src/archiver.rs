@@ -132,7 +132,9 @@ impl Archiver {
         let newest = Catalogue::fetch(store)?;
         newest.iter().try_for_each(|newest| newest.check_owner(now))?;
         self.stored = newest;
-        if !now.cores.is_empty() && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
+        // A follower probes too, so that it knows whether it could write as the leader.
+        let probes = !now.cores.is_empty() || self.stored.is_some();
+        if probes && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
             return Err(
                 "the store ignores If-None-Match, so it cannot keep two writers apart".into()
             );

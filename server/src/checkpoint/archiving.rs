@@ -5,13 +5,15 @@
 use std::collections::VecDeque;
 
 use archive::archiver::Need;
+use archive::catalogue::Catalogue;
 use archive::node::{CoreView, Share, Situation};
 use archive::spread::WaitingCuts;
 use replication::ids::{Index, ShardId};
 
 use super::cutting::Cutting;
+use crate::config::archive::duration_text;
 use crate::context::Context;
-use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
+use crate::limits::{ARCHIVE_FAILED_STEPS_MAX, ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use crate::machine::io::Output;
 use crate::mesh::archive::Polled;
 use crate::mesh::lead::Period;
@@ -20,6 +22,8 @@ use crate::metrics::archive::ArchiveFigures;
 use crate::storage::orders::{ArchiveStep, StorageOperation};
 
 const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
+const NOT_SHARED: &str = "the archive is empty at this node. Every node needs the same --archive, \
+                          and a directory must be on a volume that they share";
 
 #[derive(Default)]
 pub struct Archiving {
@@ -35,6 +39,13 @@ pub struct Archiving {
     pub cutting: Cutting,
     pub cuts: WaitingCuts,
 
+    /// The archive that all state here refers to.
+    location: String,
+    /// The step under way is of an earlier location.
+    is_step_obsolete: bool,
+    /// Consecutive steps that have failed, and that have found no archive.
+    failed_steps: u64,
+    empty_steps: u64,
     /// The archiver between its steps, and the lead of its last one.
     idle: Option<Box<ArchiveStep>>,
     lead: Option<Period>,
@@ -62,6 +73,45 @@ pub struct Poll {
 impl Archiving {
     pub fn archived(&self, shard: ShardId) -> Index {
         Index(self.archived.get(usize::from(shard.0)).copied().unwrap_or(0))
+    }
+
+    /// Whether this turn has work for the archive.
+    #[inline]
+    pub fn is_due(&self, context: &Context) -> bool {
+        let wanted = &context.config.archive.location;
+        context.now.mono_ns >= self.due_ns
+            || wanted.len() + self.location.len() > 0 && *wanted != self.location
+    }
+
+    /// Whether this node lacks access to the archive or its key, or finds another one or none
+    /// there. Only the first core knows.
+    pub fn is_unusable(&self) -> bool {
+        self.failed_steps >= ARCHIVE_FAILED_STEPS_MAX || self.empty_steps > ARCHIVE_WATCH_STEPS
+    }
+
+    /// Starts over if the setting `archive` has changed. Returns whether it has.
+    pub fn follow_location(&mut self, context: &Context) -> bool {
+        let location = &context.config.archive.location;
+        if *location == self.location {
+            return false;
+        }
+        if context.is_coordinator() && !self.location.is_empty() {
+            tracing::warn!(from = self.location, to = location, "the archive's location changes");
+        }
+        let Archiving { poll, marks, cutting, is_stepping, figures, .. } = std::mem::take(self);
+        let ArchiveFigures { rehearses, errors, .. } = figures;
+        *self = Archiving {
+            location: location.clone(),
+            figures: ArchiveFigures { rehearses, errors, ..ArchiveFigures::default() },
+            cutting: Cutting { made_ns: context.now.mono_ns, kept_ms: None, ..cutting },
+            is_step_obsolete: is_stepping,
+            rehearsed_ns: context.now.mono_ns,
+            is_stepping,
+            poll,
+            marks,
+            ..Archiving::default()
+        };
+        true
     }
 
     /// Whether a step and a cut are due. `lead` is `None` at a follower.
@@ -116,8 +166,12 @@ impl Archiving {
         (lead, is_first): (Option<Period>, bool),
         cores: Vec<CoreView>,
     ) {
-        let (mut archiver, store) =
-            self.idle.take().map(|last| (last.archiver, last.store)).unwrap_or_default();
+        // The setting may have changed during the poll.
+        if self.location.is_empty() || self.location != context.config.archive.location {
+            return;
+        }
+        let last = self.idle.take().filter(|last| last.settings.s3 == context.config.archive.s3);
+        let (mut archiver, store) = last.map(|it| (it.archiver, it.store)).unwrap_or_default();
         if std::mem::replace(&mut self.lead, lead) != lead {
             archiver.reset();
             self.changes = None;
@@ -164,15 +218,24 @@ impl Archiving {
 
     /// Returns the need of the base under way.
     pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
+        (self.is_stepping, self.due_ns) = (false, 0);
+        if std::mem::take(&mut self.is_step_obsolete) {
+            return Need::Nothing;
+        }
+        let stored = step.archiver.stored.as_ref();
+        self.failed_steps = if step.result.is_err() { self.failed_steps + 1 } else { 0 };
+        self.empty_steps = if stored.is_none() { self.empty_steps + 1 } else { 0 };
+        let is_healthy = step.result.is_ok() && stored.is_some_and(Catalogue::is_whole);
         let (need, has_more) = step.result.clone().unwrap_or_default();
         let pause_ns = match need {
             _ if has_more => 0,
             Need::Checkpoint(_) if need != self.need => short_pause_ns(context),
             Need::Checkpoint(_) => 10 * short_pause_ns(context),
+            _ if !is_healthy => step.settings.every_ms * 1_000_000,
             Need::Nothing | Need::Step | Need::Cut => u64::MAX,
         };
         self.next_step_ns = self.next_step_ns.min(context.now.mono_ns.saturating_add(pause_ns));
-        (self.need, self.is_stepping, self.due_ns) = (need, false, 0);
+        self.need = need;
         self.report(&step);
         self.idle = Some(step);
         need
@@ -195,7 +258,8 @@ impl Archiving {
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
         let least = |shard| if lacks(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
         let least = (0..context.homes.len() as u16).map(least).collect();
-        context.outputs.extend(starts.then_some(Output::Log(StorageOperation::Rehearse(least))));
+        let order = StorageOperation::Rehearse(least, context.config.archive.location.clone());
+        context.outputs.extend(starts.then_some(Output::Log(order)));
         starts
     }
 
@@ -222,6 +286,7 @@ impl Archiving {
 
     fn report(&mut self, step: &ArchiveStep) {
         let error = step.result.clone().err().or(self.lacks_writer(step).then(|| NO_WRITER.into()));
+        let error = error.or((self.empty_steps > ARCHIVE_WATCH_STEPS).then(|| NOT_SHARED.into()));
         let figures = &mut self.figures;
         match &error {
             _ if error == figures.error => {}
@@ -239,9 +304,25 @@ impl Archiving {
         {
             tracing::info!(name = base.name, bytes = base.bytes, "the archive's newest base");
         }
+        log_expiry(&figures.catalogue, &new);
         figures.errors += u64::from(error.is_some());
         (figures.catalogue, figures.written, figures.error) = (new, step.archiver.written, error);
         figures.makes_base = self.need != Need::Nothing;
+    }
+}
+
+fn log_expiry(old: &Catalogue, new: &Catalogue) {
+    let window = duration_text(new.window_ms);
+    if (1..old.window_ms).contains(&new.window_ms) {
+        let from = duration_text(old.window_ms);
+        tracing::warn!(from, to = window, "the archive's window is shortened");
+    }
+    let Some(oldest) = new.bases.first().map(|base| base.from) else { return };
+    let bases = old.bases.iter().filter(|base| base.from.number < oldest.number).count();
+    if bases > 0 {
+        let marks = old.marks.iter().filter(|(_, point)| point.number < oldest.number).count();
+        let before = jiff::Timestamp::from_millisecond(oldest.time_ms).unwrap_or_default();
+        tracing::info!(%before, window, bases, marks, "history has expired from the archive");
     }
 }
 

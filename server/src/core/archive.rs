@@ -19,12 +19,17 @@ use crate::mesh::question::{Answer, Asker};
 use crate::storage::orders::ArchiveStep;
 
 pub(super) const NOT_SERVING: &str = "no cut: this node does not lead, or its lead changes";
+const RELOCATED: &str = "no cut: the archive's location has changed";
 const NO_ROOM: &str = "no cut: the log takes no writes";
 pub(super) const OCCUPIED: &str = "no cut: a long script holds a shard";
 const AWAITS_VERSION: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 
 #[cold]
 pub(super) fn drive(core: &mut Core) {
+    if core.checkpoints.archiving.follow_location(&core.context) {
+        core.checkpoints.may_release = true;
+        refuse_marks(core, RELOCATED);
+    }
     let Core { context, checkpoints, replication, gatherings, .. } = core;
     let own = &mut checkpoints.archiving;
     own.due_ns = u64::MAX;
@@ -64,6 +69,7 @@ pub(crate) fn on_order(core: &mut Core, order: &ArchiveOrder, asker: Asker) -> A
     let own = &mut core.checkpoints.archiving;
     match order {
         _ if !core.context.is_coordinator() => {}
+        _ if !core.context.config.archive.is_on() => return Answer::Members(Err(RELOCATED.into())),
         ArchiveOrder::Rehearse => rehearse(core),
         ArchiveOrder::Base => own.wants_base = true,
         ArchiveOrder::Mark(name) => {
@@ -111,7 +117,8 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
     {
         tell_all(core, &ArchiveNews::Archived(cut.indexes.clone()));
     }
-    if core.checkpoints.archiving.is_rehearsal_due(&core.context) {
+    let is_on = core.context.config.archive.is_on();
+    if is_on && core.checkpoints.archiving.is_rehearsal_due(&core.context) {
         rehearse(core);
     }
 }
@@ -206,7 +213,11 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
 pub(super) fn leave_cut_out(core: &mut Core, why: &'static str) {
     let own = &mut core.checkpoints.archiving;
     own.figures.obstacle = (why != NOT_SERVING && why != OCCUPIED).then_some(why);
-    for (_, asker) in std::mem::take(&mut own.marks) {
+    refuse_marks(core, why);
+}
+
+fn refuse_marks(core: &mut Core, why: &str) {
+    for (_, asker) in std::mem::take(&mut core.checkpoints.archiving.marks) {
         core.tell_asker(asker, Answer::Members(Err(why.into())));
     }
 }

@@ -194,7 +194,7 @@ impl Core {
         if self.scripts.is_active {
             self.drive_scripts();
         }
-        if self.context.now.mono_ns >= self.checkpoints.archiving.due_ns {
+        if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
         }
         self.do_housekeeping();

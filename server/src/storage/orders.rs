@@ -48,8 +48,8 @@ pub enum StorageOperation {
     Exchange(Box<Exchange>),
     /// One at a time.
     Archive(Box<ArchiveStep>),
-    /// Compare the archive with checkpoints that reach these indexes.
-    Rehearse(Vec<u64>),
+    /// Compare the archive with checkpoints that reach these indexes. The text is its location.
+    Rehearse(Vec<u64>, String),
     PrepareGrowth(Box<Preparation>),
     Keys(Box<KeysOrder>),
     /// One at a time for each shard.

@@ -223,7 +223,7 @@ impl Disk {
             StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => UnderWay::Archive(step),
-            StorageOperation::Rehearse(_) => unreachable!("no workload rehearses"),
+            StorageOperation::Rehearse(..) => unreachable!("no workload rehearses"),
             StorageOperation::Keys(_) => unreachable!("keys rotate without a command"),
             StorageOperation::RunLarge(work) => UnderWay::Large(Mutex::new(work)),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),

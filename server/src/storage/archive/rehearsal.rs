@@ -33,16 +33,19 @@ use crate::storage::keys::unlock;
 /// number stands for a shard that the node does not hold.
 pub const VARIABLE: &str = "QUORING_REHEARSAL";
 
+/// Set too: the archive in use, which may differ from the one in the flags.
+const LOCATION_VARIABLE: &str = "QUORING_REHEARSAL_ARCHIVE";
+
 /// The seconds to wait for a checkpoint, and then for the archive to reach it.
 const WAIT_S_MAX: [u32; 2] = [3600, 900];
 
 /// In the server: runs the scratch process to its end.
-pub fn spawn(least: &[u64]) -> Result<()> {
+pub fn spawn(least: &[u64], location: &str) -> Result<()> {
     let _ = crate::runtime::processors::unpin_thread();
     let least: Vec<String> = least.iter().map(u64::to_string).collect();
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
-    let output = command.env(VARIABLE, least.join(" ")).output();
+    let output = command.env(VARIABLE, least.join(" ")).env(LOCATION_VARIABLE, location).output();
     let output = output.map_err(|error| format!("the scratch process does not start: {error}"))?;
     match (output.status.code(), String::from_utf8_lossy(&output.stderr).lines().last()) {
         (Some(0), _) => Ok(()),
@@ -59,8 +62,10 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
     if config.encryption.key.is_some() {
         forbid_core_dumps().map_err(|error| format!("cannot forbid core dumps: {error}"))?;
     }
+    let mut archive = config.archive.clone();
+    archive.location = std::env::var(LOCATION_VARIABLE).unwrap_or(archive.location);
     // Without the node's data keys: the archive must have all that a restore needs.
-    let store = open_own(&config.archive, &config.encryption, &config.dir, false)?;
+    let store = open_own(&archive, &config.encryption, &config.dir, false)?;
     let mut files = Files::new(config.dir.clone());
     let catalogue = Catalogue::fetch(&*store)?.filter(Catalogue::is_whole).unwrap_or_default();
     let mut plan =
