@@ -93,8 +93,14 @@ pub enum Fault {
     SplitUnawaited,
     /// Replies leave during a cut over spread leaders.
     CutUnheld,
-    /// A node whose disk is full goes on leading although another one has space.
+    /// A node that is unfit to lead goes on leading although a fitter one could.
     FullKeepsLead,
+    /// A founder with an empty log votes before all other founders have accepted its directory.
+    VotesUnmet,
+    /// A node whose flags would found a second cluster leaves no marker outside its directory.
+    MembershipUnmarked,
+    /// A follower answers a heartbeat only after its earlier entries are written.
+    HeartbeatAwaitsDisk,
     /// A gathering takes a shard past what waits for it.
     LineJumped,
     /// A gathering's changes are not logged by the home that gets them back.

@@ -77,6 +77,10 @@ const SHORT_LEASE_ROUND: u8 = 3;
 /// may be the only one with all that is committed.
 const RELUCTANT_TIMEOUTS: usize = 6;
 
+/// Heartbeats that a follower answers ahead of one write: some seconds. A disk that takes longer
+/// hangs, and a leader without a working majority should step down.
+const EARLY_ANSWERS_MAX: usize = 48;
+
 pub struct Group {
     raft: RawNode<EntryStore>,
     config: GroupConfig,
@@ -89,6 +93,10 @@ pub struct Group {
     outbox: Vec<Message>,
     /// Writes that are not durable yet.
     unwritten: VecDeque<u64>,
+    /// The last write with a term or a vote.
+    vote_write: u64,
+    /// Heartbeats that were answered since a write ended.
+    early_answers: usize,
     /// Number and index of a checkpoint that is being installed. Until it is, the crate's view of
     /// what is applied has a hole, and this replica neither hears nor moves.
     installing: Option<(u64, u64)>,
@@ -153,6 +161,8 @@ impl Group {
             waiting: VecDeque::new(),
             outbox: Vec::new(),
             unwritten: VecDeque::new(),
+            vote_write: 0,
+            early_answers: 0,
             installing: None,
             promise: Promise::unknown(config.election_ticks, alone),
             chance: Chance(seed),
@@ -331,7 +341,11 @@ impl Group {
         }
         let committed = ready.take_committed_entries();
         self.outbox.append(&mut ready.take_messages());
-        let held = ready.take_persisted_messages();
+        let mut held = ready.take_persisted_messages();
+        if work.vote.is_some() {
+            self.vote_write = work.number;
+        }
+        self.answer_heartbeats(&mut held, work.number);
         self.raft.advance_append_async(ready);
         self.take_committed(&committed, work);
         if is_planted(Fault::GroupAnswersBeforeSync) {
@@ -343,6 +357,20 @@ impl Group {
             self.unwritten.push_back(work.number);
         } else if self.unwritten.is_empty() {
             self.on_durable(work.number);
+        }
+    }
+
+    /// The answer to a heartbeat confirms no entry, so it waits only until the term is durable.
+    /// Otherwise a large write would end the lease, and hold up all clients of the leader.
+    fn answer_heartbeats(&mut self, held: &mut Vec<Message>, number: u64) {
+        let is_answer = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        if held.iter().any(is_answer)
+            && self.vote_write < self.unwritten.front().copied().unwrap_or(number)
+            && self.early_answers < EARLY_ANSWERS_MAX
+            && !is_planted(Fault::HeartbeatAwaitsDisk)
+        {
+            self.early_answers += 1;
+            self.outbox.extend(held.extract_if(.., |it| is_answer(it)));
         }
     }
 
@@ -375,6 +403,7 @@ impl Group {
 
     /// What [`Work`] of this number, and every one before, had to write is on stable storage.
     pub fn on_durable(&mut self, number: u64) {
+        self.early_answers = 0;
         while self.unwritten.front().is_some_and(|own| *own <= number) {
             self.unwritten.pop_front();
         }

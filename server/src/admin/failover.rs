@@ -86,6 +86,13 @@ fn failover_order(
     if to.is_some_and(|node| !replication.links.is_linked(node)) {
         return Err(CommandError::new("ERR FAILOVER target replica is not online."));
     }
+    let targets = replication.candidates(context).filter(|node| to.is_none_or(|to| to == *node));
+    if let Some((Some(why), node)) = targets.map(|it| (replication.why_passed_over(it), it.0)).min()
+    {
+        return Err(CommandError::from_text(format!(
+            "ERR FAILOVER target node {node} is unfit to lead: {why}"
+        )));
+    }
     let sync_ns_max = asked.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
     Ok(FailoverOrder::Begin { to, sync_ns_max })
 }

@@ -131,6 +131,9 @@ pub(super) fn info_replication(
         text_of_range(Some(context.config.applied)),
     );
     text += &format!("quoring_link_protection:{}\r\n", super::nodes::own_protection(context));
+    let unfit = replication.unfitness(NodeId(context.node.node)).map_or("no", |why| why.name());
+    text += &format!("quoring_unfit_to_lead:{unfit}\r\n");
+    text += &format!("quoring_cluster_tokens:{}\r\n", replication.links.token_count());
     let served = groups.shards.values().filter(|line| line.contains("standing=serving")).count();
     text += &format!(
         "quoring_leaders:{}\r\nquoring_shards_led:{served}\r\nquoring_shards_held:{}\r\n\

@@ -244,7 +244,7 @@ impl Core {
         checkpoints.look_for_log(context, store, false);
         replication.look_for_answers(context, store);
         checkpoints.note_fullness(context, store);
-        replication.note_lack_of_space(context, store);
+        replication.report_disk(context, store);
         let Some(log) = store.log.as_mut().filter(|log| log.lack().is_some()) else { return };
         if context.now.mono_ns >= store.next_segment_retry_ns {
             store.next_segment_retry_ns = context.now.mono_ns + SEGMENT_RETRY_NS;

@@ -30,7 +30,8 @@ pub(crate) fn run_alone(
     args: Args<'_>,
 ) {
     let lacks_memory = spec.has(DENYOOM) && !core.make_room();
-    if let Some(refusal) = core.refuse_logging(spec).or(lacks_memory.then_some(OUT_OF_MEMORY)) {
+    let out_of_memory = lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY));
+    if let Some(CommandError(refusal)) = core.refuse_logging(spec).or(out_of_memory) {
         return connection.reply(|reply| reply.error(refusal));
     }
     core.begin_operation(&[SYSTEM_SHARD]);

@@ -156,6 +156,14 @@ impl Machine for Core {
         if !self.store.gate.news.is_empty() || self.context.measures.stages.is_busy() {
             self.store.time_batches(&mut self.context, ended_ns);
         }
+        if self.replication.replicas.is_grouped()
+            && let Some(log) = &self.store.log
+        {
+            // A log that lacks space does not wait for its disk.
+            let durable = if awaits_disk(log) { log.durable() } else { log.appended() };
+            let meter = &mut self.replication.membership.fitness.meter;
+            meter.on_turn((self.context.now.mono_ns, ended_ns), durable, log.appended());
+        }
         self.replication.plan_tick(&self.context, &self.store);
         self.next_wake_ns()
     }
@@ -282,7 +290,7 @@ impl Core {
             Message::Word(word) => self.on_word_of_core(*word),
             Message::GroupsHave(have) => replication.on_groups_have(context, *have),
             Message::Followed(followed) => replication.on_followed(*followed),
-            Message::Full { from, full } => replication.on_core_full(from, full),
+            Message::Disk { from, report } => replication.on_disk_report(from, report),
             Message::Drained(drained) => replication.note_drained(*drained),
             Message::Silent { node } => self.let_go_of(node),
             Message::Quiet { from, quiet } => replication.on_quiet(context, from, quiet),

@@ -194,11 +194,11 @@ impl Core {
             return self.dispatch(connection, spec, args);
         }
         if !spec.runs_inside_multi() {
-            if let Some(refusal) = self.refuse_queueing(spec) {
+            if let Some(CommandError(refusal)) = self.refuse_queueing(spec) {
                 if let Some(transaction) = &mut connection.transaction {
                     transaction.failed = true;
                 }
-                self.context.count_error(refusal.as_bytes());
+                self.context.count_error(&refusal);
                 self.context.measures.calls.reject(spec);
                 return connection.reply(|reply| reply.error(refusal));
             }
@@ -428,9 +428,9 @@ impl Core {
 
     /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
     /// take any amount of it, and no write while the disk is full.
-    pub(crate) fn refuse_queueing(&mut self, spec: &CommandSpec) -> Option<&'static str> {
+    pub(crate) fn refuse_queueing(&mut self, spec: &CommandSpec) -> Option<CommandError> {
         if !self.make_room() {
-            return Some(OUT_OF_MEMORY);
+            return Some(CommandError::new(OUT_OF_MEMORY));
         }
         self.refuse_logging(spec)
     }

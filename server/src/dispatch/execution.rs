@@ -200,10 +200,11 @@ impl Core {
         let Run::Engine(handler) = spec.run else { return Outcome::Answered };
         let writes = spec.has(WRITE);
         if writes
-            && let Some(refusal) =
-                self.refuse_logging(spec).or(who.lacks_memory.then_some(OUT_OF_MEMORY))
+            && let Some(CommandError(refusal)) = self
+                .refuse_logging(spec)
+                .or_else(|| who.lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY)))
         {
-            self.context.count_refused(spec, refusal.as_bytes());
+            self.context.count_refused(spec, &refusal);
             reply.error(refusal);
             return Outcome::Answered;
         }
@@ -378,7 +379,7 @@ impl Core {
             return Some(CommandError::new(OUT_OF_MEMORY));
         }
         if let Some(why) = transaction.specs.iter().find_map(|spec| self.refuse_logging(spec)) {
-            return Some(CommandError::new(why));
+            return Some(why);
         }
         // They were queued while this node led.
         if !self.replication.leads() && any(WRITE | SYSTEM) {
@@ -389,20 +390,21 @@ impl Core {
 
     /// Why the entry of a command may not be written to the log now. What only deletes is taken for
     /// longer: it makes room.
-    pub(crate) fn refuse_logging(&mut self, spec: &CommandSpec) -> Option<&'static str> {
+    pub(crate) fn refuse_logging(&mut self, spec: &CommandSpec) -> Option<CommandError> {
         let Core { context, store, checkpoints, replication, .. } = self;
         if !spec.has(WRITE | SYSTEM) {
             return None;
         }
         checkpoints.look_for_log(context, store, true);
-        let lack = replication.lack_of_log(store)?;
-        match spec.frees {
+        replication.lack_of_log(store)?;
+        let text = match spec.frees {
             Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(refusal),
             Some(Frees::Something) => store.refuse_entries(),
             // A right can be taken away on a full disk.
             None if !spec.has(WRITE) => store.refuse_entries(),
-            Some(Frees::Nothing) | None => Some(store.say_lack(lack)),
-        }
+            Some(Frees::Nothing) | None => return Some(replication.refuse_growth(store)),
+        };
+        text.map(CommandError::new)
     }
 
     pub(crate) fn exec(

@@ -258,10 +258,10 @@ impl Slice<'_> {
             return Ok(());
         }
         let refusal = match self.core.replication.has_left_lead() {
-            true => Some(READ_ONLY),
+            true => Some(CommandError::new(READ_ONLY)),
             false => self.core.refuse_logging(spec),
         };
-        refusal.map_or(Ok(()), |text| Err(Halt::Fails(CommandError::new(text))))?;
+        refusal.map_or(Ok(()), |error| Err(Halt::Fails(error)))?;
         // The rule of transactions. It bounds the undo log too, which grows without effects.
         self.job.written_bytes += bytes_of_words(args);
         self.core.context.settings.entry.check_words(self.job.written_bytes).map_err(Halt::Fails)

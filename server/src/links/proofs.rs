@@ -42,6 +42,11 @@ impl Links {
         }
     }
 
+    /// How many tokens admit a node: more than one until a change of the token is finished.
+    pub fn token_count(&self) -> usize {
+        self.place.keys.map_or(1, |keys| keys.all().count())
+    }
+
     /// The newest key that the other side of a connection has shown to have too.
     pub(super) fn proven_key(&mut self, conn: ConnId) -> Option<Key> {
         match self.table.get_mut(conn)?.trust {

@@ -98,8 +98,6 @@ pub enum Word {
     /// This node takes no part for this reason.
     Out(Out),
     HandOver(Step),
-    /// Whether a majority has no space.
-    Full(bool),
     /// No core of this node, which stops, has an answer to give any more.
     AllQuiet,
     /// Another node has so many shards; any core that hears so tells.

@@ -21,6 +21,7 @@ pub struct Around {
     pub(crate) peers: BTreeMap<NodeId, SocketAddr>,
     pub(crate) entrances: Entrances,
     pub(crate) outlook: Outlook,
+    pub(crate) ranking: super::fitness::Ranking,
     /// Where names lead, whichever node is where.
     pub(crate) named: Vec<SocketAddr>,
     pub(crate) removed: bool,

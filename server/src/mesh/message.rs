@@ -56,10 +56,10 @@ pub enum Message {
     Followed(Box<Followed>),
     /// The sender has nothing under way that would keep this node from handing over the lead.
     Drained(Box<Drained>),
-    /// Whether the sender's log lacks space.
-    Full {
+    /// The state of the sender's log.
+    Disk {
         from: u16,
-        full: bool,
+        report: super::fitness::DiskReport,
     },
     /// A node has said nothing for long: its clients are let go of.
     Silent {

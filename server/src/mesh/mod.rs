@@ -6,6 +6,7 @@
 
 pub mod archive;
 pub mod cuts;
+pub mod fitness;
 pub mod growth;
 pub mod kinds;
 pub mod lead;

@@ -33,3 +33,11 @@ fn warn(told: std::io::Result<()>) {
         tracing::warn!("the supervisor at NOTIFY_SOCKET cannot be told: {error}");
     }
 }
+
+/// Ends the process at once. Other cores are not awaited: they may hang on the same disk.
+pub(super) fn exit_failed(message: &str) -> ! {
+    use std::io::Write;
+    // Whoever could read it may be gone.
+    let _ = writeln!(std::io::stderr(), "quoring: {message}");
+    std::process::exit(1)
+}

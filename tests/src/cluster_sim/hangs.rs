@@ -1,6 +1,9 @@
-//! The disk of a primary does not answer: nothing fails, and nothing is acknowledged there.
+//! Disks that hang or stall. Nothing fails, and little or nothing is acknowledged.
 
-use super::bounds::{MS, leader};
+use replication::fault::{Fault, plant};
+use replication::group::Role;
+
+use super::bounds::{MS, leader, others};
 use super::plan::Plan;
 use super::tests::plan;
 use super::world::World;
@@ -31,4 +34,58 @@ fn a_primary_whose_disk_hangs_gives_up_the_lead() {
     for seed in 0..SEEDS {
         hang(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
+}
+
+fn quiet_world(seed: u64, shards: u16) -> World {
+    let plan = Plan { nodes: 3, shards, cores: 2, clients: 2, kinds: 0, ..plan(seed) };
+    let mut world = World::new(plan).unwrap();
+    world.run_for(2_000 * MS).unwrap();
+    world
+}
+
+/// These disks work for a moment after each stall, while clients write.
+fn stall(world: &mut World, machines: &[usize], stall_ms: u64, for_ms: u64) {
+    for _ in 0..for_ms / stall_ms {
+        for machine in machines {
+            world.machines[*machine].disk_stands_until_ns = world.now_ns + stall_ms * MS;
+        }
+        world.allow_operations(30);
+        world.run_for((stall_ms + 5) * MS).unwrap();
+    }
+}
+
+#[test]
+fn slow_leader_hands_over_once() {
+    for (seed, stall_ms) in [(0, 2_000), (1, 200)] {
+        let mut world = quiet_world(seed, 2);
+        let slow = leader(&world);
+        stall(&mut world, &[slow], stall_ms, 24_000);
+        assert_ne!(leader(&world), slow);
+        assert_eq!(world.outcome.hand_overs, 1);
+        world.live().unwrap();
+    }
+}
+
+#[test]
+fn lead_stays_when_all_disks_are_slow() {
+    let mut world = quiet_world(0, 2);
+    let terms = world.leaders.len();
+    stall(&mut world, &[0, 1, 2], 1_000, 24_000);
+    assert_eq!(world.leaders.len(), terms);
+    world.live().unwrap();
+}
+
+#[test]
+fn lead_outlasts_a_long_write_at_all_followers_but_not_a_hang() {
+    let keeps_lead = |stall_ms| {
+        let mut world = quiet_world(0, 1);
+        let before = leader(&world);
+        stall(&mut world, &others(before), stall_ms, stall_ms);
+        let first = world.machines[before].node().unwrap().core(0).see().replica(0).unwrap();
+        first.role == Role::Leader
+    };
+    assert!(keeps_lead(1_500));
+    assert!(!keeps_lead(10_000));
+    plant(Some(Fault::HeartbeatAwaitsDisk));
+    assert!(!keeps_lead(1_500));
 }

@@ -92,6 +92,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("quoring_committed", "entries_committed", "Entries that a majority has"),
     ("quoring_applied", "entries_applied", "Entries that readers at this node see"),
     ("quoring_cluster_version", "cluster_version", "Version of the cluster"),
+    ("quoring_cluster_tokens", "cluster_tokens", "Valid tokens: above 1 during a change"),
     ("used_cpu_sys", "cpu_system_seconds_total", "Processor time in the kernel"),
     ("used_cpu_user", "cpu_user_seconds_total", "Processor time outside the kernel"),
 ];
@@ -103,6 +104,7 @@ pub const STATES: &[(&str, &str, &str)] = &[
     ("archive_status", "archive_status", "ok failing awaits_base"),
     ("archive_role", "archive_role", "writer watcher"),
     ("archive_rehearsal_status", "archive_rehearsal_status", "none ok failed"),
+    ("quoring_unfit_to_lead", "unfit_to_lead", "no slow_disk setting isolated disk_full"),
     ("role", "role", "master slave"),
     ("master_link_status", "leader_link", "up down"),
 ];

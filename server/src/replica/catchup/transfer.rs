@@ -14,8 +14,9 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
-    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FULL, HAND_OVER, JOIN, MOVED, NAMED, OF_GROUP,
-    PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SPLIT, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FULL, HAND_OVER, JOIN, MOVED, NAMED,
+    OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SPLIT, SYSTEM_PIECE, SYSTEM_REPORT,
+    TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -49,8 +50,8 @@ impl Replication {
         if message == [REMOVED] {
             return self.on_removed(context);
         }
-        if message == [FULL] {
-            return self.on_node_full(context, from);
+        if matches!(*kind, FULL | FITNESS) {
+            return self.on_fitness(context, from, message);
         }
         if *kind == ROSTER {
             return self.on_hearsay(context, body);

@@ -74,12 +74,6 @@ impl Replication {
         }
     }
 
-    /// This node's disk is full.
-    pub(crate) fn hand_over_for_space(&mut self, context: &Context) {
-        self.hand_over_all(context);
-        self.handover.for_space = true;
-    }
-
     /// What FAILOVER asks for.
     pub fn obey_failover(&mut self, context: &mut Context, order: FailoverOrder) {
         if !context.is_coordinator() || self.is_spread() {
@@ -110,7 +104,7 @@ impl Replication {
     }
 
     pub(crate) fn on_hand_over_asked(&mut self, context: &mut Context, to: Option<NodeId>) {
-        let is_wanted = |node| to.is_none_or(|to| to == node);
+        let is_wanted = |node| to.is_none_or(|to| to == node) && self.is_willing(context, node);
         if self.leads_groups() && self.candidates(context).any(is_wanted) {
             self.obey_failover(context, FailoverOrder::Begin { to, sync_ns_max: None });
         }
@@ -123,7 +117,8 @@ impl Replication {
                 self.handover.hold = hold;
                 self.handover.said = None;
                 self.handover.held_since_ns = context.now.mono_ns;
-                let until_ns = context.now.mono_ns + HANDOVER_DRAIN_NS_MAX;
+                let until_ns =
+                    context.now.mono_ns + self.drain_ns_max(context, HANDOVER_DRAIN_NS_MAX);
                 self.handover.enter(Stage::Draining { until_ns });
             }
             Step::Resume { why } => self.end_handover(context, why),
@@ -167,8 +162,7 @@ impl Replication {
     }
 
     fn is_wanted(&self, context: &Context, node: NodeId) -> bool {
-        let has_space = !self.handover.for_space || !self.is_known_full(context, node);
-        self.handover.target.is_none_or(|target| target == node) && has_space
+        self.handover.target.is_none_or(|target| target == node) && self.is_willing(context, node)
     }
 
     /// How many entries a node lacks of that of this core's groups of which it lacks most.
@@ -281,9 +275,7 @@ impl Replication {
         let is_ready = |node: &NodeId| drained.iter().all(|core| core.ready.contains(node));
         let to = match drained.len() == context.config.cores {
             true => {
-                let ready = drained[0].ready.iter();
-                let wanted = ready.filter(|node| self.is_wanted(context, **node) && is_ready(node));
-                wanted.min_by_key(|node| self.is_known_full(context, **node))
+                drained[0].ready.iter().find(|it| self.is_wanted(context, **it) && is_ready(it))
             }
             false => None,
         };

@@ -101,8 +101,6 @@ pub struct Handover {
     stage: Stage,
     /// The node that is to lead; any that is close if it is left open.
     target: Option<NodeId>,
-    /// This one has no space: the other is to have some.
-    for_space: bool,
     /// No node takes over: this one ends its period, so that leaders can be spread or shards
     /// split.
     for_spread: bool,
@@ -177,7 +175,7 @@ impl Handover {
 
     fn begin(&mut self, target: Option<NodeId>, until_ns: u64) {
         self.target = target;
-        (self.for_space, self.for_spread) = (false, false);
+        self.for_spread = false;
         self.enter(Stage::Approaching { until_ns });
     }
 

@@ -43,7 +43,6 @@ impl Replication {
             Word::Removed => self.on_removed(context),
             Word::Out(why) => self.on_out(why),
             Word::HandOver(step) => self.on_handover_step(context, step),
-            Word::Full(full) => self.membership.fullness.is_general = full,
             Word::AllQuiet => self.on_all_quiet(),
             Word::HeardShards(count) => self.on_split_decided(context, count),
             Word::StopForSplit => self.stop_for_split(context),

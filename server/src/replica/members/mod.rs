@@ -1,10 +1,12 @@
 //! The members of the cluster, as a core knows them.
 //!
 //! - [`peers`]: the nodes. [`orders`], [`plan`]: they come and go. [`versions`]: their programs.
-//! - [`moves`], [`names`], [`entrances`]: their addresses. [`space`], [`hanging`]: their disks.
+//! - [`moves`], [`names`], [`entrances`]: their addresses.
+//! - [`fitness`]: whether they should lead. `slow_disk`, [`hanging`]: their disks.
 //! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: they get more shards.
 
 pub mod entrances;
+pub mod fitness;
 pub mod hanging;
 mod limits;
 pub mod moves;
@@ -12,7 +14,7 @@ pub mod names;
 pub mod orders;
 pub mod peers;
 pub mod plan;
-pub mod space;
+mod slow_disk;
 pub mod split;
 pub mod topology;
 pub mod versions;
@@ -24,6 +26,7 @@ use replication::group::NodeId;
 use replication::group::roster::Roster;
 use replication::ids::Lsn;
 
+use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
 use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Outlook, Plan};
 
 /// What a core knows of the nodes of its cluster.
@@ -68,7 +71,7 @@ pub struct Membership {
     leaderless_ns: u64,
     /// Since it was started.
     has_had_leader: bool,
-    pub(crate) fullness: Fullness,
+    pub(crate) fitness: Fitness,
     pub(crate) hanging: Hanging,
     pub(crate) split: Splitting,
 }
@@ -120,18 +123,24 @@ pub struct Found {
     reached: bool,
 }
 
-/// What a core knows of full disks; the first one of its whole node, and of others.
+/// A core's knowledge of its own log. The first core also knows its node, and the others.
 #[derive(Default)]
-pub struct Fullness {
-    /// Since when this core's log lacks space, and whether the first core was told.
-    since_ns: Option<u64>,
-    told: bool,
-    /// Cores of this node that do.
-    cores: Vec<u16>,
-    /// Other nodes, and until when that holds unless they say it again.
-    nodes: Vec<(NodeId, u64)>,
-    next_word_ns: u64,
+pub struct Fitness {
+    pub(crate) meter: slow_disk::LatencyMeter,
+    full_since_ns: Option<u64>,
+    reported: DiskReport,
+
+    cores: BTreeMap<u16, DiskReport>,
+    /// Of the slowest core, in the last second with writes.
+    latency_us: u32,
+    slowness: slow_disk::Slowness,
+    setting_since_ns: Option<u64>,
+    is_isolated: bool,
+    announced: Option<Unfit>,
+    /// The reasons of other nodes, and until when each holds.
+    others: BTreeMap<NodeId, (Unfit, u64)>,
+    latencies_us: BTreeMap<NodeId, u32>,
+    ranking: Ranking,
+    next_gossip_ns: u64,
     next_try_ns: u64,
-    /// So many nodes are full that nothing could be committed: what may grow is refused.
-    pub(crate) is_general: bool,
 }

@@ -133,7 +133,9 @@ impl Replication {
         let entrances = self.membership.entrances.clone();
         let named = self.membership.names.found.clone();
         let outlook = self.membership.outlook.clone();
-        let around = Around { roster: first, heard, peers, entrances, outlook, named, removed };
+        let ranking = self.membership.fitness.ranking.clone();
+        let around =
+            Around { roster: first, heard, peers, entrances, outlook, ranking, named, removed };
         if around != self.membership.around || !self.membership.around_told {
             self.membership.around_told = true;
             context.tell_others(&Word::Around(Box::new(around.clone())));
@@ -269,8 +271,8 @@ impl Replication {
             self.note_moves(context);
             self.look_up_names(context);
             self.gossip(context, store);
+            self.drive_fitness(context);
             self.refresh_outlook(context);
-            self.drive_fullness(context);
         }
     }
 

@@ -182,6 +182,9 @@ impl Replication {
             Some(_) if has(to) => format!("node {} has a replica of shard {shard} already", to.0),
             None if !has(to) => format!("node {} has no replica of shard {shard}", to.0),
             None if !self.may_lead(context, to) => format!("node {} is drained", to.0),
+            None => self
+                .why_passed_over(to)
+                .map_or(String::new(), |why| format!("node {} is unfit to lead: {why}", to.0)),
             _ => String::new(),
         };
         if !refusal.is_empty() {

@@ -11,6 +11,7 @@ use replication::ids::ShardId;
 use crate::context::{COORDINATOR, Context};
 use crate::limits::GOSSIP_NS;
 use crate::mesh::cuts::CutMessage;
+use crate::mesh::fitness::Unfit;
 use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY};
 use crate::mesh::message::Message;
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
@@ -114,14 +115,6 @@ impl Replication {
         }
     }
 
-    fn send_to_all(&mut self, message: &[u8]) {
-        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
-            if self.links.is_linked(node) {
-                self.links.send(node, ShardId(0), message);
-            }
-        }
-    }
-
     pub(super) fn own_status(&self, context: &Context) -> Status {
         Status { is_stopping: self.handover.stops(), zone: context.config.discovery.zone.clone() }
     }
@@ -189,9 +182,10 @@ impl Replication {
     /// On the first core: the nodes that stop, or lack space.
     pub(crate) fn shunned(&self, context: &Context) -> BTreeSet<NodeId> {
         let stops = |node| self.spread.statuses.get(&node).is_some_and(|it| it.is_stopping);
+        let is_full = |node| self.unfitness(node) == Some(Unfit::DiskFull);
         let others = self.other_nodes().map(|(node, _)| node);
-        let others = others.filter(|node| stops(*node) || self.is_known_full(context, *node));
-        let is_own = self.handover.stops() || self.is_own_full();
+        let others = others.filter(|node| stops(*node) || is_full(*node));
+        let is_own = self.handover.stops() || is_full(NodeId(context.node.node));
         let all = others.chain(is_own.then_some(NodeId(context.node.node)));
         all.filter(|_| self.is_spread()).collect()
     }

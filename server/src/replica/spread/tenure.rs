@@ -183,6 +183,7 @@ impl Replication {
         shard: u16,
         to: &[NodeId],
     ) {
+        let least_ns = self.drain_ns_max(context, 0);
         let close: Vec<NodeId> =
             to.iter().copied().filter(|node| self.is_ready(context, shard, *node)).collect();
         let Some(replica) = self.replicas.get(shard) else { return };
@@ -192,9 +193,9 @@ impl Replication {
         }
         // The shards of a node go to different ones, and so do the tries of a shard.
         let to = close[(usize::from(shard) + tenure.failures as usize) % close.len()];
-        let most_ns = hold_ns(tenure.failures);
+        let most_ns = hold_ns(tenure.failures).max(least_ns);
         tenure.hold = Some(Hold::Draining { to: Some(to), until_ns: now_ns + most_ns });
-        if most_ns == HANDOVER_DRAIN_NS_MAX && replica.is_out {
+        if most_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_out {
             add_shard(&mut store.away.recalled, shard);
         }
         self.replicas.stir(shard);
@@ -243,12 +244,11 @@ impl Replication {
         let voters = replica.group.members().voters.iter().copied();
         let is_there =
             |node: &NodeId| self.links.is_linked(*node) && self.roster().get(*node).is_some();
-        voters.filter(is_there).filter(|node| self.is_willing(context, *node)).collect()
-    }
-
-    /// Whether a node may lead, has space, and does not stop.
-    pub(crate) fn is_willing(&self, context: &Context, node: NodeId) -> bool {
-        self.may_lead(context, node) && !self.membership.around.outlook.shunned.contains(&node)
+        let (willing, unfit): (Vec<NodeId>, _) = voters
+            .filter(|node| is_there(node) && self.is_eligible(context, *node))
+            .partition(|node| self.is_willing(context, *node));
+        let must_leave = !self.is_eligible(context, NodeId(context.node.node));
+        if willing.is_empty() && must_leave { unfit } else { willing }
     }
 
     /// Whether a deadline of a shard's lead is near, so that every tick has to look.
