@@ -71,8 +71,8 @@ impl Drives for Core {
                 crate::storage::archive::run(&mut step);
                 Box::new(LogDone::Archived(step))
             })),
-            StorageOperation::Rehearse(least, location) => Operation::Job(Box::new(move || {
-                let result = crate::storage::archive::rehearsal::spawn(&least, &location);
+            StorageOperation::Rehearse(least, archive) => Operation::Job(Box::new(move || {
+                let result = crate::storage::archive::rehearsal::spawn(&least, &archive);
                 Box::new(LogDone::Rehearsed(result))
             })),
             StorageOperation::Keys(order) => Operation::Job(Box::new(move || {

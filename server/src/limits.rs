@@ -562,9 +562,6 @@ pub const ARCHIVE_IDLE_CUTS: u64 = 60;
 /// A follower reads the catalogue at every so many steps of a leader, to let go of its log.
 pub const ARCHIVE_WATCH_STEPS: u64 = 12;
 
-/// After so many failed steps in a row, a node counts as unable to use the archive: ten seconds.
-pub const ARCHIVE_FAILED_STEPS_MAX: u64 = 3;
-
 /// The name of a mark, which every log object repeats.
 pub const MARK_BYTES_MAX: usize = 64;
 

@@ -3,9 +3,13 @@
 //! It archives only what is decided, so a former leader that goes on does no harm. Whoever finds
 //! the next name taken reads the newest catalogue and goes on behind it.
 
+use replication::fault::{Fault, is_planted};
+
 pub use crate::base::Need;
 use crate::catalogue::{Catalogue, log_name};
 use crate::draft::Draft;
+pub use crate::draft::OTHER_HISTORY;
+use crate::inspection::Inspection;
 use crate::node::{NodeFiles, Situation};
 use crate::spread::{Spread, WaitingCuts};
 use crate::store::ObjectStore;
@@ -24,6 +28,7 @@ pub struct Archiver {
     /// The operator has asked for a whole base.
     pub wants_base: bool,
     pub cuts: WaitingCuts,
+    pub inspection: Inspection,
     /// `stored` was fetched during this lead.
     pub(crate) is_current: bool,
     pub(crate) draft: Option<Draft>,
@@ -76,12 +81,20 @@ impl Archiver {
         self.cuts = WaitingCuts::default();
         if now.cores.is_empty() || !self.is_current || self.is_other_store(store)? {
             self.fetch(store, now)?;
+            // A follower's history is its leader's. A node alone has yet to compare its log.
+            if now.cores.is_empty() && now.has_peers && self.stored.is_some() {
+                store.maintain(true)?;
+            }
             return Ok((Need::Nothing, self.is_current));
         }
         let draft = self.draft.get_or_insert_with(|| Draft::new(self.stored.as_ref(), now));
         let name = log_name(draft.head.catalogue.object);
         let mut has_more = self.unsent.is_some();
         if !has_more {
+            if self.inspection.enter(&mut draft.head.catalogue) {
+                draft.has_news = true;
+                self.wants_base |= !draft.head.catalogue.is_whole();
+            }
             draft.fill(files, now)?;
             has_more = draft.is_full(now);
             draft.head.catalogue.window_ms = now.policy.window_ms;
@@ -102,18 +115,31 @@ impl Archiver {
             (self.unsent, draft.has_news) = (None, false);
             draft.head.cuts.clear();
             draft.head.catalogue.object += 1;
+            store.maintain(false)?;
         }
         if std::mem::take(&mut self.wants_base) {
             draft.bases.begin_whole();
         }
         let need = draft.bases.step(store, files, &draft.head.catalogue, now)?;
         has_more |= need == Need::Step;
-        if let Some(stored) =
-            self.stored.as_ref().filter(|_| !self.is_swept && !has_more && need == Need::Nothing)
-        {
-            self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
+        if self.stamp.is_some() && !has_more && need == Need::Nothing {
+            has_more = self.maintain(store, now)?;
         }
         Ok((need, has_more))
+    }
+
+    /// Inspects and sweeps. Returns whether the catalogue needs a change.
+    pub(crate) fn maintain(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<bool> {
+        let Some(stored) = &self.stored else { return Ok(false) };
+        store.maintain(self.inspection.is_due)?;
+        let inspects = self.inspection.is_due && !is_planted(Fault::ArchiveUninspected);
+        if inspects && self.inspection.run(store, stored)? {
+            return Ok(true);
+        }
+        if !self.is_swept {
+            self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
+        }
+        Ok(false)
     }
 
     pub(crate) fn keep(&mut self, newest: Catalogue) {
@@ -130,7 +156,7 @@ impl Archiver {
     pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
         self.reset();
         let newest = Catalogue::fetch(store)?;
-        newest.iter().try_for_each(|newest| newest.check_owner(now))?;
+        newest.iter().try_for_each(|newest| newest.check_owner(&now.owner()))?;
         self.stored = newest;
         // A follower probes too, so that it knows whether it could write as the leader.
         let probes = !now.cores.is_empty() || self.stored.is_some();

@@ -5,8 +5,9 @@ use replication::fault::{Fault, is_planted};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
+use crate::flushes::Flushes;
 use crate::limits::{AGE_STEP_MS_MAX, MARKS_MAX, NUMBER_MAX};
-use crate::node::Situation;
+use crate::node::Owner;
 use crate::object::{DAMAGED, fetch_head};
 use crate::store::ObjectStore;
 
@@ -29,6 +30,13 @@ pub struct Catalogue {
     pub marks: Vec<(String, Point)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<Request>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub copy_id: String,
+    /// The names of the bases whose cuts lack an object.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<String>,
+    #[serde(default, skip_serializing_if = "Flushes::is_empty")]
+    pub flushes: Flushes,
 }
 
 /// A base that the leaders of a spread cluster are to upload.
@@ -134,6 +142,7 @@ impl Head {
                 .iter()
                 .all(|it| it.first_object <= *object && it.indexes.len() == shards.len())
             && marks.iter().all(|(_, point)| fits(*point))
+            && bases.is_sorted_by_key(|base| base.from.number)
             && bases.iter().all(|base| fits(base.from) && base.first_object <= base.from.object)
     }
 }
@@ -194,18 +203,59 @@ impl Catalogue {
     /// Whether the next cut can be restored without a new base.
     pub fn is_whole(&self) -> bool {
         self.ranges.last().is_some_and(|range| range.end == End::Open)
+            && !self.bases.last().is_some_and(|base| self.damaged.contains(&base.name))
+    }
+
+    /// The ranges, without the cuts of damaged bases.
+    pub fn restorable(&self) -> Vec<Range> {
+        let mut ranges = self.ranges.clone();
+        for (from, until) in self.damaged_spans() {
+            // The cut before a base is not in the catalogue, but it serves up to the base's time.
+            let last = Point { time_ms: from.time_ms - 1, ..from };
+            let split = |range: Range| {
+                let before = match range.last.number < from.number {
+                    true => Some(range),
+                    false => (range.first.number < from.number).then_some(Range {
+                        last,
+                        end: End::Gap,
+                        ..range
+                    }),
+                };
+                let after =
+                    until.filter(|until| until.number <= range.last.number).map(|until| Range {
+                        first: std::cmp::max_by_key(until, range.first, |it| it.number),
+                        ..range
+                    });
+                before.into_iter().chain(after)
+            };
+            ranges = ranges.into_iter().flat_map(split).collect();
+        }
+        ranges
+    }
+
+    /// For each damaged base its first cut, and that of the next base.
+    pub fn damaged_spans(&self) -> impl Iterator<Item = (Point, Option<Point>)> {
+        let damaged = (1..).zip(&self.bases).filter(|(_, base)| self.damaged.contains(&base.name));
+        damaged.map(|(next, base)| (base.from, self.bases.get(next).map(|it: &Base| it.from)))
     }
 
     pub fn age_ms(&self) -> u64 {
         self.last_cut.as_ref().map_or(0, |cut| cut.point.age_ms)
     }
 
-    pub(crate) fn check_owner(&self, now: &Situation) -> Result<()> {
-        let own = (&format!("{:032x}", now.cluster), now.shard_count);
-        match (&self.cluster, self.shards.len()) == own {
-            true => Ok(()),
-            false => Err("the archive belongs to other data. Give --archive a new prefix".into()),
+    pub fn check_owner(&self, owner: &Owner) -> Result<()> {
+        let own = (&format!("{:032x}", owner.cluster), owner.shard_count);
+        if (&self.cluster, self.shards.len()) != own {
+            return Err("the archive belongs to other data. Give --archive a new prefix".into());
         }
+        let is_of_original = !owner.copy_id.is_empty() && owner.copy_id != self.copy_id;
+        if is_of_original && !is_planted(Fault::CopyContinuesArchive) {
+            return Err("the data directory is a copy, and the archive belongs to its original. \
+                        Give --archive a new prefix. If the original is gone for good, stop this \
+                        server and run quoring-ctl moved"
+                .into());
+        }
+        Ok(())
     }
 
     pub(crate) fn is_base_due(&self, every_ms: u64) -> bool {
@@ -233,7 +283,9 @@ impl Catalogue {
     pub(crate) fn add_cut(&mut self, cut: &Cut, base: Option<Base>) {
         let point = cut.point;
         self.last_cut = Some(cut.clone());
-        if !self.is_whole() && base.is_none() {
+        let is_whole = self.is_whole();
+        self.flushes.on_cut((point.number, point.time_ms), &cut.indexes, cut.is_spread, is_whole);
+        if !is_whole && base.is_none() {
             return;
         }
         self.bases.extend(base.map(|base| Base { from: point, ..base }));

@@ -16,7 +16,8 @@ use crate::node::{CoreView, NodeFiles, Situation};
 use crate::object::{Kind, Record};
 use crate::tail::{Found, Tail};
 
-const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, a \
+/// The error of a node whose log contradicts the archive.
+pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, a \
     forced quorum or a start from a copy. Give --archive a new prefix";
 
 pub struct Draft {
@@ -43,6 +44,7 @@ impl Draft {
             None => Catalogue {
                 cluster: format!("{:032x}", now.cluster),
                 parent: now.policy.parent.clone(),
+                copy_id: now.policy.copy_id.clone(),
                 shards: vec![Position::default(); now.shard_count],
                 ..Catalogue::default()
             },
@@ -169,6 +171,7 @@ impl Draft {
                     Record { kind: Kind::Entry, shard: shard as u16, index, bytes: &effects };
                 record.put(&mut self.body);
                 self.bases.note_entry(record);
+                self.head.catalogue.flushes.on_entry(record.shard, index, &effects);
             }
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, LOG_PREFIX, log_name, log_number};
+use crate::inspection::fetch_images;
 use crate::limits::{DELETIONS_PER_STEP_MAX, HOLD_MS};
 use crate::store::ObjectStore;
 
@@ -28,6 +29,8 @@ impl Catalogue {
         self.bases.drain(..count);
         let first = self.bases[0].from;
         self.marks.retain(|(_, point)| point.number >= first.number);
+        self.flushes.listed.retain(|flush| flush.before >= first.number);
+        self.damaged.retain(|name| self.bases.iter().any(|base| base.name == *name));
         self.ranges.retain(|range| range.last.number >= first.number);
         self.ranges.iter_mut().take(1).for_each(|range| range.first = first);
         count
@@ -63,13 +66,17 @@ pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Resul
     needless.extend(older.into_iter().filter(is_older));
     if needless.is_empty() {
         let mut needed: BTreeSet<String> = stored.bases.iter().map(Base::manifest_name).collect();
+        needless = store.list("base/", "", usize::MAX)?;
         for base in &stored.bases {
-            needed.extend(base.fetch_images(store)?.into_iter().flat_map(|image| image.parts));
+            match fetch_images(store, base)? {
+                Ok(images) => needed.extend(images.into_iter().flat_map(|image| image.parts)),
+                // The manifest may be recovered, and may name parts of any earlier base.
+                Err(_) => needless.retain(|name| first_object_of(name) > Some(base.first_object)),
+            }
         }
         // An upload under way began behind the newest base.
         let is_over =
             |name: &str| first_object_of(name).is_some_and(|first| first <= newest.first_object);
-        needless = store.list("base/", "", usize::MAX)?;
         needless.retain(|name| is_over(name) && !needed.contains(name));
     }
     needless.iter().take(DELETIONS_PER_STEP_MAX).try_for_each(|name| store.delete(name))?;

@@ -9,6 +9,7 @@
 //! - [`spread`], `joint_base`: the same where leaders are spread. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
 //! - [`plan`]: the objects of a restore. [`replay`]: shards from them.
+//! - [`inspection`]: objects that have gone missing. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 //! - [`expiry`]: the window, and holds. [`limits`]: the bounds.
 
 pub mod archiver;
@@ -17,7 +18,9 @@ pub mod catalogue;
 mod decided;
 mod draft;
 pub mod expiry;
+pub mod flushes;
 mod image;
+pub mod inspection;
 mod joint_base;
 pub mod limits;
 pub mod node;
@@ -27,6 +30,7 @@ pub mod replay;
 pub mod spread;
 pub mod store;
 mod tail;
+pub mod undo;
 
 /// An error is a sentence for the operator.
 pub type Result<T> = std::result::Result<T, String>;

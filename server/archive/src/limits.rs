@@ -38,3 +38,31 @@ pub const DELETIONS_PER_STEP_MAX: usize = 64;
 
 /// A restore that has died keeps its base so long.
 pub const HOLD_MS: i64 = 3_600_000;
+
+/// Flushes in the catalogue, which every object repeats. The oldest goes first.
+pub const FLUSHES_MAX: usize = 64;
+
+/// Flushed shards that await their cut: four flushes of 256 shards.
+pub const PENDING_FLUSHES_MAX: usize = 1024;
+
+/// Spread leaders are flushed one by one. Within this time that counts as one flush.
+pub const FLUSH_SPAN_MS_MAX: i64 = 60_000;
+
+/// After so many failed steps in a row, a node counts as unable to use the archive: ten seconds.
+pub const FAILED_STEPS_MAX: u64 = 3;
+
+/// Between two checks that the archive's objects are there. Each lists up to a day of them.
+pub const INSPECTION_MS_MAX: u64 = 60_000;
+
+/// The newest restorable moment is too old from here on, unless `archive-every` explains it. Idle
+/// data gets a cut a minute, and a follower looks once a minute.
+pub const LAG_MS_MAX: u64 = 180_000;
+
+/// A stop waits so long for the archive. Docker kills a container after ten seconds.
+pub const FINAL_CUT_NS_MAX: u64 = 8_000_000_000;
+
+/// Meanwhile the node repeats its announcement, and cuts and steps follow, at this interval.
+pub const FINAL_CUT_TICK_NS: u64 = 50_000_000;
+
+/// That announcement, and the pause of writes, end so long after their last renewal.
+pub const FINAL_CUT_LEASE_NS: u64 = 1_000_000_000;

@@ -46,6 +46,8 @@ pub struct Policy {
     pub base_every_ms: u64,
     pub object_bytes: usize,
     pub parent: String,
+    /// Set in a copy of a data directory, which continues only archives that it began.
+    pub copy_id: String,
 }
 
 /// A node's part in the archive where leaders are spread.
@@ -57,12 +59,21 @@ pub struct Share {
     pub is_due: bool,
 }
 
+/// The data whose archive a node may write.
+#[derive(Clone, Debug)]
+pub struct Owner {
+    pub cluster: u128,
+    pub shard_count: usize,
+    pub copy_id: String,
+}
+
 /// The input of one step.
 #[derive(Clone, Debug)]
 pub struct Situation {
     pub cluster: u128,
     pub shard_count: usize,
     pub is_grouped: bool,
+    pub has_peers: bool,
     /// By core, each taken after the end of the step before. Empty at a follower.
     pub cores: Vec<CoreView>,
     /// `None` while leaders are together.
@@ -75,6 +86,11 @@ pub struct Situation {
 }
 
 impl Situation {
+    pub fn owner(&self) -> Owner {
+        let copy_id = self.policy.copy_id.clone();
+        Owner { cluster: self.cluster, shard_count: self.shard_count, copy_id }
+    }
+
     pub(crate) fn points(&self) -> impl Iterator<Item = (usize, u64)> {
         self.cores.iter().flat_map(|core| &core.points).map(|&(shard, point)| (shard.into(), point))
     }

@@ -15,8 +15,8 @@ use crate::draft::Draft;
 use crate::joint_base::JointBase;
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
 use crate::node::{NodeFiles, Share, Situation};
+use crate::object;
 use crate::store::ObjectStore;
-use crate::{expiry, object};
 
 #[derive(Default)]
 pub struct Spread {
@@ -106,12 +106,13 @@ impl Archiver {
         }
         let need = self.step_base(store, files, now, share.is_first)?;
         let has_more = is_full || self.spread.is_due || need == Need::Step;
-        if let Some(stored) = self.stored.as_ref().filter(|_| share.is_first && !self.is_swept)
-            && !has_more
-        {
-            self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
+        if !share.is_first {
+            // Only the first shard's leader inspects, so earlier findings are out of date.
+            store.maintain(std::mem::take(&mut self.inspection).is_due)?;
+        } else if !has_more {
+            self.spread.is_due = self.maintain(store, now)?;
         }
-        Ok((need, has_more))
+        Ok((need, has_more || self.spread.is_due))
     }
 
     /// Reads what the other nodes have written. A store that has lost objects drops the draft.
@@ -121,7 +122,7 @@ impl Archiver {
             newest if newest == known => {}
             Some(number) if Some(number) > known => {
                 let newest = Catalogue::fetch_newest(store, number)?;
-                newest.check_owner(now)?;
+                newest.check_owner(&now.owner())?;
                 // As when a volume was mounted over it: the draft has left out what this one lacks.
                 let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
                 match before.any(|(before, now)| now.index < before.index) {
@@ -137,6 +138,7 @@ impl Archiver {
     /// False if another node was first.
     fn append(&mut self, store: &dyn ObjectStore, now: &Situation, is_first: bool) -> Result<bool> {
         let Some(mut head) = self.next_head() else { return Ok(true) };
+        self.inspection.enter(&mut head.catalogue);
         let cut_count = if is_first { self.add_cuts(&mut head) } else { 0 };
         let next = &mut head.catalogue;
         let lacks_base = next.request.is_none() && next.is_base_due(now.policy.base_every_ms);
@@ -161,6 +163,7 @@ impl Archiver {
             self.written.count(&draft.body, &bytes);
         }
         (draft.body, draft.has_gap) = (Vec::new(), false);
+        draft.head.catalogue.flushes.pending.clear();
         if is_news {
             self.keep(head.catalogue);
         }
@@ -179,6 +182,11 @@ impl Archiver {
             Some(stored) => Catalogue { object: stored.object + 1, ..stored.clone() },
             None => draft.head.catalogue.clone(),
         };
+        for entry @ (shard, index, _) in draft.head.catalogue.flushes.pending.iter().copied() {
+            if catalogue.shards.get(usize::from(shard)).is_some_and(|it| index > it.index) {
+                catalogue.flushes.add(entry);
+            }
+        }
         catalogue.advance_to(&draft.head.catalogue);
         if draft.has_gap {
             catalogue.end_range(End::Gap);

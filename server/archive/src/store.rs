@@ -5,6 +5,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::Result;
 
+/// In every error for an object that is not in the store.
+pub const MISSING: &str = "is missing";
+
 /// After an error a request may or may not have taken effect.
 pub trait ObjectStore: Send + Sync {
     /// Stores an object whole and durably. False, and no change, if the name is taken.
@@ -25,8 +28,14 @@ pub trait ObjectStore: Send + Sync {
         Ok(first.map(|bytes| bytes.into_iter().skip(offset as usize).take(len as usize).collect()))
     }
 
+    /// The caller has proven that the archive is its own, so a layer may add objects of its own.
+    /// `is_thorough`: it also replaces those that have gone missing.
+    fn maintain(&self, _is_thorough: bool) -> Result<()> {
+        Ok(())
+    }
+
     fn require(&self, name: &str) -> Result<Vec<u8>> {
-        self.get(name, None)?.ok_or_else(|| format!("the object {name} is missing"))
+        self.get(name, None)?.ok_or_else(|| format!("the object {name} {MISSING}"))
     }
 }
 

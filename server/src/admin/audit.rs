@@ -1,4 +1,4 @@
-//! The audit log's lines for commands that change users, settings and members.
+//! The audit log's lines for commands that change users, settings and members, and for flushes.
 //!
 //! Invariant: a line has no password, no hash of one, and no value of a setting.
 
@@ -41,6 +41,15 @@ pub(crate) fn audit_order<'a>(
 ) {
     context.audit_client("order", connection, |line| {
         line.text("command", words.collect::<Vec<_>>().join(&b' '))
+    });
+}
+
+/// FLUSHALL or FLUSHDB has removed so many keys. The server's log gets a line too.
+pub(crate) fn audit_flush(context: &Context, connection: &Connection, command: &str, keys: u64) {
+    let db = u64::from(connection.db);
+    tracing::info!(command, db, keys, client = %connection.peer, "keys are flushed");
+    context.audit_client("flush", connection, |line| {
+        line.text("command", command).number("db", db).number("keys", keys)
     });
 }
 

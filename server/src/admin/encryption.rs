@@ -3,6 +3,7 @@
 use engine::args::Args;
 
 use super::audit::audit_order;
+use crate::checkpoint::archiving::Archiving;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -25,7 +26,12 @@ pub(crate) fn encryption_command(
 }
 
 /// The first core has the keys changed beside it.
-pub(crate) fn answer_encryption(context: &mut Context, rotates: bool, asker: Asker) -> Answer {
+pub(crate) fn answer_encryption(
+    context: &mut Context,
+    archiving: &Archiving,
+    rotates: bool,
+    asker: Asker,
+) -> Answer {
     if !context.is_coordinator() {
         return Answer::Done;
     }
@@ -34,6 +40,7 @@ pub(crate) fn answer_encryption(context: &mut Context, rotates: bool, asker: Ask
         directory: context.config.dir.clone(),
         encryption: context.config.encryption.clone(),
         archive: context.config.archive.clone(),
+        owner: archiving.owner(context),
         asker: (asker.core, asker.ticket),
     };
     context.outputs.push(Output::Log(StorageOperation::Keys(Box::new(order))));

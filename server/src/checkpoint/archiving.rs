@@ -4,18 +4,22 @@
 
 use std::collections::VecDeque;
 
-use archive::archiver::Need;
+use archive::archiver::{Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
-use archive::node::{CoreView, Share, Situation};
+use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX};
+use archive::node::{CoreView, Owner, Policy, Share, Situation};
 use archive::spread::WaitingCuts;
+use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
 use super::cutting::Cutting;
+use super::departures::Departures;
 use crate::config::archive::duration_text;
 use crate::context::Context;
-use crate::limits::{ARCHIVE_FAILED_STEPS_MAX, ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
+use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use crate::machine::io::Output;
 use crate::mesh::archive::Polled;
+use crate::mesh::cuts::Departure;
 use crate::mesh::lead::Period;
 use crate::mesh::question::Asker;
 use crate::metrics::archive::ArchiveFigures;
@@ -38,6 +42,9 @@ pub struct Archiving {
     /// Where leaders are spread: the cut under way, and those since the last step.
     pub cutting: Cutting,
     pub cuts: WaitingCuts,
+    pub departures: Departures,
+    /// The cluster has other nodes.
+    pub has_peers: bool,
 
     /// The archive that all state here refers to.
     location: String,
@@ -55,11 +62,16 @@ pub struct Archiving {
     next_object_ns: u64,
     need: Need,
     rehearsed_ns: u64,
+    next_inspection_ns: u64,
 
     next_cut_ns: u64,
     /// The changes of all shards at the last cut, and the cuts left out since.
     changes: Option<u64>,
     idle_cuts: u64,
+    /// The time of the last cut that this node made.
+    cut_time_ms: Option<i64>,
+    /// That cut is in the store, and a later poll has found no change.
+    is_complete: bool,
 }
 
 /// A question to all cores, before a step or a cut.
@@ -86,7 +98,7 @@ impl Archiving {
     /// Whether this node lacks access to the archive or its key, or finds another one or none
     /// there. Only the first core knows.
     pub fn is_unusable(&self) -> bool {
-        self.failed_steps >= ARCHIVE_FAILED_STEPS_MAX || self.empty_steps > ARCHIVE_WATCH_STEPS
+        self.failed_steps >= FAILED_STEPS_MAX || self.empty_steps > ARCHIVE_WATCH_STEPS
     }
 
     /// Starts over if the setting `archive` has changed. Returns whether it has.
@@ -98,7 +110,8 @@ impl Archiving {
         if context.is_coordinator() && !self.location.is_empty() {
             tracing::warn!(from = self.location, to = location, "the archive's location changes");
         }
-        let Archiving { poll, marks, cutting, is_stepping, figures, .. } = std::mem::take(self);
+        let Archiving { poll, marks, cutting, departures, is_stepping, figures, .. } =
+            std::mem::take(self);
         let ArchiveFigures { rehearses, errors, .. } = figures;
         *self = Archiving {
             location: location.clone(),
@@ -109,15 +122,54 @@ impl Archiving {
             is_stepping,
             poll,
             marks,
+            departures,
             ..Archiving::default()
         };
         true
+    }
+
+    /// An error if the archive is known to have another history.
+    pub fn owner(&self, context: &Context) -> archive::Result<Owner> {
+        if self.figures.error.as_deref() == Some(OTHER_HISTORY) {
+            return Err(OTHER_HISTORY.into());
+        }
+        let (cluster, shard_count) = (context.node.cluster, context.homes.len());
+        Ok(Owner { cluster, shard_count, copy_id: self.policy(context).copy_id })
+    }
+
+    /// The nodes that have joined a copy lack its id, so none of them goes by it.
+    fn policy(&self, context: &Context) -> Policy {
+        let policy = context.config.archive.policy.clone();
+        if self.has_peers { Policy { copy_id: String::new(), ..policy } } else { policy }
+    }
+
+    pub fn on_stopping(&mut self, context: &Context, node: NodeId, stage: Departure) {
+        if self.departures.nodes.insert(node, (stage, context.now.mono_ns)).is_none() {
+            (self.departures.next_tick_ns, self.due_ns) = (Some(0), 0);
+        }
+    }
+
+    /// The next cut is made even if nothing has changed.
+    pub fn force_cut(&mut self) {
+        (self.changes, self.is_complete) = (None, false);
+    }
+
+    /// Makes a cut and a step due now. Returns whether the archive has every write.
+    pub fn hurry(&mut self) -> bool {
+        if self.lead.is_some() && !self.is_complete {
+            (self.next_cut_ns, self.next_step_ns, self.next_object_ns) = (0, 0, 0);
+            self.idle_cuts = 0;
+        }
+        self.is_complete
     }
 
     /// Whether a step and a cut are due. `lead` is `None` at a follower.
     pub fn take_due(&mut self, context: &Context, lead: Option<Period>) -> (bool, bool) {
         let (now_ns, cut_ms) = (context.now.mono_ns, context.config.archive.cut_ms);
         self.figures.is_leader = lead.is_some();
+        let steps = if lead.is_some() { 3 } else { 3 + ARCHIVE_WATCH_STEPS };
+        let usual_ms = cut_ms * ARCHIVE_IDLE_CUTS + steps * context.config.archive.every_ms;
+        self.figures.lag_ms_max = usual_ms.max(LAG_MS_MAX);
         let is_new = lead != self.lead;
         let step = !self.is_stepping && (now_ns >= self.next_step_ns || is_new);
         let cut = now_ns >= self.next_cut_ns;
@@ -135,19 +187,21 @@ impl Archiving {
 
     /// A core does not serve now.
     pub fn pause(&mut self, context: &Context) {
-        self.due_ns = context.now.mono_ns + short_pause_ns(context);
+        self.due_ns = self.departures.wake_ns().min(context.now.mono_ns + short_pause_ns(context));
     }
 
     /// Data that rests gets a cut a minute.
     pub fn wants_cut(&mut self, changes: Option<u64>) -> bool {
         self.idle_cuts += 1;
-        changes.is_none()
-            || changes != self.changes
-            || self.idle_cuts >= ARCHIVE_IDLE_CUTS
-            || self.awaits_cut()
+        let has_changed = changes.is_none() || changes != self.changes;
+        let stored = &self.figures.catalogue;
+        let stored_ms = stored.last_cut.as_ref().map(|cut| cut.point.time_ms);
+        self.is_complete = !has_changed && stored.is_whole() && stored_ms == self.cut_time_ms;
+        has_changed || self.idle_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
     }
 
-    pub fn on_cut(&mut self, context: &Context, changes: u64) {
+    pub fn on_cut(&mut self, context: &Context, changes: u64, time_ms: i64) {
+        self.cut_time_ms = Some(time_ms);
         (self.changes, self.idle_cuts, self.figures.obstacle) = (Some(changes), 0, None);
         if self.awaits_cut() {
             self.next_step_ns =
@@ -174,7 +228,7 @@ impl Archiving {
         let (mut archiver, store) = last.map(|it| (it.archiver, it.store)).unwrap_or_default();
         if std::mem::replace(&mut self.lead, lead) != lead {
             archiver.reset();
-            self.changes = None;
+            self.force_cut();
         }
         archiver.wants_base |= std::mem::take(&mut self.wants_base);
         let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());
@@ -182,6 +236,11 @@ impl Archiving {
         let is_due = context.now.mono_ns >= self.next_object_ns;
         if is_due {
             self.next_object_ns = context.now.mono_ns + settings.every_ms * 1_000_000;
+        }
+        if context.now.mono_ns >= self.next_inspection_ns {
+            archiver.inspection.is_due = true;
+            let pause_ms = (settings.every_ms * ARCHIVE_WATCH_STEPS).min(INSPECTION_MS_MAX);
+            self.next_inspection_ns = context.now.mono_ns + pause_ms * 1_000_000;
         }
         let share = (lead == Some(Period::SPREAD)).then_some(Share { is_first, is_due });
         let situation = Situation {
@@ -191,7 +250,8 @@ impl Archiving {
             is_grouped: context.config.cluster.is_some(),
             cores,
             keyring: context.config.encryption.keyring.clone(),
-            policy: settings.policy.clone(),
+            policy: self.policy(context),
+            has_peers: self.has_peers,
             unix_ms: context.now.unix_ms,
             nonce: context.rng.next_u64(),
         };
@@ -254,11 +314,11 @@ impl Archiving {
             return false;
         }
         // The archive must reach the new checkpoints, and data that rests gets a cut a minute.
-        self.changes = None;
+        self.force_cut();
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
         let least = |shard| if lacks(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
         let least = (0..context.homes.len() as u16).map(least).collect();
-        let order = StorageOperation::Rehearse(least, context.config.archive.location.clone());
+        let order = StorageOperation::Rehearse(least, context.config.archive.clone().into());
         context.outputs.extend(starts.then_some(Output::Log(order)));
         starts
     }
@@ -297,7 +357,10 @@ impl Archiving {
         if figures.catalogue.shards.is_empty() && new.object == 0 && !new.shards.is_empty() {
             tracing::warn!("a new archive begins at {}", step.settings.location);
         }
-        if figures.catalogue.is_whole() && !new.is_whole() {
+        if let Some(base) = new.damaged.iter().find(|it| !figures.catalogue.damaged.contains(it)) {
+            let (cause, is_replaced) = (&step.archiver.inspection.last_fault, !new.is_whole());
+            tracing::error!(base, cause, is_replaced, "the archive has lost objects of a base");
+        } else if figures.catalogue.is_whole() && !new.is_whole() {
             tracing::error!("the archive has a gap: the log had let go of writes. A base follows");
         }
         if let Some(base) = new.bases.last().filter(|it| figures.catalogue.bases.last() != Some(it))

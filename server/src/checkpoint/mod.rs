@@ -7,6 +7,7 @@
 
 pub mod archiving;
 pub mod cutting;
+pub mod departures;
 pub mod drive;
 pub mod pinned;
 pub mod presence;

@@ -2,6 +2,7 @@
 
 use archive::limits::OBJECT_BYTES;
 use archive::node::Policy;
+use serde::{Deserialize, Serialize};
 
 const DAY_MS: u64 = 86_400_000;
 const UNITS: [(&str, u64); 5] =
@@ -28,6 +29,7 @@ impl Default for Archive {
             base_every_ms: DAY_MS,
             object_bytes: OBJECT_BYTES,
             parent: String::new(),
+            copy_id: String::new(),
         };
         Archive {
             location: String::new(),
@@ -72,7 +74,7 @@ impl Default for S3Settings {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub enum PathStyle {
     #[default]
     Auto,

@@ -9,7 +9,7 @@ use archive::node::CoreView;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use super::{Core, cuts};
+use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
@@ -30,6 +30,15 @@ pub(super) fn drive(core: &mut Core) {
         core.checkpoints.may_release = true;
         refuse_marks(core, RELOCATED);
     }
+    if core.context.now.mono_ns >= core.checkpoints.archiving.departures.wake_ns() {
+        final_cut::tick(core);
+    }
+    schedule(core);
+    let own = &mut core.checkpoints.archiving;
+    own.due_ns = own.due_ns.min(own.departures.wake_ns());
+}
+
+fn schedule(core: &mut Core) {
     let Core { context, checkpoints, replication, gatherings, .. } = core;
     let own = &mut checkpoints.archiving;
     own.due_ns = u64::MAX;
@@ -37,6 +46,7 @@ pub(super) fn drive(core: &mut Core) {
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
+    own.has_peers = replication.other_nodes().next().is_some();
     let is_spread = replication.is_spread();
     let lead = (is_spread || !replication.has_left_lead()).then_some(replication.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
@@ -102,6 +112,8 @@ pub(super) fn on_news(core: &mut Core, news: ArchiveNews) {
             _ = checkpoints.ask_checkpoints(context, &core.store, None)
         }
         ArchiveNews::CheckpointWanted(shard) => checkpoints.ask_checkpoint_of(shard),
+        ArchiveNews::PauseWrites(until_ns) => context.pause.extend(until_ns, false),
+        ArchiveNews::MayStop => final_cut::on_may_stop(core),
     }
 }
 
@@ -151,7 +163,8 @@ pub(crate) fn on_trip(core: &mut Core, gather: Gather) {
     }
     core.take_in_hand(gather.collected);
     let (own, all) = (&mut core.checkpoints.archiving, core.store.all_shards());
-    own.on_cut(&core.context, core.store.shards.held().map(|shard| shard.stats.changes).sum());
+    let changes = core.store.shards.held().map(|shard| shard.stats.changes).sum();
+    own.on_cut(&core.context, changes, core.context.now.unix_ms);
     let (mark, asker) = own.marks.pop_front().unzip();
     core.store.shards.log_cut(&mark.unwrap_or_default(), core.context.now.unix_ms);
     core.store.touch(0);
@@ -212,7 +225,11 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
 
 pub(super) fn leave_cut_out(core: &mut Core, why: &'static str) {
     let own = &mut core.checkpoints.archiving;
-    own.figures.obstacle = (why != NOT_SERVING && why != OCCUPIED).then_some(why);
+    let obstacle = (why != NOT_SERVING && why != OCCUPIED).then_some(why);
+    if obstacle.is_some() && obstacle != own.figures.obstacle {
+        tracing::warn!("the archive falls behind: {why}");
+    }
+    (own.figures.obstacle, own.figures.obstacle_node) = (obstacle, None);
     refuse_marks(core, why);
 }
 
@@ -222,7 +239,7 @@ fn refuse_marks(core: &mut Core, why: &str) {
     }
 }
 
-fn tell_all(core: &mut Core, news: &ArchiveNews) {
+pub(super) fn tell_all(core: &mut Core, news: &ArchiveNews) {
     (0..core.context.config.cores as u16).for_each(|to| tell(core, to, news.clone()));
 }
 

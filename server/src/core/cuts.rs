@@ -102,8 +102,12 @@ pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
                 finish(core);
             }
         }
-        (Step::Declined(reason), Some(_)) => give_up(core, reason),
-        (_, None) => {}
+        (Step::Declined(reason), Some(_)) => {
+            give_up(core, reason);
+            let node = (reason == Reason::NoArchive).then_some(from.0);
+            core.checkpoints.archiving.figures.obstacle_node = node;
+        }
+        (Step::Stopping(_) | Step::MayStop, _) | (_, None) => {}
     }
 }
 
@@ -211,7 +215,7 @@ fn finish(core: &mut Core) {
     (own.cutting.late_count, own.due_ns) = (0, 0);
     let changes = notes.iter().fold(0, |sum, note| note.index.wrapping_add(sum));
     match own.wants_cut(Some(changes)) {
-        true => own.on_cut(context, changes),
+        true => own.on_cut(context, changes, time_ms),
         false => notes.clear(),
     }
     let has_paused = context.now.mono_ns > own.cutting.made_ns + pause_ns(context);
@@ -238,14 +242,18 @@ fn pause_ns(context: &Context) -> u64 {
 }
 
 /// To the first core of every node.
-fn tell_nodes(core: &mut Core, message: &CutMessage) {
+pub(super) fn tell_nodes(core: &mut Core, message: &CutMessage) {
     let others = core.replication.other_nodes().map(|(node, _)| node);
     for node in others.chain([NodeId(core.context.node.node)]).collect::<Vec<_>>() {
         answer(core, node, message.clone());
     }
 }
 
-fn answer(Core { context, replication, .. }: &mut Core, to: NodeId, message: CutMessage) {
+pub(super) fn answer(
+    Core { context, replication, .. }: &mut Core,
+    to: NodeId,
+    message: CutMessage,
+) {
     if to.0 == context.node.node {
         tell(context, COORDINATOR, SpreadNews::Cut(to, message));
     } else if replication.links.is_linked(to) {

@@ -7,6 +7,7 @@
 //! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
 //! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
 //!   `cuts`: a cut where leaders are spread. `notices`: clients hear that such a lead has moved.
+//!   `final_cut`: an orderly stop archives the last writes.
 //! - [`seen`]: the view of a simulation.
 //! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
 //!
@@ -14,6 +15,7 @@
 
 pub mod archive;
 mod cuts;
+pub(crate) mod final_cut;
 mod growth;
 pub mod lead;
 mod notices;

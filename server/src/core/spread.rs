@@ -16,7 +16,7 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::links::Links;
 use crate::machine::io::ConnId;
-use crate::mesh::cuts::Reason;
+use crate::mesh::cuts::{CutMessage, Reason, Step};
 use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
@@ -194,6 +194,12 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
             context.count_error(text.as_bytes());
             answers.push(conn, ticket, (format!("-{text}\r\n").as_bytes(), None));
             core.on_answers(&answers);
+        }
+        SpreadNews::Cut(from, CutMessage { step: Step::Stopping(stage), .. }) => {
+            checkpoints.archiving.on_stopping(context, from, stage)
+        }
+        SpreadNews::Cut(_, CutMessage { step: Step::MayStop, .. }) => {
+            super::final_cut::end_wait(core)
         }
         SpreadNews::Cut(from, message) => cuts::on_message(core, from, message),
         SpreadNews::Allowances(bytes) => core.memory.account.set_allowances(&bytes),

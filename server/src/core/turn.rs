@@ -136,7 +136,7 @@ impl Machine for Core {
                 self.tell_asker(Asker { core, ticket }, Answer::Members(result));
             }
             Input::Log(done) => self.on_log_done(done),
-            Input::Shutdown => self.replication.begin_stop(&mut self.context, false),
+            Input::Shutdown => super::final_cut::on_stop(self, false),
         }
         self.run_ready();
     }

@@ -21,6 +21,7 @@ use smallvec::SmallVec;
 
 use super::caller::{Caller, Outcome, Recipient};
 use super::large;
+use crate::admin::audit::audit_flush;
 use crate::admin::rights::{Way, check_rights};
 use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_hold};
 use crate::connection::replies::{Hold, Part};
@@ -113,7 +114,9 @@ impl Core {
         who: Caller,
     ) -> (usize, Outcome) {
         let timing = self.context.start_timing(spec, args);
-        let (start, outcome) = if self.pubsub.observes_keys {
+        let (start, outcome) = if matches!(spec.frees, Some(Frees::Everything)) {
+            self.call_flush(to, spec, args, who)
+        } else if self.pubsub.observes_keys {
             let reader = to.reader(self.context.id);
             let (out, start) = to.begin_reply();
             (start, self.call_observed(spec, args, who, reader, out))
@@ -167,6 +170,29 @@ impl Core {
         self.memory.note_memory(&self.context, &self.store, needed);
         self.close_large_entries(needed);
         self.waiting.wake_keys(&self.store.shards, needed);
+    }
+
+    /// FLUSHALL and FLUSHDB leave a line in the log and in the audit log.
+    #[cold]
+    #[inline(never)]
+    fn call_flush(
+        &mut self,
+        to: &mut Recipient<'_>,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        who: Caller,
+    ) -> (usize, Outcome) {
+        let count = |core: &Core| core.store.shards.held().map(|it| it.key_count()).sum::<u64>();
+        let (before, reader) = (count(self), to.reader(self.context.id));
+        let (out, start) = to.begin_reply();
+        let outcome = match self.pubsub.observes_keys {
+            true => self.call_observed(spec, args, who, reader, out),
+            false => self.call_engine(spec, args, who, Reply::new(out, who.protocol)),
+        };
+        if let (Recipient::Client(connection), keys @ 1..) = (to, before - count(self)) {
+            audit_flush(&self.context, connection, spec.full_name, keys);
+        }
+        (start, outcome)
     }
 
     /// As [`Core::call_engine`], and leaves the command's notices in its shards.

@@ -328,7 +328,9 @@ impl Core {
             Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
             Question::RunningFunction => self.scripts.long.running_function(context),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
-            Question::Encryption { rotates } => answer_encryption(context, *rotates, asker),
+            Question::Encryption { rotates } => {
+                answer_encryption(context, &self.checkpoints.archiving, *rotates, asker)
+            }
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
@@ -375,7 +377,7 @@ impl Core {
                 context.measures.configure(&context.config);
                 pubsub.configure(context, &mut self.store.shards);
             }
-            Question::Shutdown { at_once } => replication.begin_stop(context, *at_once),
+            Question::Shutdown { at_once } => crate::core::final_cut::on_stop(self, *at_once),
             Question::Failover(order) => replication.obey_failover(context, *order),
             Question::ResetStats => self.reset_stats(),
             Question::Pause { until_ns, all } => context.pause.extend(*until_ns, *all),

@@ -11,6 +11,9 @@ pub enum ArchiveNews {
     Archived(Vec<u64>),
     CheckpointWanted(u16),
     AllCheckpointsWanted,
+    /// Writes wait for the final cut, until then.
+    PauseWrites(u64),
+    MayStop,
 }
 
 #[derive(Clone, Debug)]

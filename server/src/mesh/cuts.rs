@@ -25,6 +25,19 @@ pub enum Step {
         since_ms: Option<i64>,
         mark: String,
     },
+    /// From version 8 on, with leaders together too. To all nodes: the sender is stopping.
+    Stopping(Departure),
+    /// The receiver's stop need not wait for the archive any more.
+    MayStop,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// It stays until it gets [`Step::MayStop`].
+    Waiting,
+    Leaving,
+    /// It takes no part in its groups any more.
+    Left,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +75,8 @@ impl CutMessage {
             Step::Confirmed => (3, 0),
             Step::Declined(reason) => (4, reason as u8),
             Step::Made { since_ms, .. } => (5, since_ms.is_some().into()),
+            Step::Stopping(stage) => (6, stage as u8),
+            Step::MayStop => (7, 0),
         };
         let mut out = [&[step][..], &self.id.to_le_bytes(), &[number]].concat();
         if let Step::Made { time_ms, since_ms, mark } = &self.step {
@@ -80,6 +95,7 @@ impl CutMessage {
         let rest = &mut body;
         let ([step], id, [number]) = (take(rest)?, u64::from_le_bytes(take(rest)?), take(rest)?);
         let reasons = [Reason::Late, Reason::LeadEnds, Reason::Occupied, Reason::NoArchive];
+        let stages = [Departure::Waiting, Departure::Leaving, Departure::Left];
         let step = match step {
             0 => Step::Hold(number),
             1 => Step::Noted,
@@ -92,6 +108,8 @@ impl CutMessage {
                 let mark = std::str::from_utf8(rest.split_off(..len)?).ok()?.into();
                 Step::Made { time_ms, since_ms: (number != 0).then_some(since_ms), mark }
             }
+            6 => Step::Stopping(*stages.get(usize::from(number))?),
+            7 => Step::MayStop,
             _ => return None,
         };
         let mut notes = Vec::new();
@@ -112,7 +130,8 @@ mod tests {
     fn each_step_is_read_back() {
         let declined = Step::Declined(Reason::NoArchive);
         let made = Step::Made { time_ms: 7, since_ms: Some(6), mark: "é".into() };
-        for step in [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, declined, made] {
+        let plain = [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, Step::MayStop];
+        for step in plain.into_iter().chain([declined, made, Step::Stopping(Departure::Left)]) {
             let notes = vec![Note { shard: 0x0102, index: 3, keys: 4 }];
             let message = CutMessage { step, id: 5, notes };
             let bytes = message.encode();

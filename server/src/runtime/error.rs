@@ -135,7 +135,13 @@ impl fmt::Display for RuntimeError {
                  it with `ulimit -n` or LimitNOFILE="
             ),
             Self::File { what, path, error } => {
-                write!(f, "{what} {}: {error}", path.display())
+                write!(f, "{what} {}: {error}", path.display())?;
+                match error.kind() {
+                    io::ErrorKind::PermissionDenied => {
+                        f.write_str(". The data directory must belong to this user: see chown -R")
+                    }
+                    _ => Ok(()),
+                }
             }
             Self::Locked { path, holder } => write!(
                 f,

@@ -52,6 +52,7 @@ use crate::runtime::signals::Signals;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
 use crate::storage::acquaintances::Noted;
+use crate::storage::archive::copies;
 use crate::storage::catalogue::Files;
 use crate::storage::error::StartError;
 use crate::storage::identity::{self, Identity, random_seeds};
@@ -160,6 +161,10 @@ fn open_directory(
     tracing::info!(address = %reception.address()?, "listens, and loads its data");
     let hearing = reception.hear_meanwhile();
     let mut prepared = Prepared::from_directory(config)?;
+    if lock.is_copy() && !config.is_member() {
+        copies::mark(&config.dir)?;
+    }
+    config.archive.policy.copy_id = copies::id_of(&config.dir)?;
     if let Some(nodes) = tls.nodes.as_ref().filter(|_| config.has_port_for_nodes()) {
         nodes.prepare()?;
     }

@@ -10,6 +10,7 @@ use std::path::Path;
 use replication::cipher::Keyring;
 use replication::link::proof::Key;
 
+use super::archive::copies;
 use super::error::StartError;
 use super::identity::{Identity, new_directory};
 use super::origin::Origin;
@@ -29,6 +30,9 @@ pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
     identity.epoch = next.ok_or("this has been done 255 times")?;
     // An old state is what there is.
     identity.origin.outdated = false;
+    if lock.is_copy() {
+        copies::mark(directory)?;
+    }
     identity.create(directory)?;
     drop(lock);
     Ok(identity)
@@ -57,6 +61,7 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     // Older programs, which take it for a survivor, are refused by the nodes that it left.
     identity.epoch = identity.epoch.saturating_add(1);
     identity.origin = Origin { detached: true, ..Origin::default() };
+    copies::mark(directory)?;
     identity.create(directory)?;
     drop(lock);
     Ok(was)
@@ -64,9 +69,9 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
 
 /// The directory was moved here, and nobody will start the original again: an operator says so.
 pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
-    let lock = DataLock::acquire(directory)?;
+    let mut lock = DataLock::acquire(directory)?;
     let identity = Identity::load(directory)?;
-    if !identity.is_member() {
+    if !identity.is_member() && !lock.is_copy() && copies::id_of(directory)?.is_empty() {
         return Err("the directory is that of a server of its own, which starts anywhere".into());
     }
     if identity.origin.outdated {
@@ -75,8 +80,11 @@ pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
             .into());
     }
     // Written here, the file is the original.
-    identity.create(directory)?;
-    drop(lock);
+    if identity.is_member() {
+        identity.create(directory)?;
+    }
+    copies::unmark(directory)?;
+    lock.adopt()?;
     Ok(identity)
 }
 
@@ -151,6 +159,8 @@ mod tests {
         let cluster = identity.cluster(None).unwrap();
         assert_eq!(cluster.members().voters, [replication::group::NodeId(1)]);
         assert!(cluster.detached && identity.met.is_empty());
+        assert!(!copies::id_of(folder.path()).unwrap().is_empty());
+        adopt_moved(folder.path()).unwrap();
         assert!(detach(folder.path()).is_err() && adopt_moved(folder.path()).is_err());
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use archive::archiver::{Archiver, Need};
-use archive::node::{NodeFiles, Situation};
+use archive::node::{NodeFiles, Owner, Situation};
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
@@ -48,8 +48,8 @@ pub enum StorageOperation {
     Exchange(Box<Exchange>),
     /// One at a time.
     Archive(Box<ArchiveStep>),
-    /// Compare the archive with checkpoints that reach these indexes. The text is its location.
-    Rehearse(Vec<u64>, String),
+    /// Compare the archive with checkpoints that reach these indexes.
+    Rehearse(Vec<u64>, Box<Archive>),
     PrepareGrowth(Box<Preparation>),
     Keys(Box<KeysOrder>),
     /// One at a time for each shard.
@@ -235,6 +235,8 @@ pub struct KeysOrder {
     pub directory: PathBuf,
     pub encryption: Encryption,
     pub archive: Archive,
+    /// An error if the archive is known to have another history.
+    pub owner: archive::Result<Owner>,
     /// The core and the ticket of the client's question.
     pub asker: (u16, u64),
 }

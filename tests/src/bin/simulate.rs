@@ -140,6 +140,7 @@ fn main() -> Result<ExitCode> {
                     caches: seed % 11 > 2,
                     rights: seed % 13 < 4,
                     archives: seed % 17 < 5,
+                    archive_slips: seed % 17 < 3,
                     encrypts: options.encrypts || seed % 19 < 9,
                     tallies: Plan::tallies_of(seed),
                     ends: Plan::ends_of(seed),

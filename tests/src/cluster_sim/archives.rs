@@ -32,6 +32,7 @@ pub fn settings(plan: &super::plan::Plan) -> Archive {
         base_every_ms: any([300, 2_000, u64::MAX]),
         object_bytes: any([300, 3_000, 1 << 20]) as usize,
         parent: String::new(),
+        copy_id: String::new(),
     };
     let (every_ms, log_bytes) = (any([50, 150, 400]), any([0, 1 << 30, 1 << 30]));
     Archive {
@@ -86,7 +87,7 @@ impl World {
         Ok(())
     }
 
-    fn is_archived(&self) -> Result<bool, String> {
+    pub fn is_archived(&self) -> Result<bool, String> {
         let store = &self.hosts.store().inner;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
         let Some(plan) = Plan::find(store, &catalogue, &Target::Latest)? else { return Ok(false) };

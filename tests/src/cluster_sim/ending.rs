@@ -88,7 +88,8 @@ impl World {
         self.check_versions()?;
         self.audit()?;
         self.answer_all()?;
-        self.audit_archive()
+        self.audit_archive()?;
+        self.make_archive_slips()
     }
 
     pub fn start_all_again(&mut self) -> Result<(), String> {

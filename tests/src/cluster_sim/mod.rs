@@ -16,12 +16,14 @@
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
 //!   [`rights`]: those that change and try users and libraries. [`archives`]: restores.
+//!   [`archive_slips`]: copies that use the same archive, and deleted bases.
 //! - [`holders`]: whether nodes have on their disks what a client was told that they have.
 //! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
 //!   [`graph`].
 //! - Of the tests, `transfers`, `takeovers`, `full_disks` and `stops` bring about what seeds seldom
 //!   meet, and `bounds` fills bounds.
 
+pub mod archive_slips;
 pub mod archives;
 pub mod caches;
 pub mod client;

@@ -37,6 +37,8 @@ pub struct Plan {
     pub rights: bool,
     /// The nodes archive, and every cut is restored.
     pub archives: bool,
+    /// An operator then starts copies against that archive, and deletes its bases.
+    pub archive_slips: bool,
     /// Three nodes in four encrypt their files, each with keys of its own.
     pub encrypts: bool,
     /// Clients count in the newer types, unless older programs take part.

@@ -103,6 +103,7 @@ pub fn plan(seed: u64) -> Plan {
         caches: false,
         rights: false,
         archives: false,
+        archive_slips: false,
         encrypts: false,
         tallies: false,
         ends: false,

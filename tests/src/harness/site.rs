@@ -1,5 +1,6 @@
 //! A folder for a test's directories, archives and keys. Its names stand as `@name` in flags.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
@@ -23,6 +24,29 @@ impl Site {
 
     pub fn expand(&self, flags: &str) -> String {
         flags.replace('@', &format!("{}/", self.0.path().display()))
+    }
+
+    /// As `cp -a`. A name may be an absolute path.
+    pub fn copy(&self, from: &str, to: &str) {
+        let mut cp = std::process::Command::new("cp");
+        assert!(
+            cp.arg("-a")
+                .args([self.path(from), self.path(to)])
+                .status()
+                .is_ok_and(|it| it.success())
+        );
+    }
+
+    /// All files below a folder, with their bytes.
+    pub fn files(&self, name: &str) -> BTreeMap<PathBuf, Vec<u8>> {
+        let (mut files, mut open) = (BTreeMap::new(), vec![self.path(name)]);
+        while let Some(path) = open.pop() {
+            match std::fs::read_dir(&path) {
+                Ok(entries) => open.extend(entries.flatten().map(|entry| entry.path())),
+                Err(_) => files.extend(std::fs::read(&path).map(|bytes| (path, bytes))),
+            }
+        }
+        files
     }
 
     pub fn start(&self, name: &str, flags: &str) -> Result<Server> {

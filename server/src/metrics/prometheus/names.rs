@@ -47,6 +47,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("archive_enabled", "archive_enabled", "1 with an archive"),
     ("archive_gaps", "archive_gaps", "Times in the window that cannot be restored"),
     ("archive_lag_seconds", "archive_lag_seconds", "Age of the newest restorable moment"),
+    ("archive_behind", "archive_behind", "1 if that moment is too old, or there is none"),
     ("archive_bases", "archive_bases", "Bases in the archive"),
     ("archive_last_base_time", "archive_base_timestamp_seconds", "Time of the newest base"),
     ("archive_base_in_progress", "archive_base_in_progress", "1 while a base is made"),

@@ -2,10 +2,12 @@
 //!
 //! Invariant: a file has its name only when it is whole and on stable storage.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{
+    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -30,6 +32,7 @@ impl Directory {
                 .mode(0o700)
                 .create(&drafts)
                 .map_err(failure("create", root))?;
+            close_to_others(root);
             for draft in fs::read_dir(&drafts).map_err(failure("list", &drafts))?.flatten() {
                 let age = draft.metadata().and_then(|it| it.modified()).map(|at| at.elapsed());
                 if matches!(age, Ok(Ok(age)) if age > DRAFT_AGE_MAX) {
@@ -42,14 +45,22 @@ impl Directory {
     }
 
     fn link(&self, draft: &Path, name: &str, bytes: &[u8]) -> io::Result<bool> {
-        let (mut file, path) = (File::create_new(draft)?, self.0.join(name));
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
+        let (path, drafts) = (self.0.join(name), fs::metadata(self.0.join(DRAFTS))?);
+        // The server must be able to use what a tool writes as root.
+        let owner = (file.metadata()?.uid() == 0 && drafts.uid() != 0)
+            .then_some((Some(drafts.uid()), Some(drafts.gid())));
+        owner.map_or(Ok(()), |(user, group)| fchown(&file, user, group))?;
         file.write_all(bytes)?;
         file.sync_all()?;
         // One by one: a root that has gone meanwhile is not made anew.
         let mut folder = self.0.clone();
         for part in Path::new(name).parent().into_iter().flatten() {
             folder.push(part);
-            except(ErrorKind::AlreadyExists, fs::create_dir(&folder))?;
+            let made = DirBuilder::new().mode(0o700).create(&folder);
+            if let Some((user, group)) = except(ErrorKind::AlreadyExists, made)?.and(owner) {
+                lchown(&folder, user, group)?;
+            }
         }
         let is_new = except(ErrorKind::AlreadyExists, fs::hard_link(draft, &path))?.is_some();
         for folder in Path::new(name).ancestors().skip(1) {
@@ -125,6 +136,18 @@ impl ObjectStore for Directory {
             let _ = fs::remove_dir(self.0.join(folder));
         }
         Ok(())
+    }
+}
+
+/// Earlier releases left the modes of these folders to the umask.
+fn close_to_others(root: &Path) {
+    for folder in ["log", "base", "keys", "holds"].map(|name| root.join(name)) {
+        let mode = fs::metadata(&folder).map_or(0, |found| found.mode());
+        if mode & 0o007 != 0
+            && let Err(error) = fs::set_permissions(&folder, Permissions::from_mode(mode & !0o007))
+        {
+            tracing::warn!("every user of this machine may read {}: {error}", folder.display());
+        }
     }
 }
 

@@ -2,8 +2,9 @@
 //! so a restore needs the key-encrypting key and nothing of any node.
 //!
 //! Invariant: a key is in the store before an object that needs it.
+//! Invariant: reading writes nothing, so a node adds no key to an archive that is not its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -39,6 +40,8 @@ pub struct ArchiveKeys {
     own: Option<(Keyring, PathBuf)>,
     /// The own key that is known to be in the store.
     stored: Mutex<Option<KeyId>>,
+    /// The keys that objects are known to need.
+    used: Mutex<BTreeSet<KeyId>>,
     /// The key-encrypting key that was followed last, and the time if that failed.
     followed: Mutex<(String, Option<Instant>)>,
 }
@@ -50,8 +53,8 @@ impl ArchiveKeys {
         own: Option<(Keyring, PathBuf)>,
     ) -> Result<Arc<ArchiveKeys>> {
         let fetched = Keyring::new(random_bytes()?, []);
-        let (stored, followed) = Default::default();
-        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored, followed }))
+        let (stored, used, followed) = Default::default();
+        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored, used, followed }))
     }
 
     /// The key-encrypting key that an archive needs. `None` if it is not encrypted.
@@ -65,12 +68,39 @@ impl ArchiveKeys {
         Arc::new(Encrypted { store, keys: Arc::clone(self) })
     }
 
-    /// Wraps every key by the key-encrypting key as it is now. The new object comes before the old
-    /// ones go, so several nodes may do this at once.
-    pub fn rewrap(&self) -> Result<()> {
-        for (id, names) in self.names_by_key()? {
+    /// Wraps every key by the key-encrypting key as it is now, and calls `commit`. If either fails,
+    /// nothing changes. All new objects come before any old one goes, so several nodes may do this
+    /// at once.
+    pub fn rewrap(&self, commit: impl FnOnce() -> Result<()>) -> Result<()> {
+        let (mut old, mut new) = (Vec::new(), Vec::new());
+        let prepare = || {
+            let by_key = self.names_by_key()?;
+            let wrap = |id: &KeyId| {
+                self.wrap(*id).map_err(|error| format!("the archive's data key {id}: {error}"))
+            };
+            let wrapped = by_key.keys().map(wrap).collect::<Result<Vec<_>>>()?;
+            for ((id, names), wrapped) in by_key.into_iter().zip(wrapped) {
+                new.push(self.put(id, &wrapped)?);
+                old.extend(names);
+            }
+            commit()
+        };
+        if let Err(error) = prepare() {
+            // One that stays is only a second wrapping of its key.
+            new.iter().for_each(|name| drop(self.store.delete(name)));
+            return Err(format!("{error}. Nothing was changed"));
+        }
+        old.iter().try_for_each(|name| self.store.delete(name)).map_err(|error| {
+            format!("the new key opens everything, but old wrappings remain: {error}. Repeat this")
+        })
+    }
+
+    /// Stores the keys again that were deleted while objects need them.
+    fn replace_missing(&self) -> Result<()> {
+        let (stored, used) = (self.names_by_key()?, self.used().clone());
+        for id in used.into_iter().filter(|id| !stored.contains_key(id)) {
             self.wrap_anew(id)?;
-            names.iter().try_for_each(|name| self.store.delete(name))?;
+            tracing::warn!("the data key {id} was missing from the archive, and is stored again");
         }
         Ok(())
     }
@@ -86,7 +116,7 @@ impl ArchiveKeys {
         if followed.0 == by && followed.1.is_none_or(|failed| failed.elapsed() < FOLLOW_PAUSE) {
             return;
         }
-        // A store that is away is reported by the request that follows.
+        // A store that is away is reported by the next request.
         let Ok(mut by_key) = self.names_by_key() else { return };
         by_key.retain(|id, names| !names.iter().any(|name| name.starts_with(&prefix(*id, &by))));
         let errors: Vec<_> = by_key.keys().filter_map(|id| self.wrap_anew(*id).err()).collect();
@@ -98,9 +128,13 @@ impl ArchiveKeys {
     }
 
     fn wrap_anew(&self, id: KeyId) -> Result<()> {
+        self.put(id, &self.wrap(id)?).map(drop)
+    }
+
+    fn wrap(&self, id: KeyId) -> Result<Wrapped> {
         let own = self.own.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
         let known = own.into_iter().chain(self.fetched.keys()).find(|key| key.id == id);
-        self.put(id, &self.wrapper.wrap(&known.map_or_else(|| self.fetch(id), Ok)?)?)
+        self.wrapper.wrap(&known.map_or_else(|| self.fetch(id), Ok)?)
     }
 
     fn names_by_key(&self) -> Result<BTreeMap<KeyId, Vec<String>>> {
@@ -115,7 +149,6 @@ impl ArchiveKeys {
     }
 
     fn begin(&self, name: &str) -> Result<Cipher> {
-        self.follow_directory();
         let keyring = self.own.as_ref().map_or(&self.fetched, |(keyring, _)| keyring);
         let cipher = keyring.begin(&purpose(name)).ok_or("the archive has no data key")?;
         let (id, mut stored) = (cipher.label().key, self.stored());
@@ -127,6 +160,7 @@ impl ArchiveKeys {
                 self.put(id, &wrapped.filter(|it| it.id == id.to_string()).map_or_else(wrap, Ok)?)?;
             }
             *stored = Some(id);
+            self.used().insert(id);
         }
         Ok(cipher)
     }
@@ -163,11 +197,16 @@ impl ArchiveKeys {
         self.store.list(&format!("{KEYS}{id}/"), "", 100)
     }
 
-    fn put(&self, id: KeyId, wrapped: &Wrapped) -> Result<()> {
+    /// Returns the object's name.
+    fn put(&self, id: KeyId, wrapped: &Wrapped) -> Result<String> {
         let name =
             format!("{}{:016x}", prefix(id, &wrapped.by), u64::from_le_bytes(random_bytes()?));
         let bytes = serde_json::to_vec(wrapped).expect("it is plain data");
-        self.store.create(&name, &bytes).map(drop)
+        self.store.create(&name, &bytes).map(|_| name)
+    }
+
+    fn used(&self) -> std::sync::MutexGuard<'_, BTreeSet<KeyId>> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn stored(&self) -> std::sync::MutexGuard<'_, Option<KeyId>> {
@@ -214,6 +253,7 @@ impl ObjectStore for Encrypted {
         let (label, rest) = head.ok_or_else(|| damage(0, CipherError::Changed))?;
         let cipher = self.keys.cipher(label, name);
         let cipher = cipher.map_err(|error| format!("the object {name} is encrypted. {error}"))?;
+        self.keys.used().insert(label.key);
         let part = part_bytes.and_then(|bytes| rest.get(..usize::try_from(bytes).ok()?));
         let (part, mut plain) = (part.unwrap_or(rest), Vec::new());
         chunks::decrypt(&cipher, 0, part, part.len() == rest.len(), &mut plain).map_err(
@@ -225,8 +265,12 @@ impl ObjectStore for Encrypted {
     /// A writer lists when it begins anew, perhaps in a store that was emptied or swapped.
     fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
         *self.keys.stored() = None;
-        self.keys.follow_directory();
         self.store.list(prefix, after, most)
+    }
+
+    fn maintain(&self, is_thorough: bool) -> Result<()> {
+        self.keys.follow_directory();
+        if is_thorough { self.keys.replace_missing() } else { Ok(()) }
     }
 
     fn delete(&self, name: &str) -> Result<()> {

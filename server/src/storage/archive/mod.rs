@@ -2,8 +2,10 @@
 //!
 //! - `files`: the node's logs and checkpoints. `directory`, `s3`: the stores.
 //! - [`encrypted`]: the layer around the store of an encrypted archive.
+//! - [`copies`]: the mark that keeps a copied data directory out of its original's archive.
 //! - `hold`: a restore keeps its base. [`rehearsal`]: a restore that is compared.
 
+pub mod copies;
 mod directory;
 pub mod encrypted;
 mod files;
@@ -21,7 +23,7 @@ use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 
 use super::keys::wrapper::Wrapper;
-use super::orders::ArchiveStep;
+use super::orders::{ArchiveStep, KeysOrder};
 use crate::config::archive::Archive;
 use crate::config::encryption::Encryption;
 pub use directory::Directory;
@@ -51,11 +53,20 @@ fn open_own(
     Ok(ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?.around(store))
 }
 
-/// Wraps the data keys of a node's archive by its key-encrypting key as it is now.
-pub(super) fn rewrap(settings: &Archive, encryption: &Encryption, directory: &Path) -> Result<()> {
-    let Some(wrapper) = Wrapper::of(encryption) else { return Ok(()) };
-    let own = (encryption.keyring.clone(), directory.into());
-    ArchiveKeys::new(open(settings, false)?, wrapper, Some(own))?.rewrap()
+/// Wraps the data keys of a node's own archive anew, together with `commit` or not at all.
+pub(super) fn rewrap(
+    order: &KeysOrder,
+    wrapper: Wrapper,
+    commit: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let open_keys = || {
+        let (owner, store) = (order.owner.clone()?, open(&order.archive, false)?);
+        let own = (order.encryption.keyring.clone(), order.directory.clone());
+        let keys = ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?;
+        let newest = Catalogue::fetch(&*keys.around(store))?;
+        newest.map_or(Ok(()), |newest| newest.check_owner(&owner)).map(|()| keys)
+    };
+    open_keys().map_err(|error: String| format!("{error}. Nothing was changed"))?.rewrap(commit)
 }
 
 /// Refuses settings that can never work. The store itself may be away.

@@ -26,6 +26,7 @@ use rustix::process::{Signal, set_parent_process_death_signal, setpriority_proce
 
 use super::{Files, Hold, open_own, random_hasher};
 use crate::config::Config;
+use crate::config::archive::{Archive, S3Settings};
 use crate::runtime::secrets::forbid_core_dumps;
 use crate::storage::keys::unlock;
 
@@ -33,16 +34,18 @@ use crate::storage::keys::unlock;
 /// number stands for a shard that the node does not hold.
 pub const VARIABLE: &str = "QUORING_REHEARSAL";
 
-/// Set too: the archive in use, which may differ from the one in the flags.
+/// Set too: the archive in use, which may differ from the one in the flags. It is JSON.
 const LOCATION_VARIABLE: &str = "QUORING_REHEARSAL_ARCHIVE";
 
 /// The seconds to wait for a checkpoint, and then for the archive to reach it.
 const WAIT_S_MAX: [u32; 2] = [3600, 900];
 
 /// In the server: runs the scratch process to its end.
-pub fn spawn(least: &[u64], location: &str) -> Result<()> {
+pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
     let _ = crate::runtime::processors::unpin_thread();
     let least: Vec<String> = least.iter().map(u64::to_string).collect();
+    let S3Settings { endpoint, region, path_style, .. } = &archive.s3;
+    let location = serde_json::json!([archive.location, endpoint, region, path_style]).to_string();
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
     let output = command.env(VARIABLE, least.join(" ")).env(LOCATION_VARIABLE, location).output();
@@ -63,7 +66,10 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
         forbid_core_dumps().map_err(|error| format!("cannot forbid core dumps: {error}"))?;
     }
     let mut archive = config.archive.clone();
-    archive.location = std::env::var(LOCATION_VARIABLE).unwrap_or(archive.location);
+    if let Ok(text) = std::env::var(LOCATION_VARIABLE) {
+        (archive.location, archive.s3.endpoint, archive.s3.region, archive.s3.path_style) =
+            serde_json::from_str(&text).map_err(|error| format!("{LOCATION_VARIABLE}: {error}"))?;
+    }
     // Without the node's data keys: the archive must have all that a restore needs.
     let store = open_own(&archive, &config.encryption, &config.dir, false)?;
     let mut files = Files::new(config.dir.clone());

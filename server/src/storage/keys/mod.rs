@@ -101,13 +101,11 @@ pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String
 /// ENCRYPTION ROTATE and REWRAP.
 pub fn obey(order: &KeysOrder) -> Result<(), String> {
     let _ = crate::runtime::processors::unpin_thread();
-    replace(&order.directory, &order.encryption, order.rotates)?;
-    if order.rotates || !order.archive.is_on() {
-        return Ok(());
+    let commit = || replace(&order.directory, &order.encryption, order.rotates);
+    match Wrapper::of(&order.encryption).filter(|_| !order.rotates && order.archive.is_on()) {
+        Some(wrapper) => super::archive::rewrap(order, wrapper, commit),
+        None => commit(),
     }
-    super::archive::rewrap(&order.archive, &order.encryption, &order.directory).map_err(|error| {
-        format!("the directory's keys are wrapped anew, the archive's are not: {error}")
-    })
 }
 
 /// Keeps the files of the keys in place, and rotates the data key on schedule. Never returns.

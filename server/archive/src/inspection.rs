@@ -1,0 +1,86 @@
+//! The check that a base and its log objects are still in the store. It reads only the manifest.
+
+use std::collections::BTreeSet;
+
+use crate::Result;
+use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name, log_number};
+use crate::object::DAMAGED;
+use crate::store::{MISSING, ObjectStore};
+
+/// The writer's periodic check. Each round covers the newest base, and an older one in turn.
+#[derive(Default)]
+pub struct Inspection {
+    pub is_due: bool,
+    /// The first missing object of the last base that was found damaged, for the log.
+    pub last_fault: Option<String>,
+    round: usize,
+    /// Bases by name, and whether they are damaged, until the catalogue says so.
+    findings: Vec<(String, bool)>,
+}
+
+impl Inspection {
+    /// Returns whether the catalogue needs a change.
+    pub(crate) fn run(&mut self, store: &dyn ObjectStore, stored: &Catalogue) -> Result<bool> {
+        let Some(newest) = stored.bases.len().checked_sub(1) else { return Ok(false) };
+        self.findings.clear();
+        for place in self.round.checked_rem(newest).into_iter().chain([newest]) {
+            let (name, fault) = (&stored.bases[place].name, find_missing(store, stored, place)?);
+            if fault.is_some() != stored.damaged.contains(name) {
+                self.findings.push((name.clone(), fault.is_some()));
+                self.last_fault = fault.or(self.last_fault.take());
+            }
+        }
+        (self.round, self.is_due) = (self.round + 1, false);
+        Ok(!self.findings.is_empty())
+    }
+
+    /// Enters the findings. Returns whether they change the catalogue.
+    pub(crate) fn enter(&self, catalogue: &mut Catalogue) -> bool {
+        let is_damaged = |name: &String| {
+            let found = self.findings.iter().find(|(base, _)| base == name);
+            found.map_or(catalogue.damaged.contains(name), |(_, is_damaged)| *is_damaged)
+        };
+        let names = catalogue.bases.iter().map(|base| base.name.clone());
+        let damaged = names.filter(is_damaged).collect();
+        std::mem::replace(&mut catalogue.damaged, damaged) != catalogue.damaged
+    }
+}
+
+/// Describes the first object that the cuts of the base at this place need and lack.
+pub fn find_missing(
+    store: &dyn ObjectStore,
+    catalogue: &Catalogue,
+    place: usize,
+) -> Result<Option<String>> {
+    let base = &catalogue.bases[place];
+    let parts: Vec<String> = match fetch_images(store, base)? {
+        Ok(images) => images.into_iter().flat_map(|image| image.parts).collect(),
+        Err(fault) => return Ok(Some(fault)),
+    };
+    let stored = BTreeSet::from_iter(store.list("base/", "", usize::MAX)?);
+    let last = catalogue.bases.get(place + 1).map_or(catalogue.object, |next| next.from.object);
+    let missing = match parts.into_iter().find(|part| !stored.contains(part)) {
+        None => find_missing_log(store, base.first_object, last)?,
+        part => part,
+    };
+    Ok(missing.map(|name| format!("the object {name} {MISSING}")))
+}
+
+/// The inner error is that of a manifest which is lost. The outer one may pass.
+pub(crate) fn fetch_images(store: &dyn ObjectStore, base: &Base) -> Result<Result<Vec<Image>>> {
+    match base.fetch_images(store) {
+        Err(error) if !error.contains(MISSING) && !error.contains(DAMAGED) => Err(error),
+        images => Ok(images),
+    }
+}
+
+fn find_missing_log(store: &dyn ObjectStore, first: u64, last: u64) -> Result<Option<String>> {
+    let (mut found, mut after) = (BTreeSet::new(), log_name(last + 1));
+    while after < log_name(first) {
+        let mut names = store.list(LOG_PREFIX, &after, (last - first + 1) as usize)?;
+        found.extend(names.iter().filter_map(|name| log_number(name)));
+        let Some(name) = names.pop().filter(|name| *name > after) else { break };
+        after = name;
+    }
+    Ok((first..=last).find(|number| !found.contains(number)).map(log_name))
+}

@@ -1,0 +1,115 @@
+//! The keys that a flush has removed from one shard, and which of them were written since.
+//!
+//! The entries after the last cut before the flush are replayed without the flush itself. A key
+//! that is written afterwards starts from nothing, as it did on the server.
+
+use std::collections::BTreeSet;
+
+use engine::effect::apply::apply_effects;
+use engine::effect::decode::{Change, Decoder, Effect};
+use engine::keyspace::{Entry, Shard, Shards};
+use engine::limits::DATABASE_COUNT;
+use engine::settings::Settings;
+
+use crate::Result;
+use crate::object::{Kind, Record};
+
+pub struct Undo {
+    shards: Shards,
+    shard: u16,
+    index: u64,
+    /// Flushes up to this index are undone.
+    through: u64,
+    databases: [Database; DATABASE_COUNT],
+}
+
+#[derive(Default)]
+struct Database {
+    is_flushed: bool,
+    /// Keys written since its last flush that is undone.
+    written: BTreeSet<Box<[u8]>>,
+    /// Those of them that the flush had removed.
+    superseded: BTreeSet<Box<[u8]>>,
+}
+
+impl Undo {
+    /// `shard` is as of the first index. `shards` is empty, and has the shard's hasher.
+    pub fn new(mut shards: Shards, shard: Box<Shard>, (index, through): (u64, u64)) -> Undo {
+        let id = shard.id();
+        shards.put(shard);
+        Undo { shards, shard: id, index, through, databases: Default::default() }
+    }
+
+    /// The body of the next log object.
+    pub fn take(&mut self, mut body: &[u8]) -> Result<()> {
+        let settings = Settings::default();
+        while !body.is_empty() {
+            let Record { kind, shard, index, bytes } =
+                Record::take(&mut body).ok_or("a record is malformed")?;
+            if (kind, shard) == (Kind::Entry, self.shard) && index > self.index {
+                self.index = index;
+                for effect in Decoder::new(bytes) {
+                    self.on_effect(effect.map_err(|error| error.to_string())?, &settings)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The removed keys that nobody has written since, with their databases.
+    pub fn lost(&self) -> impl Iterator<Item = (u16, &Entry)> {
+        self.shards.held().flat_map(Shard::entries).filter(|(db, entry)| {
+            let database = &self.databases[usize::from(*db)];
+            database.is_flushed && !database.written.contains(entry.key())
+        })
+    }
+
+    /// The removed keys that were written since.
+    pub fn superseded(&self) -> impl Iterator<Item = (u16, &[u8])> {
+        let databases = (0..).zip(&self.databases);
+        databases.flat_map(|(db, it)| it.superseded.iter().map(move |key| (db, &**key)))
+    }
+
+    fn on_effect(&mut self, effect: Effect<'_>, settings: &Settings) -> Result<()> {
+        let (db, mut applies) = (usize::from(effect.db), self.index <= self.through);
+        let database = self.databases.get_mut(db).ok_or("an effect names no database")?;
+        match effect.change {
+            Change::System(_) | Change::Cut { .. } => return Ok(()),
+            Change::FlushDatabase => {
+                if applies {
+                    *database = Database { is_flushed: true, ..Database::default() };
+                }
+                return Ok(());
+            }
+            Change::SwapDatabases { other } if other < DATABASE_COUNT as u64 => {
+                self.databases.swap(db, other as usize);
+                applies = true;
+            }
+            Change::Rename { to } => self.on_write(effect.db, to, settings)?,
+            _ => self.on_write(effect.db, effect.key, settings)?,
+        }
+        if applies { self.apply(effect, settings) } else { Ok(()) }
+    }
+
+    fn on_write(&mut self, db: u16, key: &[u8], settings: &Settings) -> Result<()> {
+        let database = &mut self.databases[usize::from(db)];
+        if !database.is_flushed || database.written.contains(key) {
+            return Ok(());
+        }
+        // Later effects are not applied, so keys that they create need no memory here.
+        if self.index <= self.through {
+            database.written.insert(key.into());
+        }
+        let shard = self.shards.get(self.shard.into()).expect("it was put there");
+        if shard.live_value(db, self.shards.hash(key), key, i64::MIN).is_none() {
+            return Ok(());
+        }
+        database.superseded.insert(key.into());
+        self.apply(Effect { db, key, change: Change::Delete }, settings)
+    }
+
+    fn apply(&mut self, effect: Effect<'_>, settings: &Settings) -> Result<()> {
+        apply_effects(&mut self.shards, self.shard.into(), settings, &[effect])
+            .map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,143 @@
+//! An operator's mistakes with the archive: copies of nodes are started against it, and its bases
+//! are deleted.
+
+use archive::catalogue::Catalogue;
+use archive::inspection::find_missing;
+use replication::group::NodeId;
+
+use super::world::World;
+use crate::sim::node::{Effect, Node};
+
+const TURN_NS: u64 = 5_000_000;
+/// Election timeouts in which a copy elects itself, and the time for its first objects.
+const COPY_TIMEOUTS: u64 = 3;
+const COPY_NS: u64 = 1_000_000_000;
+const LOOK_NS: u64 = 200_000_000;
+/// Inspections come every five seconds at most, and a failed checkpoint is repeated within ten.
+const LOOKS_MAX: usize = 200;
+
+impl World {
+    pub fn make_archive_slips(&mut self) -> Result<(), String> {
+        if !self.plan.archives || !self.plan.archive_slips || self.plan.upgrades {
+            return Ok(());
+        }
+        self.members().into_iter().try_for_each(|machine| self.run_detached_copy(machine))?;
+        self.delete_bases()
+    }
+
+    /// The cluster stands still meanwhile, so the copy's history does not give it away.
+    fn run_detached_copy(&mut self, machine: usize) -> Result<(), String> {
+        let original = &self.machines[machine];
+        let (Some(node), mut config) = (original.node(), original.config.clone()) else {
+            return Ok(());
+        };
+        config.archive.policy.copy_id = "detached".into();
+        let cluster = config.cluster.as_mut().ok_or("a member has no cluster")?;
+        let all = (1..=self.machines.len() as u64).map(NodeId);
+        cluster.lost = all.filter(|other| *other != cluster.node).collect();
+        cluster.nodes.retain(|(other, _)| *other == cluster.node);
+        (cluster.detached, cluster.epoch, cluster.names) = (true, cluster.epoch + 1, Vec::new());
+        let mut copy = match Node::start(&config, node.disk.durable(), &mut self.rng) {
+            Err(_) if original.is_rotten => return Ok(()),
+            started => started.map_err(|refused| refused.message)?,
+        };
+        copy.hosts = self.hosts.clone();
+        let before = self.hosts.store().inner.objects().clone();
+        let turns = (COPY_TIMEOUTS * config.election_timeout_ms * 1_000_000 + COPY_NS) / TURN_NS;
+        for now_ns in (0..turns).map(|turn| original.local_ns(self.now_ns) + turn * TURN_NS) {
+            for core in 0..copy.cores() {
+                for effect in copy.turn(core, now_ns) {
+                    if let Effect::Disk(operation) = effect {
+                        copy.finish_disk(core, operation);
+                    }
+                }
+            }
+        }
+        match *self.hosts.store().inner.objects() == before {
+            true => Ok(()),
+            false => Err(format!("a copy of node {} has written to the archive", machine + 1)),
+        }
+    }
+
+    fn delete_bases(&mut self) -> Result<(), String> {
+        self.hosts.store().inner.objects().retain(|name, _| !name.starts_with("base/"));
+        for _ in 0..LOOKS_MAX {
+            self.run_for(LOOK_NS)?;
+            let store = &self.hosts.store().inner;
+            if let Some(catalogue) = Catalogue::fetch(store)?.filter(Catalogue::is_whole)
+                && find_missing(store, &catalogue, catalogue.bases.len() - 1)?.is_none()
+            {
+                return self.await_archive();
+            }
+        }
+        Err("the deleted base is not replaced".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::fault::{Fault, plant};
+
+    use super::super::bounds::MS;
+    use super::super::plan::Plan;
+    use super::*;
+    use crate::sim::node::Waiting;
+
+    /// Three nodes without troubles, whose archive has reached the present.
+    fn archived(seed: u64) -> Result<World, String> {
+        let plan = Plan { nodes: 3, kinds: 0, operations: 50, ..super::super::tests::plan(seed) };
+        let mut world = World::new(Plan { archives: true, archive_slips: true, cores: 2, ..plan })?;
+        world.hosts.store().end_faults();
+        world.run_until(20_000 * MS, "the operations", |world| world.left == 0)?;
+        world.calm_down()?;
+        world.await_archive().map(|()| world)
+    }
+
+    /// Clients go on writing, and the nodes get their signals at once or one by one.
+    fn stop_all(seed: u64) -> Result<(), String> {
+        let mut world = archived(seed)?;
+        world.left = 1_000_000;
+        world.wake_clients();
+        let (began_ns, pause_ns) = (world.now_ns + 50 * MS, seed % 3 * 150 * MS);
+        let (mut told, mut down) = (0, [false; 3]);
+        while down.contains(&false) {
+            if told < 3 && world.now_ns >= began_ns + told * pause_ns {
+                world.add_to_all(((seed / 3 + told) % 3) as usize, || Waiting::Shutdown);
+                told += 1;
+            }
+            world.step()?;
+            for (machine, is_down) in world.machines.iter_mut().zip(&mut down) {
+                // That cancels its next boot.
+                machine.start += u32::from(!machine.is_up() && !std::mem::replace(is_down, true));
+            }
+            if world.now_ns > began_ns + 7_000 * MS {
+                return Err("the stop waits in vain".into());
+            }
+        }
+        world.is_archived()?.then_some(()).ok_or("the stop has left writes out".into())
+    }
+
+    fn check(run: fn(u64) -> Result<(), String>, seeds: u64, faults: &[(Fault, &str)]) {
+        let all =
+            || (0..seeds).try_for_each(|seed| run(seed).map_err(|it| format!("{seed}: {it}")));
+        all().unwrap();
+        for (fault, finding) in faults {
+            plant(Some(*fault));
+            let found = all();
+            plant(None);
+            assert!(found.as_ref().is_err_and(|it| it.contains(finding)), "{fault:?}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn copies_write_nothing_and_a_deleted_base_is_replaced() {
+        let faults =
+            [(Fault::CopyContinuesArchive, "a copy"), (Fault::ArchiveUninspected, "not replaced")];
+        check(|seed| archived(seed)?.make_archive_slips(), 6, &faults);
+    }
+
+    #[test]
+    fn stop_of_all_nodes_archives_every_write() {
+        check(stop_all, 9, &[(Fault::StopUnpaused, "the stop")]);
+    }
+}
