@@ -102,21 +102,33 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a certificate that expires within a week."
       - alert: QuoringArchiveFails
-        expr: >-
-          quoring_archive_status{state="ok"} == 0
-          and on (job, instance) quoring_archive_role{state="writer"} == 1
+        expr: quoring_archive_status{state="ok"} == 0
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has an archive that fails or lacks a base. INFO archive says why."
       - alert: QuoringArchiveBehind
+        # The second part is for servers that lack quoring_archive_behind.
         expr: >-
-          quoring_archive_lag_seconds > 180
-          and on (job, instance) quoring_archive_role{state="writer"} == 1
+          quoring_archive_behind == 1
+          or (quoring_archive_enabled == 1 unless quoring_archive_behind
+          unless (quoring_archive_lag_seconds >= 0) <= 180)
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has writes of over three minutes that cannot be restored."
+          summary: "{{ $labels.instance }} has no recent moment that can be restored. quoring-ctl status says why."
+      - alert: QuoringArchiveOff
+        expr: quoring_archive_enabled == 0 and max_over_time(quoring_archive_enabled[1d]) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} had an archive, and now runs without one."
+      - alert: QuoringArchiveShrunk
+        expr: quoring_archive_restorable_seconds < 0.4 * max_over_time(quoring_archive_restorable_seconds[6h])
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has lost most of its history. Check archive and archive-window."
       - alert: QuoringArchiveGap
         expr: delta(quoring_archive_gaps[1h]) > 0
         labels: { severity: warning }
@@ -132,3 +144,34 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has not rehearsed a restore for eight days."
+      - alert: QuoringNeverRehearsed
+        expr: >-
+          max by (job) (quoring_archive_enabled == 1 and quoring_archive_enabled offset 8d == 1)
+          unless on (job) max_over_time(quoring_archive_rehearsal_timestamp_seconds[8d]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "No node of {{ $labels.job }} rehearses a restore. Set archive-rehearse-every on one."
+      - alert: QuoringSettingsDrift
+        expr: quoring_settings_drift > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a file or flags with other values than the cluster's. quoring-ctl status names them."
+      - alert: QuoringSettingsUnmet
+        expr: quoring_settings_unmet > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} lacks the key, the password or the archive access that its cluster requires."
+      - alert: QuoringSlowDisk
+        expr: quoring_unfit_to_lead{state="slow_disk"} == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} avoids the lead, because its disk is far slower than the others'."
+      - alert: QuoringTokenChangeUnfinished
+        expr: quoring_cluster_tokens > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} still accepts an earlier cluster token. Give all nodes the same new one."
