@@ -17,8 +17,8 @@ use crate::object::{Kind, Record};
 use crate::tail::{Found, Tail};
 
 /// The error of a node whose log contradicts the archive.
-pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, a \
-    forced quorum or a start from a copy. Give --archive a new prefix";
+pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, \
+    a forced quorum or a start from a copy. Give --archive a new prefix";
 
 pub struct Draft {
     pub head: Head,

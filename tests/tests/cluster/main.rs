@@ -1,6 +1,7 @@
 //! Clusters of the real binary: a module a topic. `QUORING_BIN` names another binary.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
+mod archives;
 mod catchup;
 mod checkpoints;
 mod copies;

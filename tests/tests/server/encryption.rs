@@ -169,6 +169,26 @@ fn key_encrypting_key_is_replaced_while_running_and_by_a_restart() {
 }
 
 #[test]
+fn copies_add_no_key_to_the_archive_of_their_original() {
+    let site = site();
+    let server = site.start("data", &format!("{KEY} --archive @archive")).unwrap();
+    server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+    site.run(&server, &format!("archive mark @archive first {KEY}"), true);
+    server.stop().unwrap();
+    site.ctl(&format!("restore @archive --latest --dir @restored {KEY}"), true);
+    site.copy("data", "copied");
+    let before = site.files("archive");
+    let keys = "--encryption-key file:@two.key --encryption-previous-key file:@one.key";
+    for name in ["restored", "copied"] {
+        let copy = site.start(name, &format!("{keys} --archive @archive")).unwrap();
+        copy.client().unwrap().await_reply("INFO archive", "the archive belongs to").unwrap();
+        assert!(site.run(&copy, "encryption rewrap", false).contains("Nothing was changed"));
+        copy.stop().unwrap();
+        assert!(site.files("archive") == before, "{name}");
+    }
+}
+
+#[test]
 fn copies_of_a_directory_share_no_nonce() {
     let site = site();
     site.start("data", KEY).unwrap().stop().unwrap();

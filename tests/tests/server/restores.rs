@@ -1,5 +1,8 @@
 //! The archive of a lone server in a directory, and `quoring-ctl restore`.
 
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
 use tests::harness::site::Site;
 use tests::harness::{Client, Server, Value};
 
@@ -104,16 +107,14 @@ fn kill_and_outage_leave_no_gap_and_damage_is_found() {
 fn other_data_and_an_older_copy_are_refused() {
     let (site, server, _) = filled();
     server.stop().unwrap();
-    let copied = std::process::Command::new("cp")
-        .args(["-a", "data", "copy"])
-        .current_dir(site.path(""))
-        .status();
-    assert!(copied.unwrap().success());
+    site.copy("data", "copy");
     site.run(
         &site.start("data", "--archive @archive").unwrap(),
         "archive mark @archive later",
         true,
     );
+    // As a snapshot of the disk, which nothing marks as a copy.
+    site.ctl("moved @copy --yes-the-original-is-stopped-for-good", true);
     // The copy comes to higher indexes than the archive has.
     let copy = site.start("copy", "").unwrap();
     (0..50).for_each(|_| drop(ask(&copy, "MSET k 5 x 6")));
@@ -167,6 +168,99 @@ fn an_archive_that_comes_back_keeps_its_past() {
     client.run("ARCHIVE BASE").unwrap();
     client.await_reply("INFO archive", "archive_bases:2").unwrap();
     site.ctl("restore @archive --to-mark full --dry-run", true);
+    // Stopped, since the server would replace the base.
+    server.stop().unwrap();
     rename("@archive/base", "@lost");
-    assert!(site.run(&server, "archive mark @archive late", false).contains("is missing"));
+    let other = site.start("other", "").unwrap();
+    assert!(site.run(&other, "archive mark @archive late", false).contains("is missing"));
+}
+
+#[test]
+fn lost_objects_are_reported_and_replaced_by_a_new_base() {
+    let (site, server, mut client) = filled();
+    let digest = ask(&server, "DEBUG DIGEST");
+    std::fs::rename(site.path("archive/base"), site.path("lost")).unwrap();
+    client.await_reply("INFO archive", "archive_bases:2").unwrap();
+    site.run(&server, "archive mark @archive first", true);
+    let objects = std::fs::read_dir(site.path("archive/log")).unwrap();
+    let newest = objects.map(|it| it.unwrap().path()).min().unwrap();
+    site.run(&server, "archive mark @archive second", true);
+    std::fs::remove_file(newest).unwrap();
+    client.await_reply("INFO archive", "archive_bases:3").unwrap();
+    assert!(site.run(&server, "status", true).contains("2 gaps"));
+    assert_eq!(site.ctl("archive list @archive", true).matches("objects are missing").count(), 2);
+    site.ctl("restore @archive --latest --dir @new", true);
+    assert_eq!(ask(&site.start("new", "").unwrap(), "DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn stop_archives_the_last_writes_and_a_copy_continues_only_after_moved() {
+    let (site, server, mut client) = filled();
+    client.run("SET k last").unwrap();
+    server.stop().unwrap();
+    site.copy("data", "copy");
+    let before = site.files("archive");
+    assert!(before.keys().all(|path| path.metadata().unwrap().mode() & 0o077 == 0));
+    for (archive, says) in [("own", "status:ok"), ("archive", "is a copy"), ("own", "status:ok")] {
+        let copy = site.start("copy", &format!("--archive @{archive}")).unwrap();
+        ask(&copy, "SET k copy");
+        copy.client().unwrap().await_reply("INFO archive", says).unwrap();
+        site.run(&copy, "status", archive == "own");
+        copy.stop().unwrap();
+    }
+    assert!(site.files("archive") == before);
+    site.ctl("restore @archive --latest --dir @new", true);
+    assert_eq!(ask(&site.start("new", "").unwrap(), "GET k"), "last");
+    site.ctl("moved @copy --yes-the-original-is-stopped-for-good", true);
+    site.run(&site.start("copy", "--archive @archive").unwrap(), "archive mark @archive on", true);
+}
+
+#[test]
+fn undo_flush_restores_exactly_the_keys_not_written_since() {
+    let (site, server, mut client) = filled();
+    site.run(&server, "undo-flush @archive", false);
+    let values = "DEBUG DIGEST-VALUE brief hash stream long list";
+    let digests = ask(&server, values);
+    let mut run = |commands: &str| commands.split("; ").for_each(|it| _ = client.run(it).unwrap());
+    run("MSET gone 1 renamed 1 earlier 1; SELECT 3; SET far 1; SELECT 0");
+    // One entry has writes before, between and after two flushes.
+    run("MULTI; SET last 1; DEL earlier; FLUSHALL; SET between 1; FLUSHDB; RPUSH x new; EXEC");
+    assert!(server.await_line("keys are flushed", Duration::from_secs(60)).is_some());
+    site.run(&server, "archive mark @archive flushed", true);
+    run("MSET k 250 gone 2 other 2; RENAME other renamed; DEL gone renamed; SWAPDB 3 4");
+    assert!(site.ctl("archive describe @archive", true).contains("db0 db3"));
+    assert!(site.run(&server, "undo-flush @archive", true).contains("imported 8 keys of 8"));
+    assert_eq!(ask(&server, values), digests);
+    let state = ["GET k", "LLEN x", "EXISTS last between", "EXISTS gone renamed earlier"];
+    assert_eq!(state.map(|command| ask(&server, command)), ["250", "1", "2", "0"]);
+    run("DEL last; SELECT 4");
+    assert!(site.run(&server, "undo-flush @archive", true).contains("imported 0 keys"));
+    assert_eq!([client.run("GET far").unwrap().flat(), ask(&server, "DBSIZE")], ["1", "8"]);
+}
+
+#[test]
+fn interrupted_restore_is_named_and_finishes_without_overwriting() {
+    let (site, server, _) = filled();
+    let target = site.start("target", "").unwrap();
+    // The restore fails in the middle of the long string.
+    ask(&target, "ACL SETUSER default -append");
+    site.run(&target, "restore @archive --latest --all", false);
+    assert_eq!(ask(&target, "EXISTS long"), "0");
+    assert!(site.run(&target, "status", false).contains("restore --latest --all"));
+    ask(&target, "ACL SETUSER default +append");
+    ask(&target, "SET k newer");
+    ask(&server, "SET later 1");
+    site.run(&server, "archive mark @archive later", true);
+    site.run(&target, "restore @archive --latest --all", true);
+    site.run(&target, "status", true);
+    let state = || ["GET k", "STRLEN long", "DBSIZE"].map(|command| ask(&target, command));
+    assert_eq!(state(), ["newer", "700003", "7"]);
+    site.run(&target, "restore @archive --latest --all", false);
+    ask(&target, "SET long short");
+    let said = site.run(&target, "restore @archive --latest --all --only-missing", true);
+    assert!(said.contains("imported 1 keys of 8\n7 existing keys were kept"), "{said}");
+    assert_eq!(state(), ["newer", "5", "8"]);
+    let said = site.run(&target, "restore @archive --latest --keys k --keys long", true);
+    assert!(said.contains("2 existing keys were overwritten"), "{said}");
+    assert_eq!(state(), ["1", "700003", "8"]);
 }

@@ -13,7 +13,7 @@ use tools::ctl::encryption::KeyFlags;
 use tools::ctl::shards::{self, Change, Patience};
 use tools::ctl::{
     archive, encryption, export, grow, import, log, migrate, nodes, rescue, restore, status, tls,
-    token, verify,
+    token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -65,6 +65,13 @@ enum Action {
     Restore {
         #[command(flatten)]
         options: restore::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Bring back the keys that FLUSHALL or FLUSHDB has removed, and keep all later writes
+    UndoFlush {
+        #[command(flatten)]
+        options: undo_flush::Options,
         #[command(flatten)]
         at: At,
     },
@@ -149,7 +156,7 @@ enum Action {
         /// The --dir of the copy, whose server is stopped
         directory: PathBuf,
     },
-    /// Say that a node's directory was copied here to move it, and is the node's own from now on
+    /// Say that a directory was copied here to move it: it takes over as node and in the archive
     Moved {
         /// The --dir of the copy, whose server is stopped
         directory: PathBuf,
@@ -385,6 +392,7 @@ fn main() -> ExitCode {
 fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
     match action {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
+        Action::UndoFlush { options, at } => undo_flush::run(&options, &at.server()?, out),
         Action::Archive(action) => action.run(out),
         Action::Encryption(EncryptionAction::Rotate(at)) => {
             encryption::order(&at.server()?, "ROTATE", out)
@@ -398,7 +406,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Status { at, host, port } => at.server().and_then(|mut server| {
             server.host = host.unwrap_or(server.host);
             server.port = port.unwrap_or(server.port);
-            status::print(&server, out)
+            Ok(status::print(&server, out)? & unfinished::print(&server, out)?)
         }),
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
         Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),

@@ -15,9 +15,11 @@ use std::sync::Arc;
 use anyhow::{Error, Result, bail, ensure};
 use archive::catalogue::{Base, Catalogue, End, Head, log_name};
 use archive::expiry::{Swept, sweep};
+use archive::flushes::Flush;
 use archive::object;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
+use engine::limits::DATABASE_COUNT;
 use server::config::archive::duration_text;
 use server::storage::archive::Hold;
 
@@ -30,13 +32,19 @@ const EXPIRE_ATTEMPTS: usize = 10;
 
 /// Returns false if nothing is restorable, or the newest range ends in a gap.
 pub fn list(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
-    for range in &catalogue.ranges {
+    for range in catalogue.restorable() {
         writeln!(out, "restorable  {} .. {}", utc(range.first.time_ms), utc(range.last.time_ms))?;
         match range.end {
             End::Open => {}
-            End::Gap => writeln!(out, "gap         writes are missing until the next base")?,
+            End::Gap => {
+                writeln!(out, "gap         no moment from here to the next range is restorable")?
+            }
             End::Clock => writeln!(out, "clock       the leader's clock went back")?,
         }
+    }
+    for (from, until) in catalogue.damaged_spans() {
+        let until = until.map_or("the next base".into(), |point| utc(point.time_ms));
+        writeln!(out, "damaged     {} .. {until}: objects are missing", utc(from.time_ms))?;
     }
     if catalogue.ranges.is_empty() {
         writeln!(out, "nothing is restorable until the first base is whole")?;
@@ -73,7 +81,14 @@ pub fn describe(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
             (cut.keys.iter().sum::<u64>(), (time::now_ms() - cut.point.time_ms) / 1000);
         writeln!(out, "newest cut  {}, {age_s} s ago, {keys} keys", time::both(cut.point.time_ms))?;
     }
+    catalogue.flushes.listed.iter().try_for_each(|flush| print_flush(flush, out))?;
     list(catalogue, out)
+}
+
+pub(super) fn print_flush(flush: &Flush, out: &mut impl Write) -> Result<()> {
+    let flushed = (0..DATABASE_COUNT as u16).filter(|db| flush.has_database(*db));
+    let databases: String = flushed.map(|db| format!(" db{db}")).collect();
+    Ok(writeln!(out, "flush       {}  number {} {databases}", utc(flush.time_ms), flush.before)?)
 }
 
 /// Reads every object, and restores the newest cut in memory.
@@ -103,9 +118,26 @@ pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
         )?,
         Err(error) => faults.push(format!("the newest cut does not restore: {error}")),
     }
-    faults.iter().try_for_each(|fault| writeln!(out, "{fault}"))?;
-    writeln!(out, "{}", if faults.is_empty() { "sound" } else { "DAMAGED" })?;
+    print_faults(&faults, out)?;
     Ok(is_whole && faults.is_empty())
+}
+
+/// A key that is lacking is named once, and is no damage.
+fn print_faults(faults: &[String], out: &mut impl Write) -> Result<()> {
+    let (mut causes, mut is_damaged) = (BTreeSet::new(), false);
+    for fault in faults {
+        let cause = fault.split_once(" is encrypted. ").map(|(_, cause)| cause);
+        is_damaged |= !cause.is_some_and(|cause| cause.starts_with("It needs the key"));
+        if cause.is_none_or(|cause| causes.insert(cause)) {
+            writeln!(out, "{fault}")?;
+        }
+    }
+    let verdict = match faults {
+        [] => "sound",
+        _ if is_damaged => "DAMAGED",
+        _ => "NOT VERIFIED: some objects need another key",
+    };
+    Ok(writeln!(out, "{verdict}")?)
 }
 
 pub fn expire(

@@ -13,7 +13,7 @@ mod aof;
 mod commands;
 pub mod link;
 mod offline;
-mod pipeline;
+pub(super) mod pipeline;
 mod progress;
 pub(super) mod replay;
 mod routes;
@@ -83,6 +83,16 @@ pub struct Options {
     stores: stores::Stores,
     #[command(flatten)]
     key: super::encryption::KeyFlags,
+    #[arg(skip)]
+    existing: Option<Existing>,
+}
+
+/// A restore's treatment of the keys that the server has. Both count them, and send each key
+/// atomically.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Existing {
+    Overwrite,
+    Keep,
 }
 
 /// The findings of the first pass.
@@ -102,6 +112,8 @@ struct Transfer {
     server_evicts: bool,
     /// Values that were deleted since the server had evicted their first parts.
     evicted_count: u64,
+    existing: Option<Existing>,
+    existing_count: u64,
 }
 
 /// Imports the file. Returns false if it is refused; then nothing was sent.
@@ -151,7 +163,14 @@ fn load(
     // An empty server has none of what the note counts as done.
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
     progress.save(start)?;
-    let mut transfer = Transfer { progress, start, server_evicts: info.evicts(), evicted_count: 0 };
+    let mut transfer = Transfer {
+        progress,
+        start,
+        server_evicts: info.evicts(),
+        evicted_count: 0,
+        existing: options.existing,
+        existing_count: 0,
+    };
     let sent = sources.into_iter().try_fold(0, |mut count, mut source| {
         if transfer.start < source.snapshot_len() {
             count += transfer.run(&mut source, server.clone(), options.rate)?;
@@ -162,9 +181,19 @@ fn load(
     });
     // Flattened, since a broken pipe to the server must not pass for one of standard output.
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME}"))?;
-    let Transfer { progress, server_evicts, evicted_count, .. } = transfer;
+    let Transfer { progress, server_evicts, evicted_count, existing, existing_count, .. } =
+        transfer;
     progress.remove()?;
-    writeln!(out, "imported {} keys of {}", count - evicted_count, contents.key_count)?;
+    let kept_count = if existing == Some(Existing::Keep) { existing_count } else { 0 };
+    let imported = count.saturating_sub(evicted_count + kept_count);
+    writeln!(out, "imported {imported} keys of {}", contents.key_count)?;
+    match existing {
+        Some(Existing::Overwrite) => {
+            writeln!(out, "{existing_count} existing keys were overwritten")?
+        }
+        Some(Existing::Keep) => writeln!(out, "{existing_count} existing keys were kept")?,
+        None => {}
+    }
     if evicted_count > 0 {
         writeln!(out, "warning: {evicted_count} keys were evicted while they arrived")?;
     }
@@ -200,8 +229,18 @@ fn check(source: &mut Source, contents: &mut Contents) -> Result<()> {
 }
 
 impl Options {
-    pub(super) fn replacing(file: PathBuf, progress_file: PathBuf) -> Options {
-        Options { file, progress_file: Some(progress_file), replace: true, ..Options::default() }
+    pub(super) fn replacing(
+        file: PathBuf,
+        progress_file: PathBuf,
+        existing: Option<Existing>,
+    ) -> Options {
+        Options {
+            file,
+            progress_file: Some(progress_file),
+            replace: true,
+            existing,
+            ..Options::default()
+        }
     }
 
     /// Tells of the findings. `None` if they refuse the file.
@@ -272,6 +311,7 @@ impl Transfer {
             let masters = if is_spread { Masters::ask(&server)? } else { Masters::alone(&server) };
             let mut routes = Routes::open(masters, rate, offset)?;
             let sent = self.send(source, &mut routes);
+            self.existing_count += routes.existing_count();
             redirects = if routes.done_offset() > offset { 1 } else { redirects + 1 };
             offset = routes.done_offset();
             self.progress.save(offset)?;
@@ -298,7 +338,14 @@ impl Transfer {
                 if entry.offset >= done_offset {
                     let pipeline = routes.begin_key(entry.offset, entry.database, name)?;
                     let key = commands::Key { name, expires_at_ms, encoding, value: entry.value };
-                    let arrival = key.send(entry.expanded_bytes, pipeline)?;
+                    let arrival = match self.existing {
+                        None => key.send(entry.expanded_bytes, pipeline)?,
+                        Some(existing) => {
+                            pipeline.probe(name)?;
+                            let replaces = existing == Existing::Overwrite;
+                            key.send_atomically(entry.expanded_bytes, replaces, pipeline)?
+                        }
+                    };
                     self.on_arrival(arrival, name, pipeline)?;
                 }
             }
@@ -306,7 +353,10 @@ impl Transfer {
                 && entry.offset >= done_offset
             {
                 let pipeline = routes.begin_key(entry.offset, 0, source)?;
-                pipeline.send(&[b"FUNCTION", b"LOAD", b"REPLACE", source])?;
+                match self.existing {
+                    Some(Existing::Keep) => pipeline.send(&[b"FUNCTION", b"LOAD", source])?,
+                    _ => pipeline.send(&[b"FUNCTION", b"LOAD", b"REPLACE", source])?,
+                }
                 pipeline.finish()?;
             }
             self.progress.advance(routes.done_offset())
@@ -321,7 +371,9 @@ impl Transfer {
             "{} was changed while it arrived: its length is {found}, not {sent}",
             pipeline.describe_key()
         );
-        pipeline.ask(&[b"DEL", name])?;
+        if self.existing.is_none() {
+            pipeline.ask(&[b"DEL", name])?;
+        }
         self.evicted_count += 1;
         Ok(())
     }

@@ -24,6 +24,7 @@ use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::{has_keys, source::skip_value, stores::spool_file};
 use super::masters::require_together;
 use super::status::{self, Info, Server};
+use super::unfinished;
 use feed::Feed;
 pub use options::Options;
 use psync::Psync;
@@ -86,10 +87,8 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     require_together(server, "a live migration")?;
     let file = &options.cut_over_file;
     ensure!(options.cut_over || !file.exists(), "{} exists already: remove it", file.display());
-    ensure!(
-        !has_keys(server)? || options.flush_target,
-        "the target has keys: --flush-target deletes them"
-    );
+    let has_keys = has_keys(server)?;
+    ensure!(!has_keys || options.flush_target, "the target has keys: --flush-target deletes them");
     if !options.scan || !options.snapshot.is_empty() {
         spool_file(&options.stores.spool)?;
     }
@@ -107,6 +106,11 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     let found = shard::discover(&options.source.server()?);
     let mut shards = found.with_context(|| format!("the source {}", options.source.from))?;
     shards.iter_mut().try_for_each(|shard| check_shard(shard).context(shard.name()))?;
+    ensure!(
+        !has_keys || options.yes_delete_live_data || unfinished::has_migration(server)?,
+        "the target's keys are not those of an unfinished migration. After a cut-over they \
+         include writes that the source lacks. To delete them anyway, add --yes-delete-live-data"
+    );
     Ok(shards)
 }
 

@@ -8,6 +8,7 @@
 //! - [`import`]: RDB and AOF files into a running server. [`export`]: the way back.
 //! - [`migrate`]: a running Redis or Valkey into a running server.
 //! - [`archive`], [`restore`]: the past. [`destination`]: a new directory, made in [`parallel`].
+//! - [`undo_flush`]: the way back from FLUSHALL. `unfinished`: the marks of interrupted work.
 //! - [`owner`]: root writes as the user whose directory it is. [`tls`]: flags for TLS.
 //! - [`rescue`]: a login for an operator who is locked out.
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
@@ -33,4 +34,6 @@ pub mod split;
 pub mod status;
 pub mod tls;
 pub mod token;
+pub mod undo_flush;
+pub mod unfinished;
 pub mod verify;

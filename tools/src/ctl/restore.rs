@@ -1,23 +1,18 @@
 //! `quoring-ctl restore`: one cut of an archive, into a new directory or a running server.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
+pub(super) mod delivery;
+
+use std::io::Write;
 use std::num::NonZeroU32;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use anyhow::{Error, Result, anyhow};
+use anyhow::{Error, Result, anyhow, ensure};
 use archive::catalogue::Catalogue;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
-use engine::checkpoint::Contents;
 use engine::checkpoint::packer::Packer;
-use engine::checkpoint::record::Head;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
-use engine::rdb::Format;
-use engine::rdb::writer::FileWriter;
-use rustix::fs::{MemfdFlags, memfd_create};
 use server::storage::archive::Directory;
 use server::storage::new_directory::NewDirectory;
 
@@ -25,8 +20,10 @@ use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
 use super::archive::{hold, list, time};
 use super::destination::{self, Destination};
+use super::import::{self, Existing};
 use super::status::Server;
-use super::{import, parallel};
+use super::{parallel, unfinished};
+use delivery::Delivery;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "latest"])))]
@@ -55,6 +52,9 @@ pub struct Options {
     /// Bring all keys and libraries into the running server or cluster, which is empty
     #[arg(long, conflicts_with_all = ["dir", "keys"])]
     all: bool,
+    /// Keep the keys and libraries that the server has. With this, --all needs no empty server
+    #[arg(long, conflicts_with = "dir")]
+    only_missing: bool,
     /// The expiry times of keys and fields
     #[arg(long, value_enum, default_value_t = Ttl::Keep)]
     ttl: Ttl,
@@ -80,15 +80,23 @@ enum Ttl {
 pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let (store, catalogue, keys) = options.location.open_with_keys()?;
     let mut fetcher = Fetcher { store, cache: None, megabytes_per_second: options.rate };
-    let Some(plan) = announce(options, &fetcher, &catalogue, out)? else { return Ok(false) };
     let path = options.destination.dir.as_deref();
+    let is_online = path.is_none() && !options.dry_run;
+    let has_keys = is_online && import::has_keys(server)?;
+    let marker = unfinished::Restore { server, command: options.describe(&catalogue) };
+    let resumed = if has_keys { marker.interrupted_cut()? } else { None };
+    let Some(plan) = announce(options, &fetcher, &catalogue, resumed, out)? else {
+        return Ok(false);
+    };
     path.map_or(Ok(()), NewDirectory::check).map_err(|error| anyhow!("{error}"))?;
     if options.dry_run && options.keys.is_empty() {
         return Ok(true);
     }
-    if path.is_none() && !options.dry_run && import::has_keys(server)? && options.all {
-        anyhow::bail!("the server has keys. --keys '*' restores over them, without libraries");
-    }
+    ensure!(
+        !has_keys || !options.all || options.only_missing || resumed.is_some(),
+        "the server has keys. --only-missing keeps them, and --keys '*' overwrites them. After a \
+         FLUSHALL, use quoring-ctl undo-flush"
+    );
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     let directory = path.map(|path| destination::begin(path, &options.location.key)).transpose()?;
     let is_slow = options.location.archive.contains("://") || options.rate.is_some();
@@ -100,7 +108,15 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     }
     let shards = retime(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
     let Some((directory, path)) = directory.zip(path) else {
-        return send(options, &shards, keys.is_some(), server, out);
+        let keeps = options.all || options.only_missing;
+        let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
+        let cut = plan.cut.point.number;
+        return send(
+            options,
+            &shards,
+            &Delivery { marker, cut, existing, is_secret: keys.is_some() },
+            out,
+        );
     };
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let packers = parallel::map(shards.into_iter(), parallel::processors(), |mut shard| {
@@ -116,10 +132,26 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     Ok(true)
 }
 
+impl Options {
+    /// The flags that select the keys. They tell a repetition from another restore.
+    fn describe(&self, catalogue: &Catalogue) -> String {
+        let moment = match (self.to, &self.to_mark) {
+            (Some(at_ms), _) => format!("--to '{}'", time::utc(at_ms)),
+            (_, Some(name)) => format!("--to-mark {name}"),
+            _ => "--latest".into(),
+        };
+        let keys = self.keys.iter().map(|pattern| format!(" --keys '{pattern}'"));
+        let db = self.db.map(|db| format!(" --db {db}"));
+        let goal: String = keys.chain(db).chain(self.all.then(|| " --all".into())).collect();
+        format!("restore {moment}{goal}, of data {}", catalogue.cluster)
+    }
+}
+
 fn announce(
     options: &Options,
     fetcher: &Fetcher,
     catalogue: &Catalogue,
+    resumed: Option<u64>,
     out: &mut impl Write,
 ) -> Result<Option<Plan>> {
     let target = match (options.to, &options.to_mark) {
@@ -136,6 +168,10 @@ fn announce(
         (_, Some(name)) => Target::Mark(name.clone()),
         _ => Target::Latest,
     };
+    if resumed.is_some() {
+        writeln!(out, "This restore was interrupted. It goes on with the same moment.")?;
+    }
+    let target = resumed.map_or(target, Target::Cut);
     let plan = Plan::find(&*fetcher.store, catalogue, &target).map_err(Error::msg)?;
     match &plan {
         Some(Plan { cut, base, .. }) => {
@@ -184,12 +220,10 @@ fn retime(
     Ok(shards.into_iter().map(|shard| shard.retime(count, cut_ms, shift_ms)).collect())
 }
 
-/// The keys go by way of an RDB file without a name. That of an encrypted archive stays in memory.
 fn send(
     options: &Options,
     shards: &[Box<Shard>],
-    is_secret: bool,
-    server: &Server,
+    delivery: &Delivery<'_>,
     out: &mut impl Write,
 ) -> Result<bool> {
     let is_wanted = |db, key: &[u8]| {
@@ -203,34 +237,8 @@ fn send(
         writeln!(out, "No key of that moment matches.")?;
         return Ok(false);
     }
-    if options.dry_run {
-        wanted.try_for_each(|(db, entry)| {
-            writeln!(out, "db{db} \"{}\"", entry.key().escape_ascii())
-        })?;
-        return Ok(true);
+    match options.dry_run {
+        true => delivery::list_keys(wanted, out),
+        false => delivery.send(wanted, options.all.then(|| shards[0].system.records()), out),
     }
-    let mut file = BufWriter::new(match is_secret {
-        true => File::from(memfd_create("restored keys", MemfdFlags::CLOEXEC)?),
-        false => tempfile::tempfile()?,
-    });
-    let mut writer = FileWriter::new(Format::Redis88, time::now_ms(), Contents::default());
-    if options.all {
-        writer.add_libraries(shards[0].system.records());
-    }
-    for (db, entry) in wanted {
-        writer.add(
-            Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() },
-            entry.value(),
-        );
-        file.write_all(&writer.take())?;
-    }
-    file.write_all(&writer.finish())?;
-    file.flush()?;
-    let path = format!("/proc/self/fd/{}", file.get_ref().as_raw_fd());
-    let notes = tempfile::tempdir()?;
-    let options = import::Options::replacing(path.into(), notes.path().join("progress"));
-    let sent = import::import(&options, server, out);
-    sent.map_err(|error| {
-        anyhow!(format!("{error:#}").replace(import::RESUME, "keys that were sent stay"))
-    })
 }

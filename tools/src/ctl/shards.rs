@@ -8,7 +8,7 @@ mod placement;
 mod progress;
 mod table;
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -69,6 +69,9 @@ impl<'a, W: Write> Change<'a, W> {
 
     /// Done once each shard has its replicas, and the balancer is at rest.
     pub fn spread(self, replicas: Option<u8>) -> Result<bool> {
+        if replicas == Some(1) && !confirm_single_replica()? {
+            return Ok(false);
+        }
         let order = replicas.map_or("SPREAD".into(), |count| format!("SPREAD {count}"));
         self.run(&order, "leaders are spread", |server| {
             let placement = Placement::ask(server)?;
@@ -206,6 +209,17 @@ impl<'a, W: Write> Change<'a, W> {
         }
         goes_on
     }
+}
+
+/// A script gets only the warning.
+fn confirm_single_replica() -> Result<bool> {
+    eprintln!("warning: with one replica, a lost node takes its shards' data with it");
+    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(true);
+    }
+    eprint!("Drop all other replicas? [y/N] ");
+    let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
 fn ask_plan(server: &Server) -> Result<Vec<Shard>> {

@@ -7,6 +7,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use archive::limits::LAG_MS_MAX;
 use server::runtime::tls::client::{Connector, Stream};
 
 use super::cluster;
@@ -69,18 +70,25 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     Ok(is_well && refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")
 }
 
-/// Returns false if the archive or its last rehearsal has failed.
+/// Returns false if the archive fails or is behind, or if its last rehearsal has failed.
 fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
     let Ok(status) = info.text("archive_status") else { return Ok(true) };
+    let lag = info.text("archive_lag_seconds")?;
+    // Older servers do not judge their lag.
+    let is_behind = match info.text("archive_behind") {
+        Ok(flag) => flag == "1",
+        Err(_) => !lag.parse().is_ok_and(|lag_s: u64| lag_s <= LAG_MS_MAX / 1000),
+    };
     let line = match status {
-        "ok" => format!("restorable up to {} s ago", info.text("archive_lag_seconds")?),
+        "ok" if is_behind => format!("BEHIND: restorable only up to {lag} s ago"),
+        "ok" => format!("restorable up to {lag} s ago"),
         "failing" => format!("FAILS: {}", info.text("archive_last_error")?),
-        _ => "awaits a base".into(),
+        _ => "awaits a base: new writes are NOT RESTORABLE until it is there".into(),
     };
     writeln!(out, "{:<17} {line}; {} gaps", "archive", info.text("archive_gaps")?)?;
     let rehearsal = info.text("archive_rehearsal_status")?;
     writeln!(out, "{:<17} {rehearsal} {}", "rehearsal", info.text("archive_rehearsal_error")?)?;
-    Ok(status != "failing" && rehearsal != "failed")
+    Ok(status == "ok" && !is_behind && rehearsal != "failed")
 }
 
 /// Says whether clients are served at this node, for probes of containers.

@@ -8,10 +8,13 @@ use std::process::Command;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tests::harness::certificates::Authority;
+use tests::harness::site::Site;
 use tests::harness::{Client, Cluster};
 
 use crate::Target;
 use crate::redis::{Process, Redis, WRITES, await_that, contents};
+
+const WIPE: &str = "--flush-target --yes-delete-live-data";
 
 struct Migration {
     process: Process,
@@ -95,7 +98,7 @@ fn each_way_brings_all_writes_through_a_lost_connection() {
     ] {
         let mut redis = Redis::start(&format!("--repl-backlog-size 50mb {settings}"));
         redis.run(WRITES);
-        let flags = format!("--flush-target {flags}");
+        let flags = format!("{WIPE} {flags}");
         let migration = Migration::following(redis.address, target.server.address(), &flags);
         redis.run(&format!("CLIENT KILL TYPE replica; CLIENT KILL TYPE pubsub; {WRITES}"));
         let writer = count_up(redis.address);
@@ -131,7 +134,7 @@ fn a_failover_of_the_target_neither_repeats_nor_skips_a_write() {
     let (mut redis, mut cluster) = (Redis::start(""), Cluster::start_steady(3).unwrap());
     let leader = cluster.leader().unwrap();
     let address = cluster.addresses()[(leader + 1) % 3];
-    let migration = Migration::following(redis.address, address, "--flush-target");
+    let migration = Migration::following(redis.address, address, WIPE);
     let writer = count_up(redis.address);
     cluster.reader(leader).unwrap().await_reply("EXISTS counter", "1").unwrap();
     cluster.kill(leader).unwrap();
@@ -198,7 +201,7 @@ fn shards_are_followed_side_by_side_until_a_slot_moves() {
     });
     low.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", high.ports[0].number, high.ports[1].number));
     // The slot of `b` is 3300, that of `a` 15495.
-    for flags in ["", "--flush-target --scan"] {
+    for flags in ["", &format!("{WIPE} --scan")] {
         low.client.await_reply("SET b 1", "OK").unwrap();
         high.client.await_reply("SET a 1", "OK").unwrap();
         let migration = Migration::following(low.address, target.server.address(), flags);
@@ -207,7 +210,7 @@ fn shards_are_followed_side_by_side_until_a_slot_moves() {
         migration.cut_over(&mut [&mut low, &mut high], &mut target.client);
         [&mut low, &mut high].into_iter().for_each(|redis| redis.run("CLIENT UNPAUSE"));
     }
-    let migration = Migration::following(low.address, target.server.address(), "--flush-target");
+    let migration = Migration::following(low.address, target.server.address(), WIPE);
     let id = low.client.run("CLUSTER MYID").unwrap().flat();
     high.run(&format!("CLUSTER SETSLOT 3300 IMPORTING {id}"));
     low.run(&format!("MIGRATE 127.0.0.1 {} {{b}}2 0 5000", high.address.port()));
@@ -234,7 +237,7 @@ fn a_managed_source_comes_by_its_snapshot_and_events_over_tls() {
     migration.await_line("take the snapshot");
     redis.run("SAVE; DEL s; INCR n; XREADGROUP GROUP g c STREAMS x >");
     migration.cut_over(&mut [&mut redis], &mut target.client);
-    start(&format!("--flush-target {flags}")).ends(2, "changes would be missing");
+    start(&format!("{WIPE} {flags}")).ends(2, "changes would be missing");
     redis.run("ACL SETUSER u -@all +psync +replconf +info +client|pause +client|unpause");
     start("--flush-target --cut-over").cut_over(&mut [&mut redis], &mut target.client);
 }
@@ -250,9 +253,24 @@ fn a_failure_is_named_and_leaves_the_source_writable() {
     Migration::start(from, to, "").ends(2, "the target has keys");
     Migration::start(to, to, "--flush-target").ends(2, "the source is the target");
     Migration::start(to, from, "--flush-target").ends(2, "does not name a Quoring server");
-    Migration::start(from, to, "--flush-target --scan").ends(2, "needs the letters");
-    let migration = Migration::following(from, to, "--flush-target");
+    Migration::start(from, to, &format!("{WIPE} --scan")).ends(2, "needs the letters");
+    let migration = Migration::following(from, to, WIPE);
     redis.run("SET near 1 EX 99; SELECT 17; SET far 1");
     migration.ends(2, "unsupported: SET far in database 17");
     assert_eq!(target.run("TTL near").flat().len(), 2);
+}
+
+#[test]
+fn an_interrupted_migration_is_named_and_a_finished_one_is_not_wiped() {
+    let (mut redis, mut target) = (Redis::start(""), Target::start());
+    let (from, to, site) = (redis.address, target.server.address(), Site::new().unwrap());
+    redis.run("SET old 1");
+    drop(Migration::following(from, to, ""));
+    assert!(site.run(&target.server, "status", false).contains("a migration"));
+    let retry = || Migration::start(from, to, "--flush-target --cut-over");
+    retry().cut_over(&mut [&mut redis], &mut target.client);
+    target.run("SET new 2");
+    retry().ends(2, "--yes-delete-live-data");
+    assert_eq!(target.run("GET new").flat(), "2");
+    site.run(&target.server, "status", true);
 }

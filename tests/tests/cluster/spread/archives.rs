@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tests::harness::Server;
 use tests::harness::cluster::SHARDS;
 use tests::harness::server::ctl;
+use tests::harness::site::Site;
 
 use super::nodes::{Nodes, key_of};
 
@@ -74,5 +75,38 @@ fn marks_are_restored_with_their_causes_through_moves_and_a_kill() {
         let found: Vec<u64> = (0..SHARDS).map(|shard| get(shard).parse().unwrap_or(0)).collect();
         assert!(found.is_sorted_by(|one, next| one >= next), "{name}: {found:?}");
         assert!(found[0] >= at_least && found[0] - found[SHARDS - 1] <= 1, "{name}: {found:?}");
+    }
+}
+
+#[test]
+fn flush_is_undone_a_lost_base_is_replaced_and_a_stop_archives_the_rest() {
+    let site = Site::new().unwrap();
+    let flags = site.expand(" --archive @archive --archive-every 200ms");
+    let mut nodes = Nodes::start_with(3, "3000", &flags);
+    nodes.order("leaders spread");
+    nodes.order("balance off");
+    let mark = |name: usize| {
+        let words = site.expand(&format!("archive mark @archive {name}"));
+        nodes.ctl_until(&words, |is_done, said| is_done || said.contains("this mark exists"));
+    };
+    let run = |command: &str| -> Vec<String> {
+        let on = |shard| nodes.router().repeat(&format!("{command} {}", key_of(shard, "n")));
+        (0..SHARDS).map(on).collect()
+    };
+    run("INCR");
+    for node in 1..=3 {
+        mark(node);
+        assert_eq!(nodes.ask(node, "FLUSHALL"), "OK");
+    }
+    assert_eq!(run("EXISTS"), ["0"; SHARDS]);
+    nodes.ctl_until(&site.expand("undo-flush @archive"), |is_done, _| is_done);
+    std::fs::rename(site.path("archive/base"), site.path("lost")).unwrap();
+    nodes.await_reply(1, "INFO archive", "archive_bases:2");
+    assert_eq!(run("INCR"), ["2"; SHARDS]);
+    (0..3).for_each(|place| nodes.cluster.stop(place).unwrap());
+    site.ctl("restore @archive --latest --dir @new", true);
+    let server = site.start("new", "").unwrap();
+    for key in (0..SHARDS).map(|shard| key_of(shard, "n")) {
+        assert_eq!(server.client().unwrap().run(&format!("GET {key}")).unwrap().flat(), "2");
     }
 }

@@ -9,6 +9,7 @@ use archive::object;
 use archive::plan::Plan;
 use archive::replay::Replay;
 use archive::store::ObjectStore;
+use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -29,8 +30,12 @@ pub struct Fetcher {
 
 impl Fetcher {
     pub fn restore(&self, plan: &Plan) -> Result<Vec<Box<Shard>>> {
+        self.restore_with(plan, &random_hasher())
+    }
+
+    pub fn restore_with(&self, plan: &Plan, hasher: &Hasher64) -> Result<Vec<Box<Shard>>> {
         let settings = Settings::default();
-        let new = |shard| Replay::new(plan, shard, &settings, random_hasher());
+        let new = |shard| Replay::new(plan, shard, &settings, hasher.clone());
         let mut replays: Vec<_> = (0..plan.images.len() as u16).map(new).collect();
         // The shards take turns, so that each thread has work.
         let mut parts: Vec<_> =

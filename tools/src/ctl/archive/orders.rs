@@ -1,11 +1,11 @@
 //! Orders to a server about its archive. Each waits for its result.
 
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Error, Result, bail};
-use archive::catalogue::{Catalogue, LOG_PREFIX, log_name, log_number};
+use archive::catalogue::Catalogue;
+use archive::inspection::find_missing;
 use archive::store::ObjectStore;
 
 use super::location::Location;
@@ -18,7 +18,6 @@ const MARK_PAUSES_MAX: usize = 300;
 const BASE_LOOK_PAUSES: usize = 5;
 /// The time in which a store that has failed may come back.
 const MARK_RETRY_PAUSES: usize = 75;
-const NAMES_PER_LISTING: usize = 1000;
 
 pub fn mark(
     location: &Location,
@@ -69,21 +68,9 @@ pub fn mark(
 
 /// Looks for every object that the next cut needs. Only `verify` reads them.
 fn check_presence(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
-    let Some(base) = catalogue.bases.last() else { return Ok(()) };
-    let advice = |error: String| Error::msg(format!("{error}. ARCHIVE BASE makes a new base"));
-    for part in base.fetch_images(store).map_err(advice)?.iter().flat_map(|image| &image.parts) {
-        let first_byte = store.get(part, Some(1)).map_err(Error::msg)?;
-        first_byte.ok_or_else(|| advice(format!("the object {part} is missing")))?;
-    }
-    let (mut found, mut after) = (BTreeSet::new(), String::new());
-    while after < log_name(base.first_object) {
-        let mut names = store.list(LOG_PREFIX, &after, NAMES_PER_LISTING).map_err(Error::msg)?;
-        found.extend(names.iter().filter_map(|name| log_number(name)));
-        let Some(last) = names.pop().filter(|last| *last > after) else { break };
-        after = last;
-    }
-    match (base.first_object..=catalogue.object).find(|number| !found.contains(number)) {
-        Some(number) => Err(advice(format!("the object {} is missing", log_name(number)))),
+    let Some(newest) = catalogue.bases.len().checked_sub(1) else { return Ok(()) };
+    match find_missing(store, catalogue, newest).map_err(Error::msg)? {
+        Some(fault) => bail!("{fault}. The server begins a new base within a minute"),
         None => Ok(()),
     }
 }

@@ -10,8 +10,11 @@ use engine::number::format_double;
 use engine::rdb::input::Input;
 use engine::rdb::walk::{Item, walk};
 use engine::rdb::{self, Encoding};
+use engine::slot::slot_of;
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Edit, Stream, Word};
+
+use crate::ctl::unfinished::STAGING;
 
 /// A RESTORE of this size takes the server some milliseconds.
 const WHOLE_BYTES_MAX: usize = 512 * 1024;
@@ -44,12 +47,10 @@ impl Key<'_> {
         // For RESTORE, 0 means that the key never expires.
         let at_ms = self.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
         let at_ms = at_ms.as_deref().map(str::as_bytes);
-        let is_small = self.value.len() as u64 + expanded_bytes <= WHOLE_BYTES_MAX as u64;
+        let is_small = self.is_small(expanded_bytes);
         let hides_deadlines = O::REWRITES_DEADLINES && self.encoding.has_field_deadlines();
         if is_small && !hides_deadlines && (at_ms.is_some() || !self.encoding.is_string()) {
-            let mut payload = [&[self.encoding.kind], self.value].concat();
-            rdb::seal(&mut payload, self.encoding.version);
-            return self.restore(&payload, at_ms, outlet).map(|()| Arrival::Whole);
+            return self.restore(&self.payload(), at_ms, outlet).map(|()| Arrival::Whole);
         }
         if self.encoding.is_stream() {
             self.restore(&self.groups()?, None, outlet)?;
@@ -76,6 +77,38 @@ impl Key<'_> {
             outlet.send(&[b"PEXPIREAT", self.name, at_ms])?;
         }
         Ok(Arrival::Whole)
+    }
+
+    /// As [`Key::send`], for a server in use: the key changes at once or not at all. A large value
+    /// is built under another name of the same slot.
+    pub fn send_atomically(
+        &self,
+        expanded_bytes: u64,
+        replaces: bool,
+        outlet: &mut impl Outlet,
+    ) -> Result<Arrival> {
+        if self.is_small(expanded_bytes) {
+            let (at_ms, payload) =
+                (self.expires_at_ms.map_or(0, |it| it.max(1)).to_string(), self.payload());
+            let words = [b"RESTORE", self.name, at_ms.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
+            return outlet.send(&words[..5 + usize::from(replaces)]).map(|()| Arrival::Whole);
+        }
+        let staged = staging_name(self.name);
+        let arrival = Key { name: &staged, ..*self }.send(expanded_bytes, outlet)?;
+        if let Arrival::Whole = arrival {
+            outlet.send(&[if replaces { b"RENAME" } else { b"RENAMENX" }, &staged, self.name])?;
+        }
+        outlet.send(&[b"DEL", &staged]).map(|()| arrival)
+    }
+
+    fn is_small(&self, expanded_bytes: u64) -> bool {
+        self.value.len() as u64 + expanded_bytes <= WHOLE_BYTES_MAX as u64
+    }
+
+    fn payload(&self) -> Vec<u8> {
+        let mut payload = [&[self.encoding.kind], self.value].concat();
+        rdb::seal(&mut payload, self.encoding.version);
+        payload
     }
 
     fn send_field_deadlines(&self, outlet: &mut impl Outlet) -> Result<()> {
@@ -164,6 +197,13 @@ impl Key<'_> {
             .extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
         outlet.send(&words)
     }
+}
+
+/// The same in each run, so that a repetition replaces what an interruption has left.
+fn staging_name(name: &[u8]) -> Vec<u8> {
+    let slot = slot_of(name);
+    let tag = (0..u32::MAX).find(|tag| slot_of(tag.to_string().as_bytes()) == slot);
+    [format!("{STAGING}{{{}}}", tag.expect("each slot has a number")).as_bytes(), name].concat()
 }
 
 /// The command that returns the length of an item's value, and the item's share of that length.

@@ -42,12 +42,20 @@ impl std::fmt::Display for Moved {
 
 impl std::error::Error for Moved {}
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Write,
+    Probe,
+}
+
 pub struct Pipeline {
     stream: BufReader<Stream>,
     batch: Vec<u8>,
     line: Vec<u8>,
-    /// For each command without a reply, the offset of its key in the file.
-    unanswered: VecDeque<u64>,
+    /// For each command without a reply, the offset of its key in the file, and its purpose.
+    unanswered: VecDeque<(u64, Purpose)>,
+    /// Keys that [`Pipeline::probe`] has found.
+    pub existing_count: u64,
     /// The offsets and names of those keys, and of the newest one.
     names: VecDeque<(u64, Vec<u8>)>,
     key_offset: u64,
@@ -71,6 +79,7 @@ impl Pipeline {
             batch: Vec::new(),
             line: Vec::new(),
             unanswered: VecDeque::new(),
+            existing_count: 0,
             names: VecDeque::new(),
             key_offset,
             database: 0,
@@ -91,7 +100,7 @@ impl Pipeline {
 
     /// The offset of the first key with a command that has no reply.
     pub fn unanswered_offset(&self) -> Option<u64> {
-        self.unanswered.front().copied()
+        self.unanswered.front().map(|(offset, _)| *offset)
     }
 
     /// The first key that is not acknowledged, for errors.
@@ -119,10 +128,19 @@ impl Pipeline {
     }
 
     pub fn send(&mut self, words: &[&[u8]]) -> Result<()> {
+        self.push(words, Purpose::Write)
+    }
+
+    /// Counts the key if the server has it.
+    pub fn probe(&mut self, name: &[u8]) -> Result<()> {
+        self.push(&[b"EXISTS", name], Purpose::Probe)
+    }
+
+    fn push(&mut self, words: &[&[u8]], purpose: Purpose) -> Result<()> {
         let mut command = Reply::new(&mut self.batch, Protocol::Resp2);
         command.array(words.len());
         words.iter().for_each(|word| command.bulk(word));
-        self.unanswered.push_back(self.key_offset);
+        self.unanswered.push_back((self.key_offset, purpose));
         if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush(UNANSWERED_COUNT_MAX) }
     }
 
@@ -158,7 +176,8 @@ impl Pipeline {
             || self.key_offset - self.done_offset() > UNANSWERED_BYTES_MAX
         {
             self.read_reply().with_context(|| self.describe_key())?;
-            self.unanswered.pop_front();
+            let is_probe = self.unanswered.pop_front().is_some_and(|it| it.1 == Purpose::Probe);
+            self.existing_count += u64::from(is_probe && self.line.starts_with(b":1"));
         }
         Ok(())
     }
@@ -168,6 +187,11 @@ impl Pipeline {
             [b'+' | b':', ..] => Ok(()),
             // A stream has vanished between its parts, as its length will show.
             b"$-1" | b"-ERR no such key" => Ok(()),
+            // Only commands that are meant to keep an existing key or library get these.
+            line if line.starts_with(b"-BUSYKEY") => Ok(()),
+            line if line.starts_with(b"-ERR Library") && line.ends_with(b"already exists") => {
+                Ok(())
+            }
             [b'$', ..] | b"*1" => self.read_line().map(drop),
             other => {
                 let text = plain(&String::from_utf8_lossy(other));

@@ -38,6 +38,10 @@ impl Routes {
         unanswered.fold(self.pipelines[self.current].done_offset(), u64::min)
     }
 
+    pub fn existing_count(&self) -> u64 {
+        self.pipelines.iter().map(|pipeline| pipeline.existing_count).sum()
+    }
+
     /// Waits for all replies.
     pub fn finish(&mut self) -> Result<()> {
         self.pipelines.iter_mut().try_for_each(Pipeline::finish)

@@ -27,6 +27,9 @@ pub struct Options {
     /// Delete all keys and libraries of the target first
     #[arg(long)]
     pub flush_target: bool,
+    /// Confirms --flush-target where the target's keys are not those of an unfinished migration
+    #[arg(long, requires = "flush_target")]
+    pub yes_delete_live_data: bool,
     /// The source's name for PSYNC; or HOST:PORT=NAME, once for each node
     #[arg(long, value_name = "NAME", conflicts_with = "scan")]
     pub psync_command: Vec<String>,

@@ -15,9 +15,7 @@ use engine::rdb::aof;
 use crate::ctl::import::link::{Link, Refusal, Value, encode, is_transient};
 use crate::ctl::import::pipeline::{Moved, parse_redirect};
 use crate::ctl::status::Server;
-
-/// In database 0.
-pub const MARKER: &str = "quoring-ctl:unfinished";
+pub use crate::ctl::unfinished::MIGRATION as MARKER;
 
 /// A transaction of this size takes the server some milliseconds.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -35,6 +33,8 @@ pub struct Target {
     filling: Batch,
     unanswered: Option<Batch>,
     sent_count: u64,
+    /// An earlier run has left the marker, and its part of the data.
+    was_unfinished: bool,
     pub megabytes_per_second: Option<NonZeroU32>,
     /// While set, commands go into one batch.
     pub keeps_together: bool,
@@ -59,12 +59,14 @@ impl Target {
             filling: Batch::default(),
             unanswered: None,
             sent_count: 0,
+            was_unfinished: false,
             megabytes_per_second: None,
             keeps_together: false,
         };
         let stamp = target.stamp(0);
         let link = target.addresses.repeat(|mut link| {
-            link.ask(&["SET", MARKER, &stamp])?;
+            let before = link.ask(&["SET", MARKER, &stamp, "GET"])?.text();
+            target.was_unfinished |= before.is_ok_and(|before| before != stamp);
             prepare(&mut link).map(|()| link)
         })?;
         Ok(Target { link: Some(link), ..target })
@@ -105,7 +107,7 @@ impl Target {
     }
 
     pub fn is_untouched(&self) -> bool {
-        self.sent_count == 0
+        self.sent_count == 0 && !self.was_unfinished
     }
 
     fn stamp(&self, batch_number: u64) -> String {

@@ -1,0 +1,140 @@
+//! `quoring-ctl undo-flush`: brings back what FLUSHALL or FLUSHDB has removed (ADR 62).
+//!
+//! Invariant: it only creates keys. A key that the archive shows as written since the flush is left
+//! out, and the server refuses any other that exists.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Error, Result, ensure};
+use archive::catalogue::{Catalogue, End, Head, log_name};
+use archive::flushes::Flush;
+use archive::plan::{Plan, Target};
+use archive::undo::Undo;
+use engine::keyspace::Shards;
+use server::storage::archive::random_hasher;
+
+use super::archive::fetcher::Fetcher;
+use super::archive::location::Location;
+use super::archive::{hold, orders, print_flush, time};
+use super::import::Existing;
+use super::restore::delivery::{Delivery, list_keys};
+use super::status::Server;
+use super::{parallel, unfinished};
+
+/// After a longer download the archive is brought up to date once more.
+const MARK_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// Keys that are named in the report.
+const SHOWN_KEYS_MAX: usize = 20;
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    location: Location,
+    /// The flush, by its number in `archive describe` [default: the last one]
+    #[arg(long, value_name = "NUMBER")]
+    flush: Option<u64>,
+    /// Only the keys of this database, and by default its last flush
+    #[arg(long)]
+    db: Option<u16>,
+    /// List the keys by what the archive has so far, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Returns false if the archive has no such flush.
+pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    await_present(options, server, out)?;
+    let marked_at = Instant::now();
+    let (store, mut catalogue, keys) = options.location.open_with_keys()?;
+    let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
+    let marker = unfinished::Restore { server, command: options.describe() };
+    let resumed = if options.dry_run { None } else { marker.interrupted_cut()? };
+    let is_wanted = |flush: &Flush| {
+        resumed.or(options.flush).is_none_or(|number| number == flush.before)
+            && options.db.is_none_or(|db| flush.has_database(db))
+    };
+    let Some(flush) = catalogue.flushes.listed.iter().copied().rfind(is_wanted) else {
+        writeln!(out, "The archive lists no such flush: see quoring-ctl archive describe.")?;
+        writeln!(out, "Any other moment comes back by restore --to TIME --all --only-missing.")?;
+        return Ok(false);
+    };
+    print_flush(&flush, out)?;
+    out.flush()?;
+    let [before, after] = [flush.before, flush.after].map(|number| {
+        let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Cut(number));
+        plan.map_err(Error::msg)?.context("the time of this flush is not restorable")
+    });
+    let (before, after, hasher) = (before?, after?, random_hasher());
+    let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
+    let shards = fetcher.restore_with(&before, &hasher)?;
+    let spans = before.cut.indexes.iter().copied().zip(after.cut.indexes);
+    let begin =
+        |(shard, span)| Undo::new(Shards::new(before.images.len(), hasher.clone()), shard, span);
+    let mut undos: Vec<Undo> = shards.into_iter().zip(spans).map(begin).collect();
+    replay(&fetcher, first_object_after(&fetcher, &before)?, &catalogue, &mut undos)?;
+    if marked_at.elapsed() > MARK_AGE_MAX {
+        await_present(options, server, out)?;
+        let read = std::mem::replace(&mut catalogue, options.location.open()?.1);
+        replay(&fetcher, read.object + 1, &catalogue, &mut undos)?;
+    }
+    if catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after) {
+        writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
+    }
+    report_superseded(options, &undos, out)?;
+    let lost = undos.iter().flat_map(Undo::lost).filter(|(db, _)| options.covers(*db));
+    if options.dry_run {
+        return list_keys(lost, out);
+    }
+    let (cut, is_secret) = (flush.before, keys.is_some());
+    Delivery { marker, cut, existing: Existing::Keep, is_secret }.send(lost, None, out)
+}
+
+impl Options {
+    fn covers(&self, db: u16) -> bool {
+        self.db.is_none_or(|only| only == db)
+    }
+
+    fn describe(&self) -> String {
+        let flush = self.flush.map(|number| format!(" --flush {number}")).unwrap_or_default();
+        let db = self.db.map(|db| format!(" --db {db}")).unwrap_or_default();
+        format!("undo-flush{flush}{db}")
+    }
+}
+
+/// The mark also proves that the archive is this server's.
+fn await_present(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
+    let name = format!("before-undo-flush-{}", time::now_ms());
+    let is_current = options.dry_run || orders::mark(&options.location, &name, server, out)?;
+    ensure!(is_current, "the archive lacks the server's latest writes. Nothing was changed");
+    Ok(())
+}
+
+/// Entries behind a cut may be in earlier objects than the cut itself.
+fn first_object_after(fetcher: &Fetcher, Plan { cut, base, .. }: &Plan) -> Result<u64> {
+    for number in (base.first_object..cut.point.object).rev() {
+        let stored = Head::fetch(&*fetcher.store, number).map_err(Error::msg)?.catalogue.shards;
+        if stored.iter().zip(&cut.indexes).all(|(stored, cut)| stored.index <= *cut) {
+            return Ok(number + 1);
+        }
+    }
+    Ok(base.first_object)
+}
+
+fn replay(fetcher: &Fetcher, first: u64, newest: &Catalogue, undos: &mut [Undo]) -> Result<()> {
+    fetcher.read("reading later writes", (first..=newest.object).map(log_name), |objects| {
+        let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let take = |undo: &mut Undo| bodies.iter().try_for_each(|body| undo.take(body));
+        parallel::map(undos.iter_mut(), parallel::processors(), take).collect()
+    })
+}
+
+fn report_superseded(options: &Options, undos: &[Undo], out: &mut impl Write) -> Result<()> {
+    let keys = || undos.iter().flat_map(Undo::superseded).filter(|(db, _)| options.covers(*db));
+    writeln!(out, "{} flushed keys were written since, and stay as they are", keys().count())?;
+    for (db, key) in keys().take(if options.dry_run { usize::MAX } else { SHOWN_KEYS_MAX }) {
+        writeln!(out, "stays       db{db} \"{}\"", key.escape_ascii())?;
+    }
+    Ok(())
+}

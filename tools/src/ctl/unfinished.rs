@@ -1,0 +1,90 @@
+//! The keys in database 0 that mark a migration or a restore until it is finished.
+
+use std::io::Write;
+
+use anyhow::{Result, bail};
+
+use super::import::link::{Link, Refusal, Value};
+use super::import::pipeline::{Moved, parse_redirect};
+use super::status::{Server, command, plain};
+
+/// A string. A migration and the import of an AOF count their batches in it.
+pub const MIGRATION: &str = "quoring-ctl:unfinished";
+
+/// A hash: for each restore its command, and the number of its cut.
+pub const RESTORES: &str = "quoring-ctl:unfinished-restores";
+
+/// The prefix of the key in which a restore builds a large value.
+pub const STAGING: &str = "quoring-ctl:staging:";
+
+/// From a follower to the leader, and through a hand-over.
+const REDIRECTS_MAX: usize = 4;
+
+/// One restore into one server.
+pub struct Restore<'a> {
+    pub server: &'a Server,
+    pub command: String,
+}
+
+impl Restore<'_> {
+    /// The cut of an interrupted run of the same command.
+    pub fn interrupted_cut(&self) -> Result<Option<u64>> {
+        match ask(self.server, &["HGET", RESTORES, &self.command])? {
+            Value::Null => Ok(None),
+            number => Ok(Some(number.number()? as u64)),
+        }
+    }
+
+    /// False if the user may not write this tool's keys.
+    pub fn begin(&self, cut: u64) -> Result<bool> {
+        Ok(ask(self.server, &["HSET", RESTORES, &self.command, &cut.to_string()])? != Value::Null)
+    }
+
+    pub fn finish(&self) -> Result<()> {
+        ask(self.server, &["HDEL", RESTORES, &self.command]).map(drop)
+    }
+}
+
+pub fn has_migration(server: &Server) -> Result<bool> {
+    Ok(ask(server, &["EXISTS", MIGRATION])? == Value::Text(b"1".into()))
+}
+
+/// For `status`: names each migration and restore that is running or was interrupted. Returns
+/// whether there is none.
+pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
+    // `status` has already said why a server does not answer reads.
+    let lines = describe(server).unwrap_or_default();
+    lines.iter().try_for_each(|line| writeln!(out, "{:<17} {line}", "UNFINISHED"))?;
+    Ok(lines.is_empty())
+}
+
+fn describe(server: &Server) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    if !command(server, &["INFO", "server"])?.contains("quoring_ready:1") {
+        return Ok(lines);
+    }
+    if has_migration(server)? {
+        lines.push("a migration or AOF import. If it has stopped: migrate --flush-target".into());
+    }
+    for command in ask(server, &["HKEYS", RESTORES])?.items().unwrap_or_default() {
+        lines.push(format!("{}. If it has stopped, repeat it", plain(&command.text()?)));
+    }
+    Ok(lines)
+}
+
+/// Follows redirects. Null if the user lacks the right.
+fn ask(server: &Server, words: &[&str]) -> Result<Value> {
+    let mut server = server.clone();
+    for _ in 0..=REDIRECTS_MAX {
+        let mut link = Link::open(&server)?;
+        link.send(words)?;
+        let reply = link.read()?;
+        let Value::Error(Refusal(text)) = &reply else { return Ok(reply) };
+        match parse_redirect(&format!("-{text}")) {
+            Some(Moved { host, port }) => (server.host, server.port) = (host, port),
+            None if text.starts_with("NOPERM") => return Ok(Value::Null),
+            None => return reply.checked(),
+        }
+    }
+    bail!("the nodes redirected more than {REDIRECTS_MAX} times")
+}
