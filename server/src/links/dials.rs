@@ -94,6 +94,14 @@ impl Links {
         unheard.for_each(|peer| peer.ask(link, now_ns));
     }
 
+    /// The same for one node.
+    pub fn ask(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node).filter(|peer| !peer.is_linked()) {
+            peer.ask(self.place.core, self.now_ns);
+            self.changed = true;
+        }
+    }
+
     /// It is there: no back-off of before has to end first.
     pub fn hurry(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {

@@ -20,6 +20,11 @@ impl Links {
         self.acquaintances.meet(node.0, directory, Start::UNSAID).map(drop)
     }
 
+    /// Whether a node is this one, or has ever accepted this node's directory.
+    pub fn has_met(&self, node: NodeId) -> bool {
+        node == self.place.node || self.acquaintances.known(node.0).is_some()
+    }
+
     /// Whether a node comes with the directory that it had when it was first met, as it was last,
     /// and knows of no start of this node's that its directory lacks. What is new of that is
     /// written down before anything that the node says counts: if it connected here (`accepted`),

@@ -233,7 +233,9 @@ impl Replication {
                     }
                     this.excuse_silence(context, ShardId(shard), replica);
                 }
-                if !silent || removed && replica.group.role() == Role::Leader {
+                // Without ticks a replica that has just started neither votes nor stands.
+                let abstains = this.unmet_founder(context, replica).is_some();
+                if !silent && !abstains || removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
                 }
                 this.tend_transfers(context, store, checkpoints, ShardId(shard), replica);

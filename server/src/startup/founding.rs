@@ -10,11 +10,10 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use replication::group::NodeId;
-use replication::link::meeting::Answer;
 
-use super::asking::{ASK_PERIOD, AskError, Asked, Found, LOOK_PERIOD, ask_cluster, hear};
+use super::asking::{ASK_PERIOD, AskError, Found, LOOK_PERIOD, ask_cluster};
 use super::reception::Reception;
-use super::talks::{Talk, Talks};
+use super::talks::Talks;
 use crate::config::Config;
 use crate::config::cluster::{Cluster, address_of};
 use crate::runtime::supervisor;
@@ -43,7 +42,7 @@ pub fn settle_cluster(
     let mut cluster = cluster.clone();
     await_addresses(&mut cluster, clients)?;
     let mut peers = Talks::listen_to_nodes(config, tls)?;
-    let cluster = config.cluster.insert(cluster);
+    config.cluster = Some(cluster.clone());
     let own = cluster.node;
     let first = cluster.nodes.first().map_or(own, |(node, _)| *node);
     let others = cluster.nodes.iter().filter(|(node, _)| *node != own);
@@ -59,15 +58,7 @@ pub fn settle_cluster(
     let told = format!("This node {why}");
     let (mut next_ask, mut round, mut said) = (Instant::now(), None, None);
     let found = loop {
-        clients.hear(&told, |_| None)?;
-        peers.hear(|talk: &mut Talk| match hear(talk, &token)? {
-            Asked::More => Ok(true),
-            Asked::Question(_) => {
-                talk.say(&Answer::Wait(told.clone()).encode())?;
-                Ok(false)
-            }
-            Asked::Stranger(_) | Asked::Nothing => Ok(false),
-        })?;
+        super::wiped::hear_all(config, &token, (clients, &mut peers), &told)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(Ok(answers)) = round.take().map(JoinHandle::join)
         {

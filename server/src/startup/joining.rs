@@ -61,7 +61,7 @@ pub fn await_cluster(
     tls: Option<&Arc<NodeTls>>,
 ) -> Result<(), StartError> {
     if Identity::exists(&config.dir) {
-        return Ok(());
+        return check_member(config);
     }
     // A key that cannot be had stops the start before the cluster takes the machine in.
     let keyring = keys::begin_node(&config.dir, &config.encryption)?;
@@ -117,6 +117,20 @@ pub fn await_cluster(
         }
         std::thread::sleep(LOOK_PERIOD);
     }
+}
+
+/// A directory that was restored on several machines would give as many databases.
+fn check_member(config: &Config) -> Result<(), StartError> {
+    if Identity::load(&config.dir)?.is_member() {
+        return Ok(());
+    }
+    Err(format!(
+        "{} has the data of a standalone server, which cannot join a cluster. Nothing was changed. \
+         To join, start with an empty directory. To make a cluster of these data, start one server \
+         on them without --join, and run quoring-ctl grow",
+        config.dir.display()
+    )
+    .into())
 }
 
 impl Joining<'_> {

@@ -6,6 +6,7 @@
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores. `tls`: certificates, and the layers around each core. `banner`: the last lines.
 //! - `encryption`: core dumps, swap, and the rotation of keys.
+//! - `wiped`: an empty directory that was a node's.
 //! - `split`: a start with another number of shards.
 //! - `access`: the issuers of tokens, and the audit log.
 
@@ -24,6 +25,7 @@ mod split;
 pub mod starts;
 pub mod talks;
 mod tls;
+mod wiped;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -56,6 +58,7 @@ use crate::storage::archive::copies;
 use crate::storage::catalogue::Files;
 use crate::storage::error::StartError;
 use crate::storage::identity::{self, Identity, random_seeds};
+use crate::storage::marker::Marker;
 use crate::storage::new_directory::parent_of;
 use crate::storage::newest::{Newest, next_incarnation};
 use crate::storage::recovery::{self, Recovered};
@@ -157,6 +160,7 @@ fn open_directory(
     if let Some(join) = &config.join {
         joining::await_cluster(config, join, &mut reception, tls.nodes.as_ref())?;
     }
+    wiped::check(config, &mut reception, tls.nodes.as_ref())?;
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
     tracing::info!(address = %reception.address()?, "listens, and loads its data");
     let hearing = reception.hear_meanwhile();
@@ -320,6 +324,7 @@ fn warn_of_unread_data(config: &Config) {
 struct Prepared {
     recovered: Recovered,
     identity: Option<Identity>,
+    marker: Option<Marker>,
 }
 
 impl Prepared {
@@ -328,7 +333,7 @@ impl Prepared {
         let files = vec![Files::default(); shard_count];
         let replayed = Replayed::default();
         let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
-        Prepared { recovered, identity: None }
+        Prepared { recovered, identity: None, marker: None }
     }
 
     fn from_directory(config: &mut Config) -> Result<Prepared, StartError> {
@@ -337,6 +342,8 @@ impl Prepared {
             (config.cluster.as_ref(), || keys::begin_node(&config.dir, &config.encryption));
         let mut identity = Identity::load_or_create_with(&config.dir, wanted, told, begin_keys)?;
         identity.check_origin(&config.dir)?;
+        let marker = Marker::of(config);
+        marker.iter().filter(|it| it.is_needed(&identity)).for_each(Marker::leave);
         if let Some(told) = config.cluster.as_ref().filter(|_| identity.is_member()) {
             identity.note_addresses(&config.dir, told)?;
         }
@@ -382,7 +389,7 @@ impl Prepared {
                 remove_file(&segment.path)?;
             }
         }
-        Ok(Prepared { recovered, identity: Some(identity) })
+        Ok(Prepared { recovered, identity: Some(identity), marker })
     }
 
     fn into_starts(
@@ -394,6 +401,7 @@ impl Prepared {
         tls: &TlsStart,
     ) -> Vec<CoreStart> {
         let mut noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
+        noted.marker = self.marker;
         noted.memory_bytes = crate::process::resident_bytes;
         let acquaintances = Arc::new(noted);
         let log = self.identity.map(|identity| identity.log(0));

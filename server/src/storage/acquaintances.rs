@@ -10,6 +10,7 @@ use replication::link::proof::Keys;
 use replication::link::start::{KnownStart, Start};
 
 use super::identity::{Identity, random};
+use super::marker::Marker;
 use crate::machine::acquaintances::{Acquaintance, Acquaintances, Announced};
 use crate::machine::founding::{Founding, FoundingError};
 use crate::machine::split::SplitPlan;
@@ -20,6 +21,8 @@ pub struct Noted {
     announced: Announced,
     /// The memory of the process: its data take no more in files.
     pub memory_bytes: fn() -> u64,
+    /// It is left once the node needs one.
+    pub marker: Option<Marker>,
 }
 
 impl Noted {
@@ -30,6 +33,7 @@ impl Noted {
             identity: Mutex::new(identity),
             announced: Announced::default(),
             memory_bytes: || u64::MAX,
+            marker: None,
         }
     }
 
@@ -45,6 +49,8 @@ impl Noted {
         let mut changed = identity.clone();
         change(&mut changed);
         changed.create(&self.directory)?;
+        let is_due = |it: &&Marker| it.is_needed(&changed) && !it.is_needed(&identity);
+        self.marker.iter().filter(is_due).for_each(Marker::leave);
         *identity = changed;
         Ok(())
     }

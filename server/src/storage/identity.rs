@@ -256,12 +256,6 @@ impl Identity {
 
     /// An operator who changes these may think that it is done.
     pub fn warn_of_flags(&self, config: &Config) {
-        if config.join.is_some() && !self.is_member() {
-            tracing::warn!(
-                "--join is not obeyed: the data directory is that of a server of its own. A \
-                 machine joins with an empty one. To let others join this server: quoring-ctl grow"
-            );
-        }
         if !self.is_grouped() || self.origin.detached {
             return;
         }

@@ -23,6 +23,7 @@ pub mod error;
 pub mod identity;
 pub mod issuers;
 pub mod keys;
+pub mod marker;
 pub mod new_directory;
 pub mod newest;
 pub mod orders;

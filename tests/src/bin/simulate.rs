@@ -153,6 +153,7 @@ fn main() -> Result<ExitCode> {
                     forgetful: options.forgetful,
                     spreads: false,
                     splits: false,
+                    wipes_many: seed.is_multiple_of(3),
                 };
                 let plan = if options.splits { plan.split() } else { plan };
                 if options.spreads { plan.spread() } else { plan }

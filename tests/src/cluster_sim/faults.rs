@@ -65,6 +65,7 @@ impl World {
             Trouble::Isolation => self.isolate(machine),
             Trouble::Stop => self.stop_in_order(machine),
             Trouble::Failover => self.add_to_all(machine, || Waiting::Failover),
+            Trouble::Wipe if self.plan.wipes_many => self.wipe_many(machine),
             Trouble::Wipe => self.wipe(machine),
             // One after the other: each takes a while.
             Trouble::OldDirectory if self.machines.iter().any(Machine::has_copy) => {}

@@ -96,6 +96,8 @@ pub struct Machine {
     took_part_with_ms: u64,
     has_waited: bool,
     pub disk_slow_until_ns: u64,
+    /// It is wiped, and has a marker file outside its directory.
+    pub is_marked: bool,
     pub disk_full_until_ns: u64,
     /// No operation ends before.
     pub disk_stands_until_ns: u64,
@@ -214,6 +216,7 @@ impl Machine {
             took_part_with_ms: plan.election_timeout_ms,
             has_waited: false,
             disk_slow_until_ns: 0,
+            is_marked: false,
             disk_full_until_ns: 0,
             disk_stands_until_ns: 0,
             memory_stands_until_ns: 0,
@@ -461,6 +464,7 @@ impl Machine {
 
     /// It was found again, for a node that is down.
     pub fn restore(&mut self) {
+        self.is_marked = false;
         self.barred_behind = None;
         if let Some((disk, known, took_part_with_ms)) = self.set_aside.take() {
             (self.state, self.known) = (State::Down(disk), known);

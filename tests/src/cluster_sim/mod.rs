@@ -12,6 +12,7 @@
 //!   [`upgrades`]: programs change, and the cluster's version. [`lone`]: a lone server grows.
 //!   [`spread`]: leaders are spread, and shards move. [`split`]: they become more. [`crowd`]: many
 //!   nodes.
+//! - [`wipes`]: several nodes lose their directories at once.
 //! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
 //! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
 //!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
@@ -55,6 +56,7 @@ pub mod talk;
 pub mod timeouts;
 pub mod transaction;
 pub mod upgrades;
+pub mod wipes;
 pub mod wires;
 pub mod world;
 

@@ -24,6 +24,9 @@ impl World {
         if self.machines[machine].is_lost {
             return Ok(());
         }
+        if self.awaits_directory(machine) {
+            return Ok(());
+        }
         let waits_ns = self.machines[machine].waits_ns(self.timeouts.now_ms);
         if waits_ns > 0 {
             self.outcome.waits += 1;
@@ -315,6 +318,9 @@ impl World {
             }
             return Err("a node of a cluster without a replica".into());
         };
+        if seen.role == Role::Leader && own.is_wiped() && self.plan.wipes_many {
+            return Err(format!("node {} leads without its directory: {seen:?}", machine + 1));
+        }
         self.outcome.terms = self.outcome.terms.max(seen.term.0);
         let place = usize::from(shard);
         self.outcome.voids += u64::from(seen.voids > 0 && own.voids[place] != seen.voids);

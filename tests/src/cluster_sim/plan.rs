@@ -64,6 +64,8 @@ pub struct Plan {
     pub spreads: bool,
     /// An operator splits the shards, before anything is spread.
     pub splits: bool,
+    /// An operator wipes any nodes except one at once, and restarts them again and again.
+    pub wipes_many: bool,
 }
 
 impl Plan {

@@ -67,6 +67,8 @@ planted! {
     time_goes_back TimeGoesBack 4
     archives_undecided ArchivesUndecided 19
     names_forgotten NamesForgotten 1
+    votes_unmet VotesUnmet 0
+    membership_unmarked MembershipUnmarked 0
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
     shard_unleased ShardUnleased 173
@@ -116,6 +118,7 @@ pub fn plan(seed: u64) -> Plan {
         grows: false,
         spreads: false,
         splits: false,
+        wipes_many: false,
     }
 }
 
@@ -224,6 +227,10 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         Fault::TimeGoesBack => Plan { archives: true, only: Some(Trouble::WallClock), ..killed },
         Fault::GapUnrecorded | Fault::BaseTooEarly | Fault::ArchivesUndecided => {
             Plan { archives: true, only: Some(Trouble::Partition), ..killed }
+        }
+        Fault::VotesUnmet | Fault::MembershipUnmarked => {
+            let grows = fault == Fault::MembershipUnmarked;
+            Plan { nodes: 3, grows, wipes_many: true, only: Some(Trouble::Wipe), ..usual }
         }
         Fault::PinsUnchecked => Plan { proves: true, only: Some(Trouble::OtherKey), ..killed },
         // Only fields of hashes expire.

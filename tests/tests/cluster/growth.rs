@@ -309,3 +309,39 @@ fn refusals_change_nothing_and_the_token_is_shown_nowhere() {
     server.signal(libc::SIGTERM);
     assert_eq!((shown.find(TOKEN), server.await_line(TOKEN, PATIENCE)), (None, None));
 }
+
+#[test]
+fn wiped_first_server_waits_for_its_marker_or_the_call_of_a_node() {
+    let (parent, port) = (tempdir().unwrap(), Port::reserve().unwrap());
+    let (directory, marker) = (parent.path().join("data"), parent.path().join("data.cluster"));
+    let first = Server::start(&directory, &[]).unwrap();
+    assert_eq!(run_in_time(&mut first.client().unwrap(), &grow(&port)), Value::ok());
+    let others = [join(&port), join(&port)];
+    await_true("three voters", || voters(&first) == 3);
+    first.kill().unwrap();
+    let wipe = || std::fs::remove_dir_all(&directory).unwrap();
+    let waits = |flags: &[&str]| {
+        let server = Server::launch(Command::new(binary().unwrap()), &directory, flags).unwrap();
+        let reply = server.client().unwrap().run("SET k new").unwrap().flat();
+        server.kill().unwrap();
+        reply.starts_with("LOADING") && reply.contains("quoring-ctl remove-node")
+    };
+    wipe();
+    assert!(waits(&[]) && waits(&[]));
+    std::fs::remove_file(marker).unwrap();
+    let flags = ["--peer-port", &port.number.to_string(), "--cluster-token", TOKEN];
+    for flags in [&flags[..2], &flags] {
+        // A busy machine may hold up the callers for longer than a start listens.
+        await_true("a call", || {
+            wipe();
+            waits(flags)
+        });
+    }
+    drop(others);
+    assert!(waits(&[]), "the call is remembered");
+    wipe();
+    Server::start(&directory, &flags).unwrap().stop().unwrap();
+    let own = format!("127.0.0.1:{}", port.number);
+    let joins = [&flags[..], &["--join", &own]].concat();
+    assert!(Server::refuses(&directory, &joins).unwrap().contains("cannot join a cluster"));
+}

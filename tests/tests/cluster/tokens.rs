@@ -31,6 +31,8 @@ fn a_token_is_replaced_node_by_node_and_the_one_before_ends_with_the_last() {
         );
         assert!(said.contains("quoring-ctl token DIR"), "{said}");
         cluster.await_links(place).unwrap();
+        let tokens = format!("quoring_cluster_tokens:{}", if place < 2 { 2 } else { 1 });
+        cluster.await_info(place, |info| info.contains(&tokens)).unwrap();
         assert_eq!(cluster.ask(&format!("SET with:{place} 1")).unwrap(), Value::ok());
     }
     for server in cluster.servers.iter().flatten() {

@@ -76,8 +76,7 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
 /// They are a majority, and the third, which has everything, is not up yet.
 #[test]
 fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
-    // The two must hear from the third before they could elect one of themselves.
-    let mut cluster = Cluster::start_steady(3).unwrap();
+    let mut cluster = Cluster::start(3).unwrap();
     cluster.ask("SET a precious").unwrap();
     // The first two are a majority: the third may not have met them yet.
     cluster.await_links(2).unwrap();
@@ -108,4 +107,10 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
         let reply = ask(&cluster, place);
         assert!(matches!(reply, Value::Error(_)), "{reply:?}");
     }
+    // They know the cluster's id now, and nobody is left to refuse them.
+    (0..3).for_each(|place| cluster.kill(place).unwrap());
+    (0..2).for_each(|place| cluster.start_node(place).unwrap());
+    let first = cluster.servers[0].as_ref().unwrap();
+    assert!(first.await_line("votes only once node 3 has accepted", PATIENCE).is_some());
+    assert!(ask(&cluster, 0).flat().starts_with("CLUSTERDOWN"));
 }

@@ -65,6 +65,14 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
         writeln!(out, "{name:<17} {value}")?;
     }
     let archives_well = print_archive(&info, out)?;
+    let tokens = info.number("quoring_cluster_tokens").unwrap_or(1);
+    if tokens > 1 {
+        let remedy = "give every node the same new one with quoring-ctl token";
+        writeln!(out, "{:<17} CHANGE UNFINISHED: {tokens} tokens are valid; {remedy}", "token")?;
+    }
+    if let Some(why) = info.fields.get("quoring_unfit_to_lead").filter(|why| *why != "no") {
+        writeln!(out, "{:<17} {why}: see the server's log", "UNFIT TO LEAD")?;
+    }
     let is_well =
         archives_well && not_ready.is_none() && standing.is_none_or(|standing| standing.is_well);
     Ok(is_well && refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")

@@ -8,7 +8,7 @@
 pub mod entrances;
 pub mod fitness;
 pub mod hanging;
-mod limits;
+pub mod limits;
 pub mod moves;
 pub mod names;
 pub mod orders;
@@ -69,6 +69,9 @@ pub struct Membership {
     /// When others hear from this node, and when it asks why it hears of no leader.
     next_gossip_ns: u64,
     leaderless_ns: u64,
+    next_call_ns: u64,
+    /// The log has named the founders that this node waits for.
+    has_named_unmet: bool,
     /// Since it was started.
     has_had_leader: bool,
     pub(crate) fitness: Fitness,

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
 use replication::group::roster::{Duty, Known, Roster};
 use replication::group::{Loss, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 
-use super::limits::ROSTERS_PER_GOSSIP_MAX;
+use super::limits::{FOUNDER_CALL_NS, ROSTERS_PER_GOSSIP_MAX};
 use crate::context::{COORDINATOR, Context};
 use crate::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
 use crate::mesh::kinds::{REMOVED, ROSTER};
@@ -271,8 +272,31 @@ impl Replication {
             self.note_moves(context);
             self.look_up_names(context);
             self.gossip(context, store);
+            self.call_founders(context);
             self.drive_fitness(context);
             self.refresh_outlook(context);
+        }
+    }
+
+    /// A founder that has to accept this node's directory before the replica takes part in its
+    /// first election. It may know the node by another directory (`docs/adr/0012`).
+    pub(crate) fn unmet_founder(&self, context: &Context, replica: &Replica) -> Option<NodeId> {
+        let voters = &replica.group.members().voters;
+        let is_new = replica.group.term().0 == 0
+&& voters.contains(&NodeId(context.node.node))
+// A machine that joins gets no number that another directory had.
+&& context.config.join.is_none()
+&& !is_planted(Fault::VotesUnmet);
+        voters.iter().copied().find(|node| is_new && !self.links.has_met(*node))
+    }
+
+    /// The flags of a founder do not name the nodes that have joined, so these call it.
+    fn call_founders(&mut self, context: &Context) {
+        let Some(cluster) = &context.config.cluster else { return };
+        let has_joined = !cluster.founders.contains(&cluster.node) && !self.membership.removed;
+        if has_joined && context.now.mono_ns >= self.membership.next_call_ns {
+            self.membership.next_call_ns = context.now.mono_ns + FOUNDER_CALL_NS;
+            cluster.founders.iter().for_each(|node| self.links.ask(*node));
         }
     }
 
@@ -308,6 +332,15 @@ impl Replication {
                 self.links.ask_around();
             }
         } else if now_ns > self.membership.leaderless_ns + LEADERLESS_NS_MAX {
+            if let Some(NodeId(node)) = self.unmet_founder(context, replica)
+                && !std::mem::replace(&mut self.membership.has_named_unmet, true)
+            {
+                tracing::warn!(
+                    "this node has no data, and votes only once node {node} has accepted its \
+                     directory. Start that node. If this one has lost its directory, remove it \
+                     (quoring-ctl remove-node) and start it with an empty directory and --join"
+                );
+            }
             self.membership.leaderless_ns = now_ns;
             self.links.ask_around();
         }
