@@ -157,3 +157,6 @@ pub const STRING_ELEMENT_BYTES: usize = 256;
 
 /// What an element takes in an entry, where their number is estimated: a short member and a length.
 pub const ELEMENT_BYTES_USUAL: usize = 16;
+
+/// A SCAN up to this COUNT is no large command. Tools often ask for as much, call after call.
+pub const SCAN_IN_PLACE_COUNT_MAX: usize = 10_000;

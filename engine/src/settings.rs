@@ -22,6 +22,9 @@ pub struct Settings {
     pub shared_bytes_min: usize,
 }
 
+/// The beginning of the errors of [`EntryLimits`].
+pub const TOO_MUCH: &str = "ERR too much to change at once";
+
 /// How large a shard's entry in the log may become; see `limits.rs`. Tests lower it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryLimits {
@@ -53,7 +56,7 @@ impl EntryLimits {
         }
         let most = self.words_bytes_max;
         Err(CommandError::from_text(format!(
-            "ERR too much to change at once: {effect_bytes} bytes of the log, which takes {most}"
+            "{TOO_MUCH}: {effect_bytes} bytes of the log, which takes {most}"
         )))
     }
 
@@ -64,7 +67,7 @@ impl EntryLimits {
             return Ok(());
         }
         Err(CommandError::from_text(format!(
-            "ERR too much to change at once: {wanted} bytes of the log, which takes {most}"
+            "{TOO_MUCH}: {wanted} bytes of the log, which takes {most}"
         )))
     }
 }

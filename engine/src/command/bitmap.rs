@@ -197,6 +197,7 @@ pub fn bitop(call: &mut Call<'_, '_>) -> CommandResult {
     let operation = Operation::parse(call.args.at(1), keys.len())?;
     let sources = call.space.strings(keys)?;
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    call.bound.admit(len * sources.len() / crate::limits::STRING_ELEMENT_BYTES)?;
     let mut result = Text::with_capacity(len);
     let (mut block, mut parts) = (Vec::new(), Vec::new());
     for start in (0..len).step_by(BLOCK_BYTES) {

@@ -158,6 +158,18 @@ impl WorkBound {
     pub const NONE: WorkBound =
         WorkBound { elements_max: usize::MAX, is_exceeded: false, shared_bytes_min: usize::MAX };
 
+    /// For elements that have to be counted one by one, and are `most` or fewer.
+    pub fn admit_counted<I: Iterator>(
+        &mut self,
+        most: usize,
+        elements: impl FnOnce() -> I,
+    ) -> CommandResult {
+        match most > self.elements_max {
+            true => self.admit(elements().take(self.elements_max + 1).count()),
+            false => Ok(()),
+        }
+    }
+
     pub fn admit(&mut self, elements: usize) -> CommandResult {
         self.is_exceeded = elements > self.elements_max;
         if self.is_exceeded { Err(CommandError::new("ERR the command is large")) } else { Ok(()) }

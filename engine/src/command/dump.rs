@@ -38,6 +38,7 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
             Some(at_ms.ok_or_else(|| invalid_expire("restore"))?)
         }
     };
+    call.bound.admit(args.at(3).len() / crate::limits::ELEMENT_BYTES_USUAL)?;
     let value = read_payload(&call.space, args.at(3))?;
     call.space.check_room_for(key, value.view())?;
     call.space.put(key, value, expires_at_ms);

@@ -11,6 +11,7 @@ use super::parse;
 use super::scan::type_of;
 
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
+    call.bound.admit(call.space.elements_to_save(call.args.iter_from(1)))?;
     let deleted = call.args.iter_from(1).filter(|key| call.space.delete(key)).count();
     call.reply.count(deleted);
     Ok(())
@@ -51,10 +52,7 @@ pub fn type_(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
     let (from, to) = (call.args.at(1), call.args.at(2));
-    if call.space.shards.shard_of(from) != call.space.shards.shard_of(to) {
-        // The other shard's log gets all of it.
-        call.bound.admit(call.space.peek(from).map_or(0, |entry| entry.value().elements()))?;
-    }
+    admit_rename(call, from, to)?;
     if from == to {
         if !call.space.contains(from) {
             return Err(NO_SUCH_KEY);
@@ -66,6 +64,14 @@ pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+fn admit_rename(call: &mut Call<'_, '_>, from: &[u8], to: &[u8]) -> CommandResult {
+    if call.space.shards.shard_of(from) != call.space.shards.shard_of(to) {
+        // The other shard's log gets all of it.
+        call.bound.admit(call.space.peek(from).map_or(0, |entry| entry.value().elements()))?;
+    }
+    call.bound.admit(call.space.elements_to_save([to].into_iter()))
+}
+
 pub fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
     let (from, to) = (call.args.at(1), call.args.at(2));
     if !call.space.contains(from) {
@@ -73,6 +79,7 @@ pub fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
     }
     let free = from != to && !call.space.contains(to);
     if free {
+        admit_rename(call, from, to)?;
         call.space.rename(from, to)?;
     }
     call.reply.flag(free);
@@ -121,6 +128,7 @@ pub fn move_(call: &mut Call<'_, '_>) -> CommandResult {
     }
     let moved = call.space.contains(key) && !call.space.in_database(db).contains(key);
     if moved {
+        call.bound.admit(call.space.value_of(key).map_or(0, |value| value.elements()))?;
         call.space.check_room_for_that_of(key, key)?;
         call.space.move_to_database(key, db);
     }

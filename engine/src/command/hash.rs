@@ -250,6 +250,7 @@ pub fn hscan(call: &mut Call<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let options = parse_options(args, 3, Scanned::Hash)?;
+    call.bound.admit(options.count.min(hash.len()))?;
     let mut elements: Vec<Box<[u8]>> = Vec::new();
     let next = hash.scan(cursor, options.count, |field, value| {
         if options.matches(field) {

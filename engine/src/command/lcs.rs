@@ -28,6 +28,7 @@ pub fn lcs(call: &mut Call<'_, '_>) -> CommandResult {
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
+    call.bound.admit(cells as usize * size_of::<u32>() / crate::limits::STRING_ELEMENT_BYTES)?;
     let lengths = Lengths::new(&a, &b);
     let total = lengths.at(a.len(), b.len());
     if options.length {

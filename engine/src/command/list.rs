@@ -72,6 +72,9 @@ fn pop(call: &mut Call<'_, '_>, end: End, command: &str) -> CommandResult {
         }
         return Ok(());
     };
+    if let Some(count) = count {
+        call.bound.admit(count.min(list.len()))?;
+    }
     let taken = ends(list, end, count.unwrap_or(1));
     if count.is_some() {
         call.reply.array(taken.len());
@@ -212,6 +215,7 @@ fn equal_places<'l>(
 fn remove_places(call: &mut Call<'_, '_>, key: &[u8], mut places: Vec<usize>) -> CommandResult {
     places.sort_unstable();
     let removed = places.len();
+    call.bound.admit(removed)?;
     call.space.check_room(key, removed * EFFECT_BYTES)?;
     call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
         places.iter().rev().for_each(|at| {

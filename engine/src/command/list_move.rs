@@ -181,6 +181,9 @@ fn pop_many(
     for key_at in count_at + 1..end_at {
         let key = call.args.at(key_at);
         let Some(list) = call.space.list(key)? else { continue };
+        if count > 1 {
+            call.bound.admit(count.min(list.len()))?;
+        }
         let taken = ends(list, end, count);
         call.reply.array(2);
         call.reply.bulk(key);

@@ -132,6 +132,9 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let cursor = parse_cursor(call.args.at(1))?;
     let options = parse_options(call.args, 2, Scanned::Keys)?;
     let (db, count) = (call.space.db(), call.space.shards.count() as u64);
+    if options.count > call.bound.elements_max.max(crate::limits::SCAN_IN_PLACE_COUNT_MAX) {
+        call.bound.admit(call.space.shards.held().map(|shard| shard.database(db).len()).sum())?;
+    }
     let mut shard = shard_of_cursor(cursor, count as usize);
     let mut position = cursor / count;
     let mut keys: Vec<Box<[u8]>> = Vec::new();

@@ -198,6 +198,7 @@ pub fn sscan(call: &mut Call<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let options = parse_options(args, 3, Scanned::Set)?;
+    call.bound.admit(options.count.min(set.len()))?;
     let mut members: Vec<Box<[u8]>> = Vec::new();
     let next = set.scan(cursor, options.count, |member| {
         if options.matches(member) {

@@ -23,6 +23,7 @@ pub const LAST_SLOT: u16 = SLOT_COUNT as u16 - 1;
 pub fn count_keys(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
     let slot = as_slot(integer(call.args.at(2))?).ok_or(CommandError::new("ERR Invalid slot"))?;
+    admit(call)?;
     call.reply.count(keys_in(&mut call.space, slot..=slot).count());
     Ok(())
 }
@@ -33,6 +34,7 @@ pub fn get_keys(call: &mut Call<'_, '_>) -> CommandResult {
     let (Some(slot), Ok(most)) = (as_slot(slot), usize::try_from(most)) else {
         return Err(CommandError::new("ERR Invalid slot or number of keys"));
     };
+    admit(call)?;
     let keys: Vec<_> = keys_in(&mut call.space, slot..=slot).take(most).collect();
     call.reply.array(keys.len());
     keys.iter().for_each(|(_, key)| call.reply.bulk(key));
@@ -49,6 +51,7 @@ pub fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
     } else {
         return Err(unknown_or_arity(args));
     };
+    admit(call)?;
     let mut counts: Vec<(u16, usize)> = slots.clone().map(|slot| (slot, 0)).collect();
     for (slot, _) in keys_in(&mut call.space, slots.clone()) {
         counts[usize::from(slot - slots.start())].1 += 1;
@@ -69,6 +72,11 @@ pub fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply.count(keys);
     }
     Ok(())
+}
+
+fn admit(call: &mut Call<'_, '_>) -> CommandResult {
+    let db = call.space.db();
+    call.bound.admit(call.space.shards.shown_mut().map(|shard| shard.database(db).len()).sum())
 }
 
 pub(super) fn check_enabled(call: &Call<'_, '_>) -> CommandResult {

@@ -300,6 +300,7 @@ pub fn zscan(call: &mut Call<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let options = parse_options(args, 3, Scanned::ZSet)?;
+    call.bound.admit(options.count.min(zset.len()))?;
     let mut elements: Vec<Box<[u8]>> = Vec::new();
     let next = zset.scan(cursor, options.count, |member, score| {
         if options.matches(member) {

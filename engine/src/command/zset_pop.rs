@@ -34,6 +34,9 @@ fn pop(
     count: usize,
 ) -> Result<Option<Popped>, CommandError> {
     let popped = call.space.update(key, Missing::Skip, |zset: &mut ZSetUpdate<'_>| {
+        if count > 1 {
+            call.bound.admit(count.min(zset.len()))?;
+        }
         let popped = peek(zset, side, count);
         zset.check_room(popped.iter().map(|(member, _)| member.len() + EFFECT_BYTES).sum())?;
         popped.iter().for_each(|(member, _)| {

@@ -109,9 +109,7 @@ impl Space<'_> {
             shard.delete(db, hash, key);
             return;
         }
-        if let Some(old) = shard.remove_entry(db, hash, key) {
-            shard.discard_entry(db, old);
-        }
+        shard.drop_entry(db, hash, key);
         let mut entry = match value {
             Value::Raw(text) if text.len() <= EMBEDDED_STRING_BYTES_MAX => {
                 Entry::text(key, &text, expires_at_ms)
@@ -144,9 +142,7 @@ impl Space<'_> {
         let Some(entry) = shard.unsaved(|shard| shard.remove_entry(db, hash, from)) else {
             return Ok(false);
         };
-        if let Some(old) = shard.remove_entry(db, to_hash, to) {
-            shard.discard_entry(db, old);
-        }
+        shard.drop_entry(db, to_hash, to);
         let (at_ms, access) = (entry.expires_at_ms(), clock.used(entry.access(), &mut shard.dice));
         let mut moved = with_key(entry, to, at_ms);
         moved.set_access(access);

@@ -431,9 +431,8 @@ impl Shard {
 
     /// Deletes a key and logs it. Returns whether it was there.
     pub(crate) fn delete(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
-        if !self.undo.is_on || !self.save_by_removal(db, hash, key) {
-            let Some(entry) = self.remove_entry(db, hash, key) else { return false };
-            self.discard_entry(db, entry);
+        if !self.drop_entry(db, hash, key) {
+            return false;
         }
         if !self.effects.muted() {
             self.effects.begin(EffectKind::Delete, db, key);

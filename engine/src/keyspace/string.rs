@@ -75,6 +75,9 @@ impl Space<'_> {
             Expiry::At(at_ms) => Some(at_ms),
             Expiry::Clear | Expiry::Keep => None,
         };
+        if expiry != Expiry::Keep {
+            shard.save_replaced(db, hash, key);
+        }
         shard.save_whole(db, hash, key);
         shard.before_change(db, hash, key);
         let Shard { databases, dice, .. } = shard;

@@ -11,6 +11,7 @@ use crate::system::System;
 
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::{Database, Shard, ShardStats};
+use super::space::{Space, string_of};
 
 #[derive(Default)]
 pub(crate) struct UndoLog {
@@ -128,10 +129,26 @@ impl Shard {
         }
     }
 
+    /// Removes a key without an effect. Returns whether it was there.
+    #[inline]
+    pub(super) fn drop_entry(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
+        self.undo.is_on && self.save_by_removal(db, hash, key)
+            || self.remove_entry(db, hash, key).map(|old| self.discard_entry(db, old)).is_some()
+    }
+
+    /// Before a string replaces a key with its deadline. A large collection is not copied for that.
+    #[inline]
+    pub(super) fn save_replaced(&mut self, db: u16, hash: u64, key: &[u8]) {
+        let is_collection = |entry: &Entry| string_of(entry.value()).is_err();
+        if self.undo.is_on && self.table(db).get(hash, key).is_some_and(is_collection) {
+            self.save_by_removal(db, hash, key);
+        }
+    }
+
     /// Moves a large value that is deleted into the log. False if it has to be copied instead,
     /// because a checkpoint may still need it.
     #[cold]
-    pub(super) fn save_by_removal(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
+    fn save_by_removal(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
         if self.walker.is_some() || !self.must_save_part(db, hash, key) {
             return false;
         }
@@ -166,6 +183,17 @@ impl Shard {
         }
         self.undo.push(db, hash, key, Was::Whole(entry.map(copy_of)));
         true
+    }
+}
+
+impl Space<'_> {
+    /// The elements that undo logs have to copy if these keys are removed during a checkpoint.
+    pub(crate) fn elements_to_save<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> usize {
+        let copies = |key: &&[u8]| {
+            let shard = self.shards.get(self.shards.shard_of(key));
+            shard.is_some_and(|it| it.undo.is_on && it.walker.is_some())
+        };
+        keys.filter(copies).filter_map(|key| self.value_of(key)).map(ValueRef::elements).sum()
     }
 }
 

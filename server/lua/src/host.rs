@@ -78,6 +78,12 @@ pub(crate) struct Session {
     pub json: JsonSettings,
     pub words: OwnedArgs,
     pub reply: Vec<u8>,
+    /// A call has paused within its reply: the elements that are converted, and the bytes left.
+    pub unread: Option<(usize, usize)>,
+    /// The position of its result in the reply.
+    pub result_start: usize,
+    /// The script has paused within its result: the elements that are left to write.
+    pub unwritten: Option<std::ops::RangeInclusive<usize>>,
 }
 
 #[derive(Clone, Copy)]

@@ -27,3 +27,6 @@ pub const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Capacity that the buffers for commands and replies keep between scripts.
 pub const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// Elements of a reply that are converted between two questions to the host: about 0.3 ms.
+pub const ELEMENTS_PER_QUESTION: usize = 2048;

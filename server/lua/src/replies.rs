@@ -7,12 +7,14 @@ use engine::limits::REPLY_BYTES_MAX;
 use engine::number::{parse_f64, parse_i64};
 use engine::reply::{Protocol, Reply};
 
-use crate::limits::{BYTES_PER_TICK, DEPTH_MAX};
+use crate::host::Pace;
+use crate::limits::{BYTES_PER_TICK, DEPTH_MAX, ELEMENTS_PER_QUESTION};
 use crate::stack::{At, Stack, Value};
 use crate::state::{Exit, Frame};
 
-/// Pushes the reply at the start of `rest`, which the server has written.
-pub fn push_reply(frame: &mut Frame<'_>, rest: &mut &[u8]) -> Result<At, Exit> {
+/// Pushes the reply at the start of `rest`, which the server has written. After a pause it is
+/// called with the same reply, and finds its table at the top of the frame.
+pub fn push_reply(frame: &mut Frame<'_>, rest: &mut &[u8], can_pause: bool) -> Result<At, Exit> {
     let end = memchr::memchr(b'\r', rest).ok_or("the command has no reply")?;
     let (kind, line) = (rest[0], &rest[1..end]);
     *rest = &rest[end + 2..];
@@ -32,37 +34,61 @@ pub fn push_reply(frame: &mut Frame<'_>, rest: &mut &[u8]) -> Result<At, Exit> {
                 _ => push_verbatim(&mut frame.stack, bytes),
             }
         }
-        b'*' | b'>' => {
-            let table = stack.push_table(count() as usize, 0);
-            for nth in 1..=count() as usize {
-                frame.check_room(0)?;
-                push_reply(frame, rest)?;
-                frame.stack.set_element(table, nth);
-            }
-            table
+        b'*' | b'>' | b'%' | b'~' => {
+            push_aggregate(frame, rest, (kind, count() as usize), can_pause)?
         }
-        b'%' | b'~' | b'|' => {
-            let (outer, inner) = (stack.push_table(0, 1), stack.push(Value::Table));
-            for _ in 0..count() {
-                push_reply(frame, rest)?;
-                match kind {
-                    b'~' => frame.stack.push(Value::Boolean(true)),
-                    _ => push_reply(frame, rest)?,
-                };
-                frame.stack.set_pair(inner)?;
-            }
-            if kind == b'|' {
-                frame.stack.drop_from(outer);
-                return push_reply(frame, rest);
-            }
-            frame.stack.set_field(outer, if kind == b'%' { c"map" } else { c"set" });
-            outer
+        b'|' => {
+            let attributes = push_aggregate(frame, rest, (b'%', count() as usize), false)?;
+            frame.stack.drop_from(attributes);
+            push_reply(frame, rest, false)?
         }
         b'#' => stack.push(Value::Boolean(line == b"t")),
         b',' => push_wrapped(stack, c"double", Value::Number(parse_f64(line).unwrap_or(f64::NAN))),
         b'(' => push_wrapped(stack, c"big_number", Value::Bytes(line)),
         _ => stack.push(Value::Nil),
     })
+}
+
+fn push_aggregate(
+    frame: &mut Frame<'_>,
+    rest: &mut &[u8],
+    (kind, count): (u8, usize),
+    can_pause: bool,
+) -> Result<At, Exit> {
+    let is_array = matches!(kind, b'*' | b'>');
+    let (table, done) = match frame.session.unread.take() {
+        Some((done, left_bytes)) => {
+            *rest = &rest[rest.len() - left_bytes..];
+            (frame.stack.top(), done)
+        }
+        None if is_array => (frame.stack.push_table(count, 0), 0),
+        None => (frame.stack.push(Value::Table), 0),
+    };
+    for nth in done + 1..=count {
+        frame.check_room(0)?;
+        push_reply(frame, rest, false)?;
+        if is_array {
+            frame.stack.set_element(table, nth);
+        } else {
+            match kind {
+                b'~' => frame.stack.push(Value::Boolean(true)),
+                _ => push_reply(frame, rest, false)?,
+            };
+            frame.stack.set_pair(table)?;
+        }
+        if can_pause && is_pause_due(frame, nth) {
+            frame.session.unread = Some((nth, rest.len()));
+            return Err(Exit::Pause);
+        }
+    }
+    if !is_array {
+        frame.stack.wrap_top(if kind == b'%' { c"map" } else { c"set" });
+    }
+    Ok(table)
+}
+
+fn is_pause_due(frame: &mut Frame<'_>, nth: usize) -> bool {
+    nth.is_multiple_of(ELEMENTS_PER_QUESTION) && frame.host.pace(true) == Pace::Pause
 }
 
 /// Pushes a table of one field.
@@ -183,10 +209,24 @@ fn write_aggregate(
     let len = (1..).take_while(is_there).count();
     frame.spend(len as i32);
     reply.array(len);
-    for nth in 1..=len {
+    write_elements(frame, (table, 1..=len), depth, reply)
+}
+
+/// The outermost array of a result may pause.
+pub fn write_elements(
+    frame: &mut Frame<'_>,
+    (table, mut left): (At, std::ops::RangeInclusive<usize>),
+    depth: usize,
+    reply: &mut Reply<'_>,
+) -> Result<(), Exit> {
+    while let Some(nth) = left.next() {
         let element = frame.stack.push_element(table, nth);
         write_value(frame, element, depth, reply)?;
         frame.stack.drop_from(element);
+        if depth == 1 && is_pause_due(frame, nth) {
+            frame.session.unwritten = Some(left);
+            return Err(Exit::Pause);
+        }
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::host::{Callee, Host, Pace, Session};
 use crate::library::{LIBRARIES, PRELUDE};
 use crate::limits::{BUFFER_KEPT_BYTES_MAX, IDLE_GARBAGE_BYTES_MAX, MEMORY_BYTES_MAX};
 use crate::registration::{self, Registered};
-use crate::replies::write_value;
+use crate::replies::{write_elements, write_value};
 use crate::stack::{Bytecode, Value};
 use crate::state::{Ending, Exit, Frame, Function, Resumed, State, Thread};
 use crate::wording::{name_called_field, reword, with_number};
@@ -161,7 +161,7 @@ impl Sandbox {
     }
 
     fn keep(&mut self, mut run: Box<Run>) {
-        let Session { protocol, random, json, words, reply } = &mut run.session;
+        let Session { protocol, random, json, words, reply, .. } = &mut run.session;
         (*protocol, *random, *json) = Default::default();
         if words.memory_bytes() + reply.capacity() > BUFFER_KEPT_BYTES_MAX {
             (*words, *reply) = Default::default();
@@ -177,11 +177,18 @@ fn write_result(frame: &mut Frame<'_>, reply: &mut Reply<'_>) -> Pace {
         reply.null();
         return Pace::Go;
     }
-    let start = reply.position();
-    match write_value(frame, 1, 0, reply) {
+    let written = match frame.session.unwritten.take() {
+        Some(left) => write_elements(frame, (1, left), 1, reply),
+        None => {
+            frame.session.result_start = reply.position();
+            write_value(frame, 1, 0, reply)
+        }
+    };
+    match written {
         Ok(()) => {}
+        Err(Exit::Pause) => return Pace::Pause,
         Err(Exit::Error(text)) => {
-            reply.truncate(start);
+            reply.truncate(frame.session.result_start);
             reply.error(format!("ERR {text}"));
         }
         Err(_) => return Pace::Stop,

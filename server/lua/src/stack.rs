@@ -245,6 +245,18 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_setmetatable(self.lua, table) };
     }
 
+    /// Replaces the table at the top by a table that has it as its only field.
+    pub fn wrap_top(&mut self, name: &CStr) {
+        let inner = self.table(self.top);
+        self.push_table(0, 1);
+        self.top -= 1;
+        // SAFETY: both are tables, so no borrowed string moves. The new one may be written.
+        unsafe {
+            ffi::lua_insert(self.lua, inner);
+            ffi::lua_rawsetfield(self.lua, inner, name.as_ptr());
+        }
+    }
+
     /// Moves the key and the value at the top into a table.
     pub fn set_pair(&mut self, table: At) -> Result<(), &'static str> {
         match self.get(self.top - 1) {

@@ -288,14 +288,18 @@ impl State {
             // SAFETY: they are there.
             unsafe { self.set_words() };
         }
+        let has_returned = session.unwritten.is_some();
         let (shared, mut running) = (self.shared(), Running { thread: coroutine, session, host });
         shared.running.set(Some(NonNull::from(&mut running).cast()));
         shared.ticks.set(TICKS_PER_QUESTION);
         shared.owes_pause.set(false);
         shared.in_lua.set(true);
         let arguments = std::mem::take(&mut thread.arguments);
-        // SAFETY: `running` outlives the call, which catches all Lua errors.
-        let status = unsafe { ffi::lua_resume_(coroutine, ptr::null_mut(), arguments) };
+        let status = match has_returned {
+            true => ffi::LUA_OK,
+            // SAFETY: `running` outlives the call, which catches all Lua errors.
+            false => unsafe { ffi::lua_resume_(coroutine, ptr::null_mut(), arguments) },
+        };
         shared.in_lua.set(false);
         shared.running.set(None);
         if shared.is_stopped.take() {
@@ -320,6 +324,9 @@ impl State {
             }
             let mut frame = Frame { stack, session, host, name: c"", can_pause: false, shared };
             let ended = on_end(&mut frame, ending);
+            if frame.session.unwritten.is_some() {
+                return Resumed::Paused;
+            }
             match status {
                 ffi::LUA_OK => ffi::lua_settop(coroutine, 0),
                 _ => ffi::lua_resetthread(coroutine),
@@ -501,7 +508,7 @@ unsafe extern "C-unwind" fn enter(lua: *mut ffi::lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn enter_again(lua: *mut ffi::lua_State, _status: c_int) -> c_int {
-    // SAFETY: a native that pauses leaves its frame as it was.
+    // SAFETY: a native that pauses finds its frame as it has left it.
     unsafe { enter(lua) }
 }
 

@@ -31,7 +31,7 @@ use pieces::Pieces;
 use query::Query;
 use replies::Replies;
 use subscriptions::{Kind, Subscriptions};
-pub use transaction::Transaction;
+pub use transaction::{Extent, Transaction};
 use tunnel::{Tunnel, Until};
 use waiting::Waiting;
 use watched::Watched;

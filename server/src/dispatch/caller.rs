@@ -19,8 +19,10 @@ pub struct Caller {
     pub scope: Option<(u16, u16)>,
     /// Eviction could not make room: a command that may need memory is refused.
     pub lacks_memory: bool,
-    /// It is an operation of its own, and may leave for a thread.
+    /// It is an operation of its own.
     pub is_alone: bool,
+    /// From so many elements on it ends as [`Outcome::Large`]. 0: never.
+    pub large_elements: usize,
 }
 
 /// What has become of an engine command.
@@ -38,7 +40,15 @@ impl Caller {
     #[inline]
     pub fn of_head(head: &ForwardedHead) -> Caller {
         let ForwardedHead { db, protocol, no_touch, .. } = *head;
-        Caller { db, protocol, no_touch, scope: None, lacks_memory: false, is_alone: false }
+        Caller {
+            db,
+            protocol,
+            no_touch,
+            scope: None,
+            lacks_memory: false,
+            is_alone: false,
+            large_elements: 0,
+        }
     }
 
     pub fn of(connection: &Connection) -> Caller {
@@ -49,6 +59,7 @@ impl Caller {
             scope: connection.scope,
             lacks_memory: false,
             is_alone: false,
+            large_elements: 0,
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::admin::audit::audit_flush;
 use crate::admin::rights::{Way, check_rights};
 use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_hold};
 use crate::connection::replies::{Hold, Part};
-use crate::connection::{Connection, Transaction};
+use crate::connection::{Connection, Extent, Transaction};
 use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
 use crate::limits::{DEFERRED_ENDS_MAX, FORWARDED_BYTES_MAX, LARGE_WORDS_MIN};
@@ -82,7 +82,12 @@ impl Core {
     ) -> Outcome {
         let lacks_memory = spec.has(DENYOOM) && !self.make_room();
         self.begin_operation(needed);
-        let who = Caller { lacks_memory, is_alone: true, ..to.caller() };
+        let large_elements = match &to {
+            // It has its turn in the line of a key now.
+            Recipient::Client(connection) if connection.waiting.is_blocked() => 0,
+            _ => self.context.config.large.command_elements,
+        };
+        let who = Caller { lacks_memory, is_alone: true, large_elements, ..to.caller() };
         let (start, outcome) = self.execute(&mut to, spec, args, who);
         let shared = if let Outcome::Shared(bytes) = &outcome { Some(&**bytes) } else { None };
         match to {
@@ -241,8 +246,8 @@ impl Core {
             reply.error(&refusal);
             return Outcome::Answered;
         }
-        let elements_max = match self.context.config.large.command_elements {
-            large @ 1.. if who.is_alone && !self.context.draining => large - 1,
+        let elements_max = match who.large_elements {
+            large @ 1.. if !self.context.draining => large - 1,
             _ => usize::MAX,
         };
         if args.len() > LARGE_WORDS_MIN && has_many_words(spec, args, elements_max) {
@@ -454,7 +459,10 @@ impl Core {
             let before = DISCARDED_BECAUSE.as_bytes();
             return connection.reply(|reply| reply.error([before, &*why].concat()));
         }
-        if transaction.has_script || transaction.is_long(self.context.config.large.command_elements)
+        if transaction.has_script
+            || transaction.is_long(self.context.config.large.command_elements)
+            || transaction.extent > Extent::Small
+                && large::needs_job(self, connection.db, &transaction)
         {
             connection.transaction = Some(transaction);
             return self.run_job(connection, spec, args);
@@ -493,29 +501,30 @@ impl Core {
             self.context.count_refused(spec, &why);
             return connection.reply(|reply| reply.error(why));
         }
-        self.execute_queued(connection, spec, args, false);
+        self.execute_queued(connection, spec, args, Caller::of(connection));
     }
 
-    /// Runs a command of a transaction or a script, where nothing waits.
+    /// Runs a command of a transaction or a script, where nothing waits. Returns false if it is
+    /// large, and has not run.
     pub(super) fn execute_queued(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
-        lacks_memory: bool,
-    ) {
+        who: Caller,
+    ) -> bool {
         if let Run::Server(command) = spec.run {
-            return self.execute_on_server(connection, spec, args, |core, client| {
+            self.execute_on_server(connection, spec, args, |core, client| {
                 core.run_server_command(client, command, spec, args, true)
             });
+            return true;
         }
-        let who = Caller { lacks_memory, ..Caller::of(connection) };
-        if let (_, Outcome::Blocked(block)) =
-            self.execute(&mut Recipient::Client(connection), spec, args, who)
-        {
+        let (_, outcome) = self.execute(&mut Recipient::Client(connection), spec, args, who);
+        if let Outcome::Blocked(block) = &outcome {
             let (out, _) = connection.replies.begin();
             block.in_transaction.write(&mut Reply::new(out, connection.protocol));
         }
+        !matches!(outcome, Outcome::Large)
     }
 
     /// Ends all watches of a connection without asking whether the keys changed.

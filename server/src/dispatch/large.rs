@@ -1,30 +1,104 @@
 //! The flows of large commands (`docs/adr/0053`). Each is a long job, as a long script is. It has
 //! no slices: it runs whole on a thread beside the core. So does a large entry at a follower.
+//! Within a transaction or script it is one step of that job, which halts meanwhile.
 //!
 //! Invariant: a command that finds itself large has changed nothing yet.
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::keys::key_positions;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{TOUCHES, WRITE};
-use engine::keyspace::Shards;
+use engine::command::table::find_command;
+use engine::keyspace::notices::Client;
+use engine::keyspace::{Shards, Space};
 use engine::limits::UNDO_WHOLE_BYTES_MAX;
 use engine::rng::Rng;
+use engine::settings::Settings;
 use replication::fault::{Fault, is_planted};
 use replication::ids::ShardId;
 
 use super::caller::Caller;
 use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::Parked;
-use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, Extent, Transaction};
+use crate::context::Context;
 use crate::core::Core;
+use crate::limits::SCRIPT_SLICE_NS_MAX;
 use crate::machine::io::ConnId;
 use crate::machine::large::{LargeCommand, LargeEntry, LargeWork};
 use crate::mesh::message::{ForwardedHead, Message};
+use crate::mesh::question::{Answer, Asker};
 use crate::placement::ShardSet;
 use crate::script::job::{Hand, LongJob, Work};
+
+/// A large command with its caller.
+pub(super) struct Invocation {
+    pub spec: &'static CommandSpec,
+    words: OwnedArgs,
+    who: Caller,
+    /// With whether its reads are tracked.
+    client: (Client, bool),
+}
+
+impl Invocation {
+    pub fn of(
+        context: &Context,
+        connection: &Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Invocation {
+        let client = (client_at(context.id, connection.id), connection.listening.tracks_reads);
+        Invocation { spec, words: OwnedArgs::copy_of(args), who: Caller::of(connection), client }
+    }
+}
+
+/// Whether a transaction may meet a large command, or the bound of the log. A job can halt at the
+/// one, and be undone at the other.
+pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> bool {
+    let is_unknown = transaction.extent == Extent::Unknown || transaction.db.is_some();
+    if is_unknown && transaction.keeps_order() {
+        return true;
+    }
+    let Core { context, store, .. } = core;
+    let space = Space::new(&mut store.shards, &context.settings, db, context.now.unix_ms);
+    let weigh = |command: &OwnedArgs| {
+        let args = command.as_args();
+        let spec = find_command(args).ok().filter(|it| Extent::of(it, args) > Extent::Small)?;
+        let values = key_positions(spec, args)?
+            .into_iter()
+            .filter_map(|at| space.value_of(args.at(at as usize)));
+        Some(args.len() + values.map(|value| value.elements()).sum::<usize>())
+    };
+    let elements: usize = transaction.commands().iter().filter_map(weigh).sum();
+    (1..=elements).contains(&context.config.large.command_elements)
+}
+
+/// CLIENT PAUSE. Its reply waits for the large writes under way.
+pub(super) fn pause(core: &mut Core, asker: Asker, until_ns: u64, all: bool) -> Answer {
+    core.context.pause.extend(until_ns, all);
+    if !core.scripts.long.has_large_write() {
+        return Answer::Done;
+    }
+    core.scripts.long.pausers.push(asker);
+    Answer::Later
+}
+
+pub(super) fn answer_pausers(core: &mut Core) {
+    let Core { context, scripts, store, gatherings, .. } = core;
+    if scripts.long.pausers.is_empty() {
+        return;
+    }
+    scripts.is_active = true;
+    let is_released = store.touched.is_empty() && store.gate.is_idle() && gatherings.is_idle();
+    if is_released && !scripts.long.has_large_write() || !context.pause.is_on() {
+        for asker in std::mem::take(&mut scripts.long.pausers) {
+            core.tell_asker(asker, Answer::Done);
+        }
+    }
+}
 
 /// A command of this core's client gets its shards by a trip of its own.
 #[cold]
@@ -71,32 +145,41 @@ fn new_job(
 
 /// A job has its shards: they leave for the thread.
 pub(super) fn start(core: &mut Core, mut long: LongJob) {
-    let (spec, own) = (long.spec, core.context.id);
-    let Hand::Holds { trip, .. } = long.hand else { unreachable!("it begins with a trip") };
+    let (spec, args) = (long.spec, long.command.as_args());
     // The disk may have filled up meanwhile.
     let is_refused = core.refuse_logging(spec).is_some();
     let Core { context, scripts, clients, .. } = core;
-    let caller = match long.work {
+    let command = match long.work {
         Work::Forwarded { from, head } => {
-            Some((Caller::of_head(&head), client_at(from, head.conn), head.is_tracked))
+            let client = (client_at(from, head.conn), head.is_tracked);
+            Some(Invocation {
+                spec,
+                words: long.command.clone(),
+                who: Caller::of_head(&head),
+                client,
+            })
         }
         _ => (clients.connections.get_mut(long.conn))
-            .filter(|it| {
-                !context.pause.is_on()
-                    || !is_paused(context, scripts, it, spec, long.command.as_args())
-            })
-            .map(|it| (Caller::of(it), client_at(own, it.id), it.listening.tracks_reads)),
+            .filter(|it| !context.pause.is_on() || !is_paused(context, scripts, it, spec, args))
+            .map(|it| Invocation::of(context, it, spec, args)),
     };
-    let Some((Caller { db, protocol, no_touch, scope, .. }, client, is_tracked)) =
-        caller.filter(|_| !is_refused)
-    else {
-        return repeat(core, long);
-    };
-    let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
-    long.job.touched = long.held();
-    for mut shard in long.shards.drain(..) {
+    let Some(command) = command.filter(|_| !is_refused) else { return repeat(core, long) };
+    (long.job.touched, long.job.unix_ms) = (long.held(), core.context.now.unix_ms);
+    for shard in &mut long.shards {
         shard.begin_observing();
         shard.begin_undo_log(UNDO_WHOLE_BYTES_MAX);
+    }
+    run_beside(core, &mut long, command);
+    core.scripts.long.jobs.push_back(long);
+}
+
+/// Sends a command of a job to a thread, with the shards that the job has touched.
+pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocation) {
+    let Hand::Holds { trip, .. } = long.hand else { unreachable!("it begins with a trip") };
+    let Invocation { spec, words, who, client: (client, is_tracked) } = command;
+    let Caller { db, protocol, no_touch, scope, .. } = who;
+    let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
+    for mut shard in long.shards.extract_if(.., |it| long.job.touched.contains(&it.id())) {
         shard.notices.is_on |= core.pubsub.observes_keys;
         shards.put(shard);
     }
@@ -104,13 +187,16 @@ pub(super) fn start(core: &mut Core, mut long: LongJob) {
     let command = LargeCommand {
         trip,
         spec,
-        words: long.command.clone(),
+        words,
         shards,
-        settings: core.context.settings.clone(),
+        settings: Settings {
+            is_in_script: long.job.run.is_some(),
+            ..core.context.settings.clone()
+        },
         db,
         scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),
         protocol,
-        now_ms: core.context.now.unix_ms,
+        now_ms: long.job.unix_ms,
         keeps_expired: is_frozen && !spec.has(WRITE),
         no_touch: no_touch && !spec.has(TOUCHES),
         elements_max: core.context.config.large.command_elements.wrapping_sub(1),
@@ -121,7 +207,6 @@ pub(super) fn start(core: &mut Core, mut long: LongJob) {
     };
     core.context.run_beside(LargeWork::Command(Box::new(command)));
     long.is_on_thread = true;
-    core.scripts.long.jobs.push_back(long);
 }
 
 /// The thread has ended.
@@ -131,15 +216,23 @@ pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
     };
     let held = long.held();
     long.shards.extend(held.iter().filter_map(|shard| command.shards.take((*shard).into())));
-    (long.job.replies, core.scripts.is_active) = (command.reply, true);
-    if core.is_stale(&long) {
+    (long.is_on_thread, core.scripts.is_active) = (false, true);
+    // Without a reply it has to block: others have taken the elements before its trip.
+    if !long.has_slices() && (core.is_stale(&long) || command.reply.is_empty()) {
         return repeat(core, long);
     }
     core.scripts.large_commands += 1;
-    if let Some(text) = long.job.replies.strip_prefix(b"-") {
+    if let Some(text) = command.reply.strip_prefix(b"-") {
         core.context.count_error(text.trim_ascii_end());
-        core.context.measures.calls.fail(long.spec);
+        core.context.measures.calls.fail(command.spec);
     }
+    if long.has_slices() {
+        // Its script counts as long, and takes its shards at once the next time.
+        long.ran_ns += SCRIPT_SLICE_NS_MAX;
+        long.job.large_reply = Some(command.reply);
+        return core.scripts.long.jobs.push_back(long);
+    }
+    long.job.replies = command.reply;
     if is_planted(Fault::LargeUnfenced) {
         long.shards.iter_mut().for_each(|shard| shard.begin_observing());
     }

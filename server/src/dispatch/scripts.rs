@@ -119,6 +119,10 @@ impl Core {
             }
             Err(Halt::Lacks { shards, can_go_on }) => (shards, can_go_on),
             Err(Halt::Long) => (ShardSet::new(), true),
+            Err(Halt::Large(command)) => {
+                self.context.uncount(command.spec);
+                (ShardSet::new(), false)
+            }
         };
         let mut long = self.new_long_job(connection.id, spec, args, job);
         if connection.transaction.as_ref().is_some_and(|it| !it.has_script) {
@@ -278,6 +282,7 @@ impl Core {
         self.refuse_busy();
         self.scripts.note_blocking(&mut self.context);
         self.scripts.end_turn();
+        large::answer_pausers(self);
         self.scripts.is_active |= !self.waiting.for_script.is_empty();
     }
 
@@ -308,13 +313,14 @@ impl Core {
             return self.fail_long_job(long, CommandError::new(INTERRUPTED));
         };
         if self.context.pause.is_on()
-            && is_paused(
-                &self.context,
-                &self.scripts,
-                &connection,
-                long.spec,
-                long.command.as_args(),
-            )
+            && (long.may_write()
+                || is_paused(
+                    &self.context,
+                    &self.scripts,
+                    &connection,
+                    long.spec,
+                    long.command.as_args(),
+                ))
         {
             return self.postpone_long_job(connection, long);
         }
@@ -340,6 +346,10 @@ impl Core {
                 return self.fail_long_job(long, error);
             }
             Err(Halt::Long) => self.take_back(&mut long),
+            Err(Halt::Large(command)) => {
+                self.take_back(&mut long);
+                large::run_beside(self, &mut long, *command);
+            }
             Err(Halt::Lacks { shards, can_go_on }) if held.is_empty() => {
                 self.want_shards(&connection, &mut long, shards, can_go_on)
             }
@@ -455,10 +465,14 @@ impl Core {
         let is_ending = context.draining || replication.handover.holds_commands();
         for _ in 0..self.scripts.long.jobs.len() {
             let Some(long) = self.scripts.long.jobs.pop_front() else { break };
+            if long.is_on_thread {
+                self.scripts.long.jobs.push_back(long);
+                continue;
+            }
             let is_stale = self.is_stale(&long);
             // A large command ends by itself. At a stop it comes again, and runs in place.
             let yields = is_stale || self.context.draining && !long.has_slices();
-            if !long.is_script() && !long.is_on_thread && yields {
+            if !long.is_script() && yields {
                 large::repeat(self, long);
                 continue;
             }

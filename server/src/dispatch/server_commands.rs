@@ -325,6 +325,7 @@ impl Core {
                 Answer::SlowStages(context.measures.newest_passages(*count))
             }
             Question::AclLog { count } => Answer::AclLog(context.acl_log.newest(*count)),
+            Question::Pause { until_ns, all } => super::large::pause(self, asker, *until_ns, *all),
             Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
             Question::RunningFunction => self.scripts.long.running_function(context),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
@@ -380,7 +381,6 @@ impl Core {
             Question::Shutdown { at_once } => crate::core::final_cut::on_stop(self, *at_once),
             Question::Failover(order) => replication.obey_failover(context, *order),
             Question::ResetStats => self.reset_stats(),
-            Question::Pause { until_ns, all } => context.pause.extend(*until_ns, *all),
             Question::Unpause => self.end_pause(),
             Question::Refused(refusal) => note_refusal(context, refusal),
             Question::ResetAclLog => context.acl_log.reset(),

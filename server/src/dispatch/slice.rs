@@ -10,14 +10,17 @@ use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Space;
 use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::reply::{Protocol, Reply};
+use engine::settings::TOO_MUCH;
 use engine::system::SYSTEM_SHARD;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
+use super::caller::Caller;
+use super::large::Invocation;
 use super::spread;
 use crate::admin::debug::check_protected;
 use crate::admin::rights::{Way, check_rights, may_run};
-use crate::connection::{Connection, ReplyMode, Transaction};
+use crate::connection::{Connection, Extent, ReplyMode, Transaction};
 use crate::context::Context;
 use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
@@ -31,6 +34,13 @@ use crate::script::timer::Timer;
 
 pub(super) const NOT_IN_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 
+/// A script that cannot pause runs a large command in place. In a cluster it is undone from so
+/// many elements on, which take about as long as the default election timeout.
+const IN_PLACE_ELEMENTS_MAX: usize = 250_000;
+
+/// Commands of an EXEC between two readings of the clock, if each may take milliseconds.
+const WIDE_COMMANDS_PER_READING: usize = 8;
+
 /// The reason why a job has not ended.
 pub(super) enum Halt {
     /// Its time is over, or it is known to take long.
@@ -40,6 +50,8 @@ pub(super) enum Halt {
         shards: ShardSet,
         can_go_on: bool,
     },
+    /// This command is to run on a thread. The job goes on with its reply.
+    Large(Box<Invocation>),
     Fails(CommandError),
 }
 
@@ -93,6 +105,11 @@ impl Slice<'_> {
         if self.job.watches == Watches::Unchecked {
             self.job.watches = self.check_watches()?;
         }
+        let per_reading = match transaction.extent {
+            Extent::Small if is_long => EXEC_COMMANDS_PER_READING.min(large),
+            Extent::Small => 0,
+            _ => WIDE_COMMANDS_PER_READING.min(large),
+        };
         while self.job.watches == Watches::Hold
             && let Some(args) = commands.get(self.job.ends.len()).map(OwnedArgs::as_args)
         {
@@ -102,8 +119,7 @@ impl Slice<'_> {
                 len @ ..=REPLY_BYTES_MAX => self.job.ends.push(len),
                 len => return Err(Halt::Fails(reply_too_long(len))),
             }
-            if is_long
-                && self.job.ends.len().is_multiple_of(EXEC_COMMANDS_PER_READING.min(large))
+            if self.job.ends.len().is_multiple_of(per_reading)
                 && !matches!(self.timer.pace(&self.core.context, true), Pace::Go)
             {
                 return Err(Halt::Long);
@@ -131,6 +147,12 @@ impl Slice<'_> {
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
         use ServerCommand::{Eval, Function, Publish, Script, Select};
+        if self.job.run.is_none()
+            && let Some(reply) = self.job.large_reply.take()
+        {
+            self.job.replies.extend_from_slice(&reply);
+            return check_logged(&reply);
+        }
         let Core { context, pubsub, .. } = &mut *self.core;
         if self.job.run.is_none()
             && let Err(CommandError(why)) =
@@ -153,8 +175,9 @@ impl Slice<'_> {
                 self.prepare(spec, args, true)?;
                 self.core.pubsub.show_command(&self.core.context, self.connection, spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
-                self.execute(spec, args, false, &mut replies)?;
+                let result = self.execute(spec, args, (false, true), &mut replies);
                 (self.job.replies, self.job.db) = (replies, self.connection.db);
+                result?;
             }
             // These cannot be undone, and touch no key: they run at the job's end.
             Run::Server(_) | Run::Container => {}
@@ -296,13 +319,26 @@ impl Slice<'_> {
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
-        lacks_memory: bool,
+        (lacks_memory, can_pause): (bool, bool),
         out: &mut Vec<u8>,
     ) -> Result<(), Halt> {
         let (_, start) = self.connection.replies.begin();
-        self.core.execute_queued(self.connection, spec, args, lacks_memory);
+        let large_elements = match self.core.context.config.large.command_elements {
+            large if can_pause || large == 0 => large,
+            large if self.core.replication.replicas.is_grouped() => {
+                large.max(IN_PLACE_ELEMENTS_MAX)
+            }
+            _ => 0,
+        };
+        let who = Caller { lacks_memory, large_elements, ..Caller::of(self.connection) };
+        let has_run = self.core.execute_queued(self.connection, spec, args, who);
+        let before = out.len();
         self.connection.replies.move_from(start, out);
         self.job.has_written |= spec.has(WRITE) && !lacks_memory;
+        if !has_run {
+            return Err(self.halt_at_large(spec, args, can_pause));
+        }
+        check_logged(&out[before..])?;
         if let Some(publication) = self.core.pubsub.in_transaction.pop() {
             self.job.published_bytes += publication.bytes();
             self.job.publications.push(publication);
@@ -313,12 +349,33 @@ impl Slice<'_> {
         }
     }
 
+    #[cold]
+    fn halt_at_large(&self, spec: &'static CommandSpec, args: Args<'_>, can_pause: bool) -> Halt {
+        if can_pause {
+            return Halt::Large(Box::new(Invocation::of(
+                &self.core.context,
+                self.connection,
+                spec,
+                args,
+            )));
+        }
+        Halt::Fails(CommandError::from_text(format!(
+            "ERR Script undone: it calls a very large '{}' where it cannot pause, as in a sort or \
+             a coroutine",
+            spec.full_name
+        )))
+    }
+
     fn try_call(
         &mut self,
         args: Args<'_>,
         reply: &mut Vec<u8>,
         can_pause: bool,
     ) -> Result<(), Halt> {
+        if let Some(large) = self.job.large_reply.take() {
+            *reply = large;
+            return check_logged(reply);
+        }
         let mut script = self.job.script.expect("only a script calls");
         let spec = match self.check(args, script.flags) {
             Ok(spec) => spec,
@@ -350,7 +407,7 @@ impl Slice<'_> {
             && !self.job.has_written;
         self.connection.commands_total += 1;
         self.connection.db = script.db;
-        self.execute(spec, args, lacks_memory, reply)?;
+        self.execute(spec, args, (lacks_memory, can_pause), reply)?;
         script.db = self.connection.db;
         self.job.script = Some(script);
         Ok(())
@@ -376,7 +433,7 @@ impl Host for Slice<'_> {
         }
         match self.halt {
             None => Pace::Go,
-            Some(Halt::Lacks { can_go_on: true, .. }) => Pace::Pause,
+            Some(Halt::Lacks { can_go_on: true, .. } | Halt::Large(_)) => Pace::Pause,
             Some(_) => Pace::Stop,
         }
     }
@@ -413,6 +470,14 @@ fn admit(context: &Context, flags: Flags, lacks_memory: bool) -> CommandResult {
     match lacks_memory && flags.has_shebang && !flags.no_writes && !flags.allow_oom {
         true => Err(CommandError::new(OUT_OF_MEMORY)),
         false => Ok(()),
+    }
+}
+
+/// A job fails whole if the log has no room for one of its commands.
+fn check_logged(reply: &[u8]) -> Result<(), Halt> {
+    match reply.strip_prefix(b"-").filter(|text| text.starts_with(TOO_MUCH.as_bytes())) {
+        Some(text) => Err(Halt::Fails(CommandError(text.trim_ascii_end().to_vec().into()))),
+        None => Ok(()),
     }
 }
 

@@ -44,6 +44,8 @@ pub struct Job {
     pub run: Option<Box<Run>>,
     /// The last error of a command, which is not counted again if the script ends with it.
     pub last_error: Vec<u8>,
+    /// The reply of the large command at which it has halted.
+    pub large_reply: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -111,6 +113,11 @@ impl LongJob {
 
     pub fn is_script(&self) -> bool {
         matches!(self.work, Work::Script)
+    }
+
+    /// By the flags that its script began with: a function may have been replaced since.
+    pub fn may_write(&self) -> bool {
+        self.job.has_written || self.job.script.is_some_and(|script| !script.flags.no_writes)
     }
 
     pub fn has_slices(&self) -> bool {

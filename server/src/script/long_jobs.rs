@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use engine::command::spec::flag::WRITE;
 use replication::buggify::{self, Point};
 
 use super::job::{Hand, LongJob, Work};
@@ -10,7 +11,7 @@ use crate::limits::{
     SCRIPT_GRACE_NS, SCRIPT_HURRIED_NS, SCRIPT_SLICE_NS_MAX, SCRIPT_SLICE_NS_MIN, SCRIPT_YIELD_NS,
 };
 use crate::mesh::message::Gather;
-use crate::mesh::question::Answer;
+use crate::mesh::question::{Answer, Asker};
 use crate::mesh::scripts::{Occupation, RunningFunction};
 use crate::placement::ShardSet;
 
@@ -24,11 +25,18 @@ pub struct LongJobs {
     /// No trip sets out for them earlier: those who have waited go first.
     not_before_ns: u64,
     last_slice_end_ns: u64,
+    /// The clients of CLIENT PAUSE that wait for large writes.
+    pub pausers: Vec<Asker>,
 }
 
 impl LongJobs {
     pub fn is_idle(&self) -> bool {
         self.jobs.is_empty() && self.trips.is_empty()
+    }
+
+    /// Whether a large command of its own writes. CLIENT PAUSE undoes the other jobs.
+    pub fn has_large_write(&self) -> bool {
+        self.jobs.iter().any(|long| !long.has_slices() && long.spec.has(WRITE))
     }
 
     pub fn has_occupations(&self) -> bool {

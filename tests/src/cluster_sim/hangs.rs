@@ -89,3 +89,22 @@ fn lead_outlasts_a_long_write_at_all_followers_but_not_a_hang() {
     plant(Some(Fault::HeartbeatAwaitsDisk));
     assert!(!keeps_lead(1_500));
 }
+
+#[test]
+fn slow_node_sheds_its_spread_leads_and_gets_none_back() {
+    let plan = Plan { nodes: 3, shards: 6, cores: 1, kinds: 0, ..plan(0) }.spread();
+    let mut world = World::new(plan).unwrap();
+    world.keep_spread();
+    world.run_until(60_000 * MS, "shards in their places", World::is_placed).unwrap();
+    let leads = |world: &World| {
+        let core = world.machines[1].node().unwrap().core(0).see();
+        world.shards().any(|shard| core.replica(shard).is_some_and(|it| it.role == Role::Leader))
+    };
+    world.run_until(60_000 * MS, "a lead at node 2", leads).unwrap();
+    stall(&mut world, &[1], 500, 20_000);
+    let terms = world.leaders.len();
+    stall(&mut world, &[1], 500, 10_000);
+    assert!(!leads(&world));
+    assert_eq!(world.leaders.len(), terms);
+    world.run_until(60_000 * MS, "a lead at the healed node", leads).unwrap();
+}

@@ -77,24 +77,27 @@ fn a_turn_of_copies_is_many_entries() {
     }
 }
 
-/// A transaction is one entry: what would make it too long is refused, and the rest is whole.
+/// A transaction or script is one entry: if its copies do not fit, nothing of it stays.
 #[test]
-fn a_transaction_of_copies_ends_at_its_bound() {
-    for (cores, shard) in [(1, 0), (2, 0), (2, 1)] {
-        let mut hand = Hand::start(small(cores), 1);
-        let to: Vec<String> = (0..30).map(|n| key(shard, &format!("to:{n}"))).collect();
-        let from = key(0, "from");
-        hand.send(0, encode(&["SET", &from, &"x".repeat(VALUE_BYTES)]));
-        let copies = copies(&from, &to);
-        hand.send(0, [encode(&["MULTI"]), copies, encode(&["EXEC"])].concat());
-        hand.settle();
-        let text = hand.text(0);
-        let fit = SMALL.copied_bytes_max / VALUE_BYTES;
-        let (_, replies) = text.split_once("*30\r\n").expect("EXEC's reply");
-        assert_eq!(replies.matches(":1\r\n").count(), fit, "{cores} cores: {replies:.300}");
-        let refused = "-ERR too much to change at once: ";
-        assert_eq!(replies.matches(refused).count(), 30 - fit);
-        assert_eq!(keys_after_a_start(hand, &small(cores)), format!(":{}\r\n", fit + 1));
+fn copies_beyond_the_bound_undo_their_transaction_or_script() {
+    const SCRIPT: &str = "for n = 2, #KEYS do redis.pcall('COPY', KEYS[1], KEYS[n]) end";
+    let fit = SMALL.copied_bytes_max / VALUE_BYTES;
+    for (cores, shard, count) in [(1, 0, fit), (1, 0, 30), (2, 0, 30), (2, 1, fit), (2, 1, 30)] {
+        let to: Vec<String> = (0..count).map(|n| key(shard, &format!("to:{n}"))).collect();
+        let (from, key_count) = (key(0, "from"), (count + 1).to_string());
+        let mut eval = vec!["EVAL", SCRIPT, &key_count, &from];
+        eval.extend(to.iter().map(String::as_str));
+        let multi = [encode(&["MULTI"]), copies(&from, &to), encode(&["EXEC"])].concat();
+        for request in [multi, encode(&eval)] {
+            let mut hand = Hand::start(small(cores), 1);
+            hand.send(0, encode(&["SET", &from, &"x".repeat(VALUE_BYTES)]));
+            hand.send(0, request);
+            hand.settle();
+            let refusals = hand.text(0).matches("ERR too much to change at once: ").count();
+            assert_eq!(refusals, usize::from(count > fit));
+            let keys = if count > fit { 1 } else { fit + 1 };
+            assert_eq!(keys_after_a_start(hand, &small(cores)), format!(":{keys}\r\n"));
+        }
     }
 }
 

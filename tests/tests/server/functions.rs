@@ -83,3 +83,21 @@ fn long_call_writes_nothing_during_a_pause() {
     assert!(caller.read().unwrap().flat().contains("FUNCTION KILL"));
     assert_eq!(other.run("EXISTS k").unwrap(), Value::Integer(0));
 }
+
+#[test]
+fn pause_stops_a_running_function_whose_replacement_only_reads() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), &["--cores", "1"]).unwrap();
+    let (mut caller, mut other) = (server.client().unwrap(), server.client().unwrap());
+    load(&mut other, "f", "while true do end");
+    caller.send(&["FCALL", "f", "0"]).unwrap();
+    other.await_reply("INFO", "long_scripts:1").unwrap();
+    let reader = "#!lua name=f\nredis.register_function{function_name = 'f',
+        callback = function() return 7 end, flags = {'no-writes'}}";
+    other.send(&["FUNCTION", "LOAD", "REPLACE", reader]).unwrap();
+    assert_eq!(other.read().unwrap().flat(), "f");
+    other.run("CLIENT PAUSE 600000 WRITE").unwrap();
+    other.await_reply("INFO", "long_scripts:0").unwrap();
+    other.run("CLIENT UNPAUSE").unwrap();
+    assert_eq!(caller.read().unwrap(), Value::Integer(7));
+}

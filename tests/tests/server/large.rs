@@ -4,13 +4,16 @@ use anyhow::Result;
 use tests::harness::{Client, Server, Value};
 
 const FILL: &str = "HSET h a 1 b 2 c 3; SADD s 1 2 3 4; SADD t 3 4 5; RPUSH l 3 1 2
-    ZADD z 1 a 2 b 3 c 4 d; ZADD y 5 c 6 e; SET text x; SET other y";
+    ZADD z 1 a 2 b 3 c 4 d; ZADD y 5 c 6 e; SET text x; SET other y
+    XADD x 1 a b; GEOADD geo 1 1 a";
 const COMMANDS: &str = "HGETALL h; HKEYS h; HVALS h; SMEMBERS s; LRANGE l 0 -1; KEYS tex*; DUMP l
     SUNION s t; SINTER s t; SDIFF s t; SINTERCARD 2 s t; SUNIONSTORE u s t; SPOP u 9; SORT l DESC
     SORT l BY nosort GET text STORE sorted; ZRANGE z 0 -1 WITHSCORES; ZREVRANGEBYSCORE z 3 2
     ZUNION 3 z y s WITHSCORES; ZINTER 2 z y WITHSCORES; ZDIFF 2 z y; ZINTERCARD 2 z y
     ZUNIONSTORE w 2 z y WEIGHTS 2 3; ZRANGESTORE v w 1 -1; ZREMRANGEBYRANK w 0 1; COPY h g
-    COPY z z2 DB 1; SORT z";
+    COPY z z2 DB 1; SORT z; XRANGE x - +; HSCAN h 0; SSCAN s 0; ZSCAN z 0; ZPOPMIN y 2
+    GEOSEARCH geo FROMMEMBER a BYRADIUS 1 km; LREM l 0 1; LPOP l 2; MOVE g 2
+    XREAD STREAMS x 0; BZMPOP 0 1 v MIN COUNT 2";
 
 fn commands(text: &str) -> impl Iterator<Item = &str> {
     text.split([';', '\n']).map(str::trim)
@@ -41,7 +44,8 @@ fn replies_events_and_data_are_those_of_commands_that_run_in_place() -> Result<(
         let replies = commands(COMMANDS).map(|line| client.run(line)).collect::<Result<_>>()?;
         let expected = if elements == "1" { commands(COMMANDS).count() } else { 0 };
         assert_eq!(large_count(&mut client)?, expected);
-        let mut events = (0..9).map(|_| Ok(listener.read()?.flat())).collect::<Result<Vec<_>>>()?;
+        let mut events =
+            (0..16).map(|_| Ok(listener.read()?.flat())).collect::<Result<Vec<_>>>()?;
         events.sort();
         server.kill()?;
         let digest = start(&directory, cores, elements)?.client()?.run("DEBUG DIGEST")?;
@@ -209,6 +213,66 @@ fn a_crowd_is_served_in_its_order_and_before_the_next_command() -> Result<()> {
         for (place, client) in crowd.iter_mut().enumerate() {
             assert_eq!(client.read()?.flat(), format!("list {place}"));
         }
+    }
+    Ok(())
+}
+
+#[test]
+fn large_commands_in_transactions_and_scripts_leave_the_core_with_the_same_results() -> Result<()> {
+    let call = |line: &str| format!("redis.pcall('{}')", line.replace(' ', "','"));
+    let calls = commands(COMMANDS).map(call).collect::<Vec<_>>().join(",");
+    let eval = format!("EVAL \"return {{redis.call('incr', 'n'), {calls}}}\" 0");
+    let both = format!("MULTI; INCR m; {eval}; SORT s; EXEC");
+    for request in [format!("MULTI; INCR n; {COMMANDS}; PING; EXEC"), eval, both] {
+        let outcome = |cores, elements| -> Result<(Vec<Value>, Value)> {
+            let directory = tempfile::tempdir()?;
+            let server = start(&directory, cores, elements)?;
+            let mut client = server.client()?;
+            let run = |line| client.send_raw(format!("{line}\n").as_bytes()).and(client.read());
+            let replies =
+                commands(FILL).chain(commands(&request)).map(run).collect::<Result<_>>()?;
+            assert_eq!(large_count(&mut client)? >= commands(COMMANDS).count(), elements == "1");
+            server.kill()?;
+            Ok((replies, start(&directory, cores, elements)?.client()?.run("DEBUG DIGEST")?))
+        };
+        assert_eq!(outcome("2", "1")?, outcome("1", "0")?);
+    }
+    Ok(())
+}
+
+#[test]
+fn long_replies_reach_a_script_whole_in_each_form() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "1", "10000")?;
+    let mut client = server.client()?;
+    let script = "for n = 1, 30000 do redis.call('hset', 'h', n, n) redis.call('sadd', 's', n) end
+        local function sum(all) local s = 0 for key in pairs(all) do s = s + key end return s end
+        local function keys() return redis.call('hkeys', 'h') end
+        redis.setresp(3)
+        return {sum(redis.call('hgetall', 'h').map), sum(redis.call('smembers', 's').set),
+            sum(select(2, pcall(keys))), sum(coroutine.wrap(keys)())}";
+    client.run("CONFIG SET script-stall-limit 60000")?;
+    client.send(&["EVAL", script, "2", "h", "s"])?;
+    assert_eq!(client.read()?, Value::Array(vec![Value::Integer(30_000 * 30_001 / 2); 4]));
+    Ok(())
+}
+
+#[test]
+fn no_large_write_ends_after_the_reply_of_a_pause() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "2", "10000")?;
+    let (mut writer, mut other) = (server.client()?, server.client()?);
+    for key in ["{a}", "{b}"] {
+        writer.send(&["EVAL", "for n = 1, 1e5 do redis.call('sadd', KEYS[1], n) end", "1", key])?;
+        writer.read()?;
+        writer.run("CONFIG RESETSTAT")?;
+        writer.send(&["SORT", key, "STORE", &format!("{key}sorted")])?;
+        other.await_reply("INFO commandstats", "cmdstat_sort")?;
+        other.run("CLIENT PAUSE 600000 WRITE")?;
+        let ended = large_count(&mut other)? as i64;
+        assert_eq!(other.run(&format!("EXISTS {key}sorted"))?, Value::Integer(ended));
+        other.run("CLIENT UNPAUSE")?;
+        assert_eq!(writer.read()?, Value::Integer(100_000));
     }
     Ok(())
 }

@@ -63,7 +63,15 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
     let zset = call.space.zset(call.args.at(if form == Form::SearchStore { 2 } else { 1 }))?;
     let mut query = Query::parse(call.args, form, zset)?;
     let found = match zset.zip(query.shape.take()) {
-        Some((zset, shape)) => find(zset, &Area { center: query.center, shape }, &query),
+        Some((zset, shape)) => {
+            let area = Area { center: query.center, shape };
+            if zset.len() > call.bound.elements_max {
+                let most = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
+                call.bound
+                    .admit(ranks_in(zset, &area).map(|it| it.len()).sum::<usize>().min(most))?;
+            }
+            find(zset, &area, &query)
+        }
         None => Vec::new(),
     };
     let Some(target) = query.target else {
@@ -79,11 +87,15 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
     store(call, target, result)
 }
 
-fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<Found<'a>> {
-    let candidates = area.cells().into_iter().flat_map(|cell| {
+fn ranks_in(zset: &ZSet, area: &Area) -> impl Iterator<Item = std::ops::Range<usize>> {
+    area.cells().into_iter().map(|cell| {
         let scores = cell.scores();
-        zset.range(zset.ranks_by_score(Included(scores.start), Excluded(scores.end)))
-    });
+        zset.ranks_by_score(Included(scores.start), Excluded(scores.end))
+    })
+}
+
+fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<Found<'a>> {
+    let candidates = ranks_in(zset, area).flat_map(|ranks| zset.range(ranks));
     let inside = candidates.enumerate().filter_map(|(number, (member, score))| {
         let distance_m = area.distance_m(Point::from_score(score))?;
         Some(Found { member, score, distance_m, number })

@@ -21,13 +21,22 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
         read.reader.ok_or(CommandError::new("ERR Missing GROUP option for XREADGROUP"))?;
     let mut starts: SmallVec<[Option<Id>; 4]> = SmallVec::new();
     for (key, id) in read.streams() {
-        if call.space.stream(key)?.and_then(|stream| stream.group(group)).is_none() {
+        let found = call.space.stream(key)?.and_then(|it| Some((it, it.group(group)?)));
+        let Some((stream, state)) = found else {
             return Err(error_with(
                 "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
                 &[key, group],
             ));
+        };
+        let start = parse_start(id)?;
+        let most = stream.len().min(read.count);
+        match start {
+            None => call.bound.admit_counted(most, || stream.entries_after(state.last_id))?,
+            Some(_) => call.bound.admit(
+                state.consumer(consumer).map_or(0, |it| it.pending_count().min(read.count)),
+            )?,
         }
-        starts.push(parse_start(id)?);
+        starts.push(start);
         // The effects repeat both names for each key.
         let names_bytes = 2 * group.len() + consumer.len() + 2 * EFFECT_BYTES;
         call.space.check_room(key, names_bytes.saturating_mul(read.keys.len()))?;

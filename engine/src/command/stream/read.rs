@@ -40,7 +40,12 @@ fn range(call: &mut Call<'_, '_>, descending: bool) -> CommandResult {
     if options.left() > 0 {
         return Err(SYNTAX);
     }
-    match call.space.stream(call.args.at(1))? {
+    let stream = call.space.stream(call.args.at(1))?;
+    if let Some(stream) = stream {
+        let entries = || stream.entries_from(start).take_while(|entry| entry.id <= end);
+        call.bound.admit_counted(stream.len().min(count), entries)?;
+    }
+    match stream {
         None => call.reply.array(0),
         Some(_) if count == 0 => call.reply.null_array(),
         Some(stream) if descending => {
@@ -65,6 +70,7 @@ pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
             unserved.push(after);
             continue;
         };
+        call.bound.admit_counted(stream.len().min(read.count), || stream.entries_after(after))?;
         served += 1;
         // A key may be named again and again. The reply is refused once it is too long.
         check_reply_length(&call.reply)?;

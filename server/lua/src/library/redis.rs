@@ -46,19 +46,29 @@ fn raise(frame: &mut Frame<'_>, text: &str) -> Exit {
 }
 
 fn call(frame: &mut Frame<'_>) -> Results {
+    if frame.session.unread.is_none() {
+        run_command(frame)?;
+    }
+    let reply = std::mem::take(&mut frame.session.reply);
+    let pushed = push_reply(frame, &mut &reply[..], frame.can_pause);
+    frame.session.reply = reply;
+    pushed?;
+    if frame.session.reply[0] == b'-' { Err(Exit::Raise) } else { Ok(1) }
+}
+
+fn run_command(frame: &mut Frame<'_>) -> Result<(), Exit> {
     collect_words(frame)?;
     let mut reply = std::mem::take(&mut frame.session.reply);
     reply.clear();
     let (words, protocol) = (frame.session.words.as_args(), frame.session.protocol);
     let pace = frame.host.call(words, protocol, &mut reply, frame.can_pause);
     frame.spend(TICKS_PER_COMMAND + ((words.span_bytes() + reply.len()) / BYTES_PER_TICK) as i32);
-    match pace {
-        Pace::Go => push_reply(frame, &mut &reply[..])?,
-        Pace::Pause => return Err(Exit::Pause),
-        Pace::Stop => return Err(Exit::Stop),
-    };
     frame.session.reply = reply;
-    if frame.session.reply[0] == b'-' { Err(Exit::Raise) } else { Ok(1) }
+    match pace {
+        Pace::Go => Ok(()),
+        Pace::Pause => Err(Exit::Pause),
+        Pace::Stop => Err(Exit::Stop),
+    }
 }
 
 fn pcall(frame: &mut Frame<'_>) -> Results {
