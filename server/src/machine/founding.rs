@@ -5,6 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use replication::link::proof::Key;
 use replication::version::Version;
 
+/// How often a node that has joined calls a founder that is away. Such a founder may be starting
+/// with an empty directory, and listens for a few of these periods.
+pub const FOUNDER_CALL_NS: u64 = 250_000_000;
+
 /// The arguments of NODES GROW.
 #[derive(Clone)]
 pub struct GrowthOrder {

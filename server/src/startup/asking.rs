@@ -152,20 +152,30 @@ pub enum Asked {
 /// Hears who asks a machine that waits for its cluster, as far as it has come. What is said next is
 /// the answer.
 pub fn hear(talk: &mut Talk, token: &Token) -> std::io::Result<Asked> {
+    hear_as(talk, token, |_| false)
+}
+
+/// The same. A caller that `is_heard` is greeted as the node that it wants, so it gives its proof.
+pub fn hear_as(
+    talk: &mut Talk,
+    token: &Token,
+    is_heard: impl Fn(&Greeting) -> bool,
+) -> std::io::Result<Asked> {
     let Some(exchange) = talk.exchange.as_deref().copied() else {
         if is_of_client(&talk.received) {
             talk.say(FOR_NODES)?;
             return Ok(Asked::Nothing);
         }
         let Some(caller) = take(&mut talk.received) else { return Ok(Asked::More) };
-        if Greeting::decode(Side::Caller, &caller).is_none() {
+        let Some(call) = Greeting::decode(Side::Caller, &caller) else {
             if Question::decode(&caller).is_some() {
                 let why = "its program is newer than this one: start the same on all machines";
                 talk.say(&Answer::Wait(why.into()).encode())?;
             }
             return Ok(Asked::Nothing);
-        }
-        let called = greeting(0, talk.encrypts()).map_err(std::io::Error::other)?;
+        };
+        let node = if is_heard(&call) { call.to_node } else { 0 };
+        let called = greeting(node, talk.encrypts()).map_err(std::io::Error::other)?;
         let (called, binding) = (called.encode(Side::Called), talk.binding()?);
         talk.say(&called)?;
         talk.exchange =

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use replication::link::meeting::Answer;
 use replication::link::proof::{Greeting, Side};
 
-use super::asking::{Asked, LOOK_PERIOD, hear};
+use super::asking::{Asked, LOOK_PERIOD, hear_as};
 use super::reception::Reception;
-use super::talks::{Talk, Talks};
+use super::talks::Talks;
 use crate::config::Config;
 use crate::config::cluster::Token;
-use crate::replica::members::limits::FOUNDER_CALL_NS;
+use crate::machine::founding::FOUNDER_CALL_NS;
 use crate::runtime::supervisor;
 use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
@@ -39,6 +39,9 @@ pub fn check(
         && let Ok(mut peers) = Talks::listen_to_nodes(config, tls)
     {
         let (token, began) = (config.token_told.unwrap_or_else(|| Token::of("")), Instant::now());
+        if config.cluster.is_some() {
+            tracing::info!(address = %clients.address()?, "checks whether a cluster knows it");
+        }
         while began.elapsed() < LISTENING {
             let why = "This node checks whether a cluster knows it";
             hear_all(config, &token, (clients, &mut peers), why)?;
@@ -59,11 +62,17 @@ pub fn hear_all(
     let mut is_called = false;
     clients.hear(why, |_| None)?;
     peers.hear(|talk| {
-        match hear(talk, token)? {
+        match hear_as(talk, token, |call| is_of_joined_node(config, call))? {
             Asked::More => return Ok(true),
             Asked::Question(_) => talk.say(&Answer::Wait(why.into()).encode())?,
             Asked::Stranger(_) if config.token_told.is_some() => {}
-            Asked::Stranger(_) | Asked::Nothing => is_called |= is_of_joined_node(config, talk),
+            Asked::Stranger(_) | Asked::Nothing => {
+                let call = talk
+                    .exchange
+                    .as_ref()
+                    .and_then(|it| Greeting::decode(Side::Caller, &it.caller));
+                is_called |= call.is_some_and(|call| is_of_joined_node(config, &call));
+            }
         }
         Ok(false)
     })?;
@@ -72,10 +81,11 @@ pub fn hear_all(
     await_operator(&marker, clients)
 }
 
-fn is_of_joined_node(config: &Config, talk: &Talk) -> bool {
-    let call = talk.exchange.as_ref().and_then(|it| Greeting::decode(Side::Caller, &it.caller));
-    let mut founders = config.cluster.iter().flat_map(|cluster| &cluster.founders);
-    call.is_some_and(|call| call.to_node > 0 && founders.all(|node| node.0 != call.node))
+fn is_of_joined_node(config: &Config, call: &Greeting) -> bool {
+    match &config.cluster {
+        Some(it) => call.to_node == it.node.0 && it.founders.iter().all(|node| node.0 != call.node),
+        None => call.to_node > 0,
+    }
 }
 
 fn await_operator(marker: &Marker, clients: &mut Reception) -> Result<(), StartError> {

@@ -79,10 +79,10 @@ fn lead_stays_when_all_disks_are_slow() {
 fn lead_outlasts_a_long_write_at_all_followers_but_not_a_hang() {
     let keeps_lead = |stall_ms| {
         let mut world = quiet_world(0, 1);
-        let before = leader(&world);
+        let (before, terms) = (leader(&world), world.leaders.len());
         stall(&mut world, &others(before), stall_ms, stall_ms);
         let first = world.machines[before].node().unwrap().core(0).see().replica(0).unwrap();
-        first.role == Role::Leader
+        first.role == Role::Leader && world.leaders.len() == terms
     };
     assert!(keeps_lead(1_500));
     assert!(!keeps_lead(10_000));

@@ -67,8 +67,8 @@ planted! {
     time_goes_back TimeGoesBack 4
     archives_undecided ArchivesUndecided 19
     names_forgotten NamesForgotten 1
-    votes_unmet VotesUnmet 0
-    membership_unmarked MembershipUnmarked 0
+    votes_unmet VotesUnmet 4
+    membership_unmarked MembershipUnmarked 4
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
     shard_unleased ShardUnleased 173

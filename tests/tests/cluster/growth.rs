@@ -322,7 +322,9 @@ fn wiped_first_server_waits_for_its_marker_or_the_call_of_a_node() {
     let wipe = || std::fs::remove_dir_all(&directory).unwrap();
     let waits = |flags: &[&str]| {
         let server = Server::launch(Command::new(binary().unwrap()), &directory, flags).unwrap();
-        let reply = server.client().unwrap().run("SET k new").unwrap().flat();
+        // A server that becomes ready closes the clients that it had while loading.
+        let reply =
+            server.client().unwrap().run("SET k new").map(|it| it.flat()).unwrap_or_default();
         server.kill().unwrap();
         reply.starts_with("LOADING") && reply.contains("quoring-ctl remove-node")
     };

@@ -26,7 +26,3 @@ pub const SLOW_HOLD_DOUBLINGS_MAX: u32 = 6;
 
 /// A hand-over waits for three writes of a slow disk. One of more than 3 s ends the lead anyway.
 pub const SLOW_DRAIN_NS_MAX: u64 = 9_000_000_000;
-
-/// How often a node that has joined calls a founder that is away. Such a founder may be starting
-/// with an empty directory, and listens for a few of these periods.
-pub const FOUNDER_CALL_NS: u64 = 250_000_000;

@@ -8,7 +8,7 @@
 pub mod entrances;
 pub mod fitness;
 pub mod hanging;
-pub mod limits;
+mod limits;
 pub mod moves;
 pub mod names;
 pub mod orders;

@@ -12,9 +12,10 @@ use replication::group::{Loss, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 
-use super::limits::{FOUNDER_CALL_NS, ROSTERS_PER_GOSSIP_MAX};
+use super::limits::ROSTERS_PER_GOSSIP_MAX;
 use crate::context::{COORDINATOR, Context};
 use crate::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
+use crate::machine::founding::FOUNDER_CALL_NS;
 use crate::mesh::kinds::{REMOVED, ROSTER};
 use crate::mesh::lead::Word;
 use crate::mesh::members::{Around, Entrances, GroupsHave, Out};
