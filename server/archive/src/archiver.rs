@@ -155,17 +155,20 @@ impl Archiver {
 
     pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
         self.reset();
-        let newest = Catalogue::fetch(store)?;
-        newest.iter().try_for_each(|newest| newest.check_owner(&now.owner()))?;
-        self.stored = newest;
-        // A follower probes too, so that it knows whether it could write as the leader.
-        let probes = !now.cores.is_empty() || self.stored.is_some();
-        if probes && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
-            return Err(
-                "the store ignores If-None-Match, so it cannot keep two writers apart".into()
-            );
-        }
+        self.stored = check_access(store, now)?;
         self.is_current = !now.cores.is_empty();
         Ok(())
     }
+}
+
+/// Whether this node can read the archive, owns it, and can write to it. Returns its catalogue.
+pub fn check_access(store: &dyn ObjectStore, now: &Situation) -> Result<Option<Catalogue>> {
+    let newest = Catalogue::fetch(store)?;
+    newest.iter().try_for_each(|newest| newest.check_owner(&now.owner()))?;
+    // A follower probes too, so that it knows whether it could write as the leader.
+    let probes = !now.cores.is_empty() || newest.is_some();
+    if probes && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
+        return Err("the store ignores If-None-Match, so it cannot keep two writers apart".into());
+    }
+    Ok(newest)
 }

@@ -50,7 +50,7 @@ pub struct Archiving {
     location: String,
     /// The step under way is of an earlier location.
     is_step_obsolete: bool,
-    /// Consecutive steps that have failed, and that have found no archive.
+    /// Consecutive steps without access, and those that have found no archive.
     failed_steps: u64,
     empty_steps: u64,
     /// The archiver between its steps, and the lead of its last one.
@@ -272,6 +272,7 @@ impl Archiving {
             directory,
             situation,
             result: Ok(Default::default()),
+            has_access: false,
         };
         context.outputs.push(Output::Log(StorageOperation::Archive(Box::new(step))));
     }
@@ -283,7 +284,7 @@ impl Archiving {
             return Need::Nothing;
         }
         let stored = step.archiver.stored.as_ref();
-        self.failed_steps = if step.result.is_err() { self.failed_steps + 1 } else { 0 };
+        self.failed_steps = if step.has_access { 0 } else { self.failed_steps + 1 };
         self.empty_steps = if stored.is_none() { self.empty_steps + 1 } else { 0 };
         let is_healthy = step.result.is_ok() && stored.is_some_and(Catalogue::is_whole);
         let (need, has_more) = step.result.clone().unwrap_or_default();

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use archive::archiver::{Archiver, Need};
+use archive::archiver::{Archiver, Need, check_access};
 use archive::node::{NodeFiles, Owner, Situation};
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
@@ -251,11 +251,15 @@ pub struct ArchiveStep {
     pub directory: PathBuf,
     pub situation: Situation,
     pub result: archive::Result<(Need, bool)>,
+    /// By the same test at leaders and followers. An error that only a writer meets, such as a full
+    /// store, would otherwise pass the lead around for ever.
+    pub has_access: bool,
 }
 
 impl ArchiveStep {
     pub fn run(&mut self, store: &dyn ObjectStore, files: &mut dyn NodeFiles) {
         self.result = self.archiver.step(store, files, &self.situation);
+        self.has_access = self.result.is_ok() || check_access(store, &self.situation).is_ok();
     }
 }
 

@@ -19,7 +19,7 @@ const FILL: &[&str] = &[
 
 fn filled() -> (Site, Server, Client) {
     let site = Site::new().unwrap();
-    let server = site.start("data", "--archive @archive").unwrap();
+    let server = site.start("data", "--archive @archive --audit-log @audit").unwrap();
     let mut client = server.client().unwrap();
     client.await_reply("INFO archive", "archive_status:ok").unwrap();
     for command in FILL {
@@ -236,6 +236,9 @@ fn undo_flush_restores_exactly_the_keys_not_written_since() {
     run("DEL last; SELECT 4");
     assert!(site.run(&server, "undo-flush @archive", true).contains("imported 0 keys"));
     assert_eq!([client.run("GET far").unwrap().flat(), ask(&server, "DBSIZE")], ["1", "8"]);
+    server.stop().unwrap();
+    let audit = std::fs::read_to_string(site.path("audit")).unwrap();
+    assert!(audit.contains(r#""command":"flushall","db":0,"keys":11"#), "{audit}");
 }
 
 #[test]
@@ -263,4 +266,15 @@ fn interrupted_restore_is_named_and_finishes_without_overwriting() {
     let said = site.run(&target, "restore @archive --latest --keys k --keys long", true);
     assert!(said.contains("2 existing keys were overwritten"), "{said}");
     assert_eq!(state(), ["1", "700003", "8"]);
+}
+
+#[test]
+fn tools_write_as_the_owner_of_the_archive() {
+    let (site, _server, _) = filled();
+    // Only root can give a folder away.
+    let _ = std::os::unix::fs::chown(site.path("archive/drafts"), Some(12345), None);
+    site.ctl("archive verify @archive", true);
+    let [drafts, holds] =
+        ["archive/drafts", "archive/holds"].map(|name| site.path(name).metadata().unwrap());
+    assert_eq!((holds.uid(), holds.mode() & 0o777), (drafts.uid(), 0o700));
 }

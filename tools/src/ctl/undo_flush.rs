@@ -17,7 +17,7 @@ use server::storage::archive::random_hasher;
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
 use super::archive::{hold, orders, print_flush, time};
-use super::import::Existing;
+use super::import::{self, Existing};
 use super::restore::delivery::{Delivery, list_keys};
 use super::status::Server;
 use super::{parallel, unfinished};
@@ -45,12 +45,13 @@ pub struct Options {
 
 /// Returns false if the archive has no such flush.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let has_keys = !options.dry_run && import::has_keys(server)?;
     await_present(options, server, out)?;
     let marked_at = Instant::now();
     let (store, mut catalogue, keys) = options.location.open_with_keys()?;
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
     let marker = unfinished::Restore { server, command: options.describe() };
-    let resumed = if options.dry_run { None } else { marker.interrupted_cut()? };
+    let resumed = if has_keys { marker.interrupted_cut()? } else { None };
     let is_wanted = |flush: &Flush| {
         resumed.or(options.flush).is_none_or(|number| number == flush.before)
             && options.db.is_none_or(|db| flush.has_database(db))
