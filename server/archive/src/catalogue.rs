@@ -284,7 +284,12 @@ impl Catalogue {
         let point = cut.point;
         self.last_cut = Some(cut.clone());
         let is_whole = self.is_whole();
-        self.flushes.on_cut((point.number, point.time_ms), &cut.indexes, cut.is_spread, is_whole);
+        self.flushes.on_cut(
+            (point.number, point.time_ms),
+            (&cut.indexes, &cut.keys),
+            cut.is_spread,
+            is_whole,
+        );
         if !is_whole && base.is_none() {
             return;
         }

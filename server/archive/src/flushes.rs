@@ -11,7 +11,7 @@ pub struct Flushes {
     pub listed: Vec<Flush>,
     /// Entries with a flush that no cut covers yet: shard, index and databases.
     pub(crate) pending: Vec<(u16, u64, u16)>,
-    /// The shards of the last one listed.
+    /// The shards that the last one listed has covered. A flush of one of them is a new one.
     last_shards: Vec<u16>,
 }
 
@@ -54,7 +54,7 @@ impl Flushes {
     pub(crate) fn on_cut(
         &mut self,
         (number, time_ms): (u64, i64),
-        indexes: &[u64],
+        (indexes, keys): (&[u64], &[u64]),
         is_spread: bool,
         can_undo: bool,
     ) {
@@ -81,6 +81,9 @@ impl Flushes {
             (flush.before, flush.databases) = (first.before, first.databases | databases);
             shards.append(&mut self.last_shards);
         }
+        // A flush leaves no trace in an empty shard.
+        let covered = (0..=u16::MAX).zip(keys).filter(|(_, keys)| **keys == 0 || !is_spread);
+        shards.extend(covered.map(|(shard, _)| shard));
         shards.sort_unstable();
         shards.dedup();
         self.last_shards = shards;
@@ -99,12 +102,14 @@ mod tests {
 
     #[test]
     fn flushes_of_spread_leaders_merge_until_a_shard_repeats() {
-        for (is_spread, expected) in
-            [(true, &[(1, 3), (3, 4)][..]), (false, &[(1, 2), (2, 3), (3, 4)])]
-        {
+        for (is_spread, keys, expected) in [
+            (true, [9, 9], &[(1, 3), (3, 4)][..]),
+            (true, [9, 0], &[(1, 2), (2, 4)]),
+            (false, [9, 9], &[(1, 2), (2, 3), (3, 4)]),
+        ] {
             let mut flushes = Flushes::default();
             [(0, 2, 1), (1, 3, 1), (0, 4, 1)].into_iter().for_each(|entry| flushes.add(entry));
-            (1..6).for_each(|cut| flushes.on_cut((cut, 0), &[cut, cut], is_spread, true));
+            (1..6).for_each(|cut| flushes.on_cut((cut, 0), (&[cut, cut], &keys), is_spread, true));
             let found: Vec<_> = flushes.listed.iter().map(|it| (it.before, it.after)).collect();
             assert_eq!(found, expected);
         }

@@ -62,6 +62,10 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         return Ok(false);
     };
     print_flush(&flush, out)?;
+    if let Some(earlier) = catalogue.flushes.listed.iter().rfind(|it| it.before < flush.before) {
+        let (at, number) = (time::utc(earlier.time_ms), earlier.before);
+        writeln!(out, "The flush before it, at {at}, is not undone: see --flush {number}.")?;
+    }
     out.flush()?;
     let [before, after] = [flush.before, flush.after].map(|number| {
         let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Cut(number));

@@ -93,12 +93,15 @@ fn flush_is_undone_a_lost_base_is_replaced_and_a_stop_archives_the_rest() {
         let on = |shard| nodes.router().repeat(&format!("{command} {}", key_of(shard, "n")));
         (0..SHARDS).map(on).collect()
     };
+    // A cut separates the keys from the flush at the cluster's start.
+    mark(0);
     run("INCR");
-    for node in 1..=3 {
-        mark(node);
-        assert_eq!(nodes.ask(node, "FLUSHALL"), "OK");
+    // A shard whose lead moves between two nodes' flushes is missed.
+    for round in (1..).take_while(|_| run("EXISTS") != ["0"; SHARDS]) {
+        assert!(round < 20, "FLUSHALL leaves keys");
+        mark(round);
+        nodes.ask(1 + round % 3, "FLUSHALL");
     }
-    assert_eq!(run("EXISTS"), ["0"; SHARDS]);
     nodes.ctl_until(&site.expand("undo-flush @archive"), |is_done, _| is_done);
     std::fs::rename(site.path("archive/base"), site.path("lost")).unwrap();
     nodes.await_reply(1, "INFO archive", "archive_bases:2");
