@@ -70,6 +70,8 @@ mod tests {
     fn leap_back(seed: u64) -> Result<(), String> {
         let mut world = World::new(Plan { nodes: 3, operations: 1_000, ..plan(seed) })?;
         world.mood.kinds.clear();
+        // Reads at followers are answered before the first election too.
+        world.run_until(BEGIN_NS_MAX, "a leader", |world| !world.leaders.is_empty())?;
         world.run_until(BEGIN_NS_MAX, "operations", |world| world.outcome.done > 100)?;
         let leader = *world.leaders.values().next_back().ok_or("nobody leads")?;
         world.machines[leader].set_wall_clock(BACK_MS);
