@@ -334,13 +334,13 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let (code, said) = ctl(&["nodes", "--at", &at]);
     assert!(code == 0 && said.contains("cluster version=8"), "{said}");
     let (code, said) = ctl(&["status", "--port", &port]);
-    assert!(code == 0 && said.contains("cluster version   7; this program applies 1-7"), "{said}");
-    for version in [&[][..], &["7"]] {
+    assert!(code == 0 && said.contains("cluster version   8; this program applies 1-8"), "{said}");
+    for version in [&[][..], &["8"]] {
         let (code, said) = ctl(&[&["raise-version", "--at", &at][..], version].concat());
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
-    let (code, said) = ctl(&["raise-version", "8", "--at", &at]);
-    assert!(code == 2 && said.contains("applies versions 1 to 7, not 8"), "{said}");
+    let (code, said) = ctl(&["raise-version", "9", "--at", &at]);
+    assert!(code == 2 && said.contains("applies versions 1 to 8, not 9"), "{said}");
 }
 
 #[test]

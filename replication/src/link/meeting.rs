@@ -11,12 +11,14 @@
 //! | 44 | 19 | its address, as in a roster, and zeros |
 //! | 64 | 2 | its election timeout in ms |
 //! | 66 | 4 | least and most version of a cluster that its program applies, less 1 each |
+//! | 70 | 1 | bit 0: it has an encryption key; bit 1: it can use the cluster's archive |
 //! | 96 | 4 | CRC32C of all before |
 //!
 //! An answer is `QUORMEET`, its length (u32), the length's bytes and their CRC32C. The first byte
 //! says what it is: 1 a reason to wait, in words; 2 welcome: number u64, epoch u8, shards u16, two
 //! lists of numbers (u8 and u64 each: founders, lost ones), the roster; 3 the same, and before all
-//! that the version with which the cluster began (u16), if it was another than 1; 4 the cluster.
+//! that the version with which the cluster began (u16), if it was another than 1; 4 the cluster;
+//! 5 the settings of an archive that the asker has to try first, as a JSON object.
 //!
 //! Who has proven that it has the cluster's token asks with zeros for the cluster: it does not know
 //! which that is.
@@ -47,6 +49,14 @@ pub struct Question {
     /// What it was started with; 0 if it is of an older program.
     pub election_timeout_ms: u16,
     pub applied: Versions,
+    pub means: Means,
+}
+
+/// The means of a joining machine to honour the cluster's settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Means {
+    pub has_key: bool,
+    pub has_archive: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +66,8 @@ pub enum Answer {
     Welcome(Welcome),
     /// Its id: it was asked for that alone.
     Cluster([u8; 16]),
+    /// Ask again once the archive with these settings can be read.
+    TryArchive(Vec<u8>),
 }
 
 /// What a node starts with.
@@ -83,6 +95,7 @@ impl Question {
         out.resize(ADDRESS_END, 0);
         out.extend_from_slice(&self.election_timeout_ms.to_le_bytes());
         out.extend_from_slice(&self.applied.encode());
+        out.push(u8::from(self.means.has_key) | u8::from(self.means.has_archive) << 1);
         out.resize(CHECKED_BYTES, 0);
         let checksum = crc32c::crc32c(&out);
         out.extend_from_slice(&checksum.to_le_bytes());
@@ -100,7 +113,9 @@ impl Question {
         let rest = &mut &bytes[ADDRESS_END..];
         let election_timeout_ms = u16::from_le_bytes(take(rest)?);
         let applied = Versions::decode(take(rest)?);
-        Some(Question { cluster, directory, shards, address, election_timeout_ms, applied })
+        let [bits] = take(rest)?;
+        let means = Means { has_key: bits & 1 != 0, has_archive: bits & 2 != 0 };
+        Some(Question { cluster, directory, shards, address, election_timeout_ms, applied, means })
     }
 }
 
@@ -163,6 +178,10 @@ impl Answer {
                 body.push(4);
                 body.extend_from_slice(cluster);
             }
+            Answer::TryArchive(settings) => {
+                body.push(5);
+                body.extend_from_slice(settings);
+            }
             Answer::Welcome(welcome) => {
                 if welcome.founded == Version(1) {
                     body.push(2);
@@ -218,6 +237,7 @@ impl Answer {
                 }))
             }
             4 => Some(Answer::Cluster(take(rest)?)),
+            5 => Some(Answer::TryArchive(rest.to_vec())),
             _ => None,
         }
     }
@@ -238,9 +258,9 @@ mod tests {
         let directory = DirectoryId([3; 16]);
         let (shards, election_timeout_ms) = (4, 300);
         let applied = Versions { least: Version(1), most: Version(4) };
-        let cluster = [1; 16];
+        let (cluster, means) = ([1; 16], Means { has_key: false, has_archive: true });
         let question =
-            Question { cluster, directory, shards, address, election_timeout_ms, applied };
+            Question { cluster, directory, shards, address, election_timeout_ms, applied, means };
         let mut bytes = question.encode();
         assert_eq!(Question::decode(&bytes), Some(question));
         bytes[30] ^= 1;
@@ -255,7 +275,11 @@ mod tests {
         assert_eq!(welcomes[0].encode().len() + 2, welcomes[1].encode().len());
         assert_eq!(question.lacks_version(Version(4)), None);
         assert!(question.lacks_version(Version(5)).is_some_and(|why| why.contains("applies 5")));
-        let others = [Answer::Wait("soon".into()), Answer::Cluster([8; 16])];
+        let others = [
+            Answer::Wait("soon".into()),
+            Answer::Cluster([8; 16]),
+            Answer::TryArchive(b"{}".into()),
+        ];
         for answer in welcomes.into_iter().chain(others) {
             let bytes = answer.encode();
             assert_eq!(Answer::decode(&bytes), Some(answer));

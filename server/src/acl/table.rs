@@ -1,7 +1,7 @@
 //! The users that a core knows. A record counts before the configuration, name by name.
 //!
-//! `requirepass` is a setting of each node. It is the password of `default`, unless a command has
-//! set that user's passwords while `requirepass` was the same.
+//! `requirepass` is the password of `default`, unless a command has set that user's passwords
+//! while `requirepass` was the same.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -112,9 +112,22 @@ impl Users {
 
     /// CONFIG SET: it replaces the passwords that `default` has now.
     pub fn set_requirepass(&mut self, password: Option<&[u8]>) {
-        self.requirepass = password.map(Hash::of);
-        self.requirepass_set_at = Some(self.default_record().password_changes);
+        self.share_requirepass(
+            password.map(Hash::of),
+            Some(self.default_record().password_changes),
+        );
+    }
+
+    /// The cluster's `requirepass`, with [`Users::password_changes`] as of its CONFIG SET.
+    pub fn share_requirepass(&mut self, hash: Option<Hash>, set_at: Option<u64>) {
+        (self.requirepass, self.requirepass_set_at) = (hash, set_at);
         self.renew_default();
+    }
+
+    /// Counts the ACL commands that have set passwords of `default`.
+    pub fn password_changes(&self, records: &Records) -> u64 {
+        let stored = records.get(Section::Users, DEFAULT).map(|record| &record[..]);
+        self.record(DEFAULT, stored).password_changes
     }
 
     /// Names and records of the configuration's users that have no record yet.

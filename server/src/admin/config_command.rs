@@ -1,4 +1,6 @@
-//! CONFIG GET, SET, RESETSTAT and REWRITE.
+//! CONFIG GET, SET, RESET, RESETSTAT and REWRITE.
+
+use std::sync::Arc;
 
 use engine::args::Args;
 use engine::command::glob;
@@ -11,21 +13,35 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
+use crate::mesh::system::SettingsChange;
+use crate::replica::Replication;
 
 pub(crate) fn config_command(
     context: &Context,
+    replication: &Replication,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
     sub: &str,
     args: Args<'_>,
+    in_exec: bool,
 ) {
+    let is_shared = replication.shares_settings(context);
     match sub {
         "get" => config_get(context, connection, args),
-        "set" => config_set(context, inquiries, connection, args),
+        "set" => config_set(context, inquiries, connection, args, (is_shared, in_exec)),
+        "reset" => match config_reset(args, is_shared) {
+            Ok(change) => {
+                audit_order(context, connection, args.iter_from(0));
+                inquiries.ask(Question::ClusterSettings(Arc::new(change)), Purpose::Members);
+            }
+            Err(why) => connection.reply(|reply| reply.error(why)),
+        },
         "rewrite" => {
             audit_order(context, connection, args.iter_from(0));
-            let result = config_rewrite(context);
-            connection.reply_result(result);
+            match config_rewrite(context) {
+                Ok(()) => inquiries.ask(Question::Rewritten, Purpose::Ok),
+                failure => connection.reply_result(failure),
+            }
         }
         _ => inquiries.ask(Question::ResetStats, Purpose::Ok),
     }
@@ -52,6 +68,7 @@ fn config_set(
     inquiries: &mut Inquiries,
     connection: &mut Connection,
     args: Args<'_>,
+    (is_shared, in_exec): (bool, bool),
 ) {
     if !args.len().is_multiple_of(2) {
         let error = engine::error::wrong_arity("config|set");
@@ -81,11 +98,40 @@ fn config_set(
         let reason = "Unable to update TLS configuration. Check server logs.";
         return refuse_set(connection, name, reason);
     }
-    for (name, value) in &changes {
-        context.host.note_setting(name, value);
-        context.audit_client("setting-changed", connection, |line| line.text("name", name));
+    let mut change = SettingsChange::default();
+    for (name, value) in changes {
+        context.audit_client("setting-changed", connection, |line| line.text("name", &name));
+        let row = settings::find_cluster_row(&name)
+            .filter(|row| is_shared && row.is_changeable() && !tried.is_local(row.name));
+        change.order.extend(row.map(|row| (row.name.into(), Some(row.shared_value(&tried)))));
+        // The cluster gets only the hash of a password. This node keeps it for CONFIG REWRITE.
+        if row.is_none() || name == settings::PASSWORD {
+            change.local.push((name, value));
+        } else if in_exec {
+            change.previewed.push((name, value));
+        }
     }
-    inquiries.ask(Question::Settings(changes), Purpose::Ok);
+    if !change.order.is_empty() {
+        return inquiries.ask(Question::ClusterSettings(Arc::new(change)), Purpose::Members);
+    }
+    change.local.iter().for_each(|(name, value)| context.host.note_setting(name, value));
+    inquiries.ask(Question::Settings(change.local), Purpose::Ok);
+}
+
+fn config_reset(args: Args<'_>, is_shared: bool) -> Result<SettingsChange, String> {
+    if !is_shared {
+        return Err("ERR CONFIG RESET needs a cluster of version 8. Elsewhere a restart resets \
+                    all settings"
+            .into());
+    }
+    let reset = |word: &[u8]| match settings::find_cluster_row(&String::from_utf8_lossy(word)) {
+        Some(row) => Ok((row.name.into(), None)),
+        None => {
+            Err(format!("ERR '{:.128}' is not a cluster setting", word.escape_ascii().to_string()))
+        }
+    };
+    let order = args.iter_from(2).map(reset).collect::<Result<_, _>>()?;
+    Ok(SettingsChange { order, ..SettingsChange::default() })
 }
 
 /// The changes go onto the runtime's settings, which another core may have just changed.

@@ -20,6 +20,7 @@ pub mod command_command;
 pub mod config_command;
 pub mod debug;
 pub mod docs;
+mod drift;
 pub mod encryption;
 pub mod failover;
 pub mod graph;

@@ -11,6 +11,7 @@ use replication::link::channel::Credential;
 use replication::version::Version;
 
 use super::audit::audit_order;
+use super::drift;
 use super::replication::text_of_range;
 use crate::config::cluster::id_of_token;
 use crate::connection::Connection;
@@ -25,7 +26,7 @@ use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
 /// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
-/// | LEAD shard node | SPLIT [shards]]
+/// | LEAD shard node | SPLIT [shards] | SETTINGS]
 pub(crate) fn nodes_command(
     context: &Context,
     inquiries: &mut Inquiries,
@@ -41,6 +42,9 @@ pub(crate) fn nodes_command(
     }
     if args.len() == 2 && args.is(1, "split") {
         return inquiries.ask(Question::Split, Purpose::Text);
+    }
+    if args.len() == 2 && args.is(1, "settings") {
+        return connection.reply(|reply| reply.bulk(drift::describe(context).as_bytes()));
     }
     if args.is(1, "grow") {
         audit_order(context, connection, args.iter_from(0).take(2));
@@ -58,7 +62,8 @@ pub(crate) fn nodes_command(
         false => {
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
              RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
-             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards]"
+             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards], \
+             SETTINGS"
         }
     };
     connection.reply(|reply| reply.error(why));
@@ -103,7 +108,8 @@ pub(crate) fn describe_nodes(
         text += &format!(
             "node={number} address={address} role={role} duty={duty} leads={leads} \
              link={link} lag={lag} applies={applies} protection={protection} \
-             pinned={pinned} clients={clients}\r\n"
+             pinned={pinned} clients={clients}{}\r\n",
+            drift::node_fields(context, number)
         );
     }
     if text.is_empty() {

@@ -134,6 +134,7 @@ pub(super) fn info_replication(
     let unfit = replication.unfitness(NodeId(context.node.node)).map_or("no", |why| why.name());
     text += &format!("quoring_unfit_to_lead:{unfit}\r\n");
     text += &format!("quoring_cluster_tokens:{}\r\n", replication.links.token_count());
+    text += &super::drift::info(context);
     let served = groups.shards.values().filter(|line| line.contains("standing=serving")).count();
     text += &format!(
         "quoring_leaders:{}\r\nquoring_shards_led:{served}\r\nquoring_shards_held:{}\r\n\

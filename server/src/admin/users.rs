@@ -8,6 +8,7 @@ use engine::system::{SYSTEM_SHARD, Section};
 
 use super::rights::renew_login;
 use crate::acl::record::Record;
+use crate::acl::table::Users;
 use crate::acl::user::User;
 use crate::clients::Clients;
 use crate::context::Context;
@@ -22,9 +23,7 @@ pub(crate) fn store_configured(
     replication: &Replication,
 ) {
     if context.users.has_stored_configured
-        || !replication.decides(context)
-        || replication.has_left_lead()
-        || store.is_frozen(SYSTEM_SHARD)
+        || !replication.may_edit_system(context, store)
         || replication.lack_of_log(store).is_some()
     {
         return;
@@ -45,9 +44,12 @@ pub(crate) fn store_configured(
 }
 
 /// Gives every client the rights of the released records. Returns those to disconnect.
-/// `is_late`: clients may have logged in by outdated records, so any change ends their login.
-pub(crate) fn renew(context: &mut Context, clients: &mut Clients, is_late: bool) -> Vec<ConnId> {
-    let before = is_late.then(|| context.users.clone());
+/// `before`: outdated users by which clients may have logged in. Any change ends such a login.
+pub(crate) fn renew(
+    context: &mut Context,
+    clients: &mut Clients,
+    before: Option<Users>,
+) -> Vec<ConnId> {
     context.users.set_records(&context.system.released);
     let mut lost = Vec::new();
     for connection in clients.connections.iter_mut() {
@@ -61,7 +63,7 @@ pub(crate) fn renew(context: &mut Context, clients: &mut Clients, is_late: bool)
         let has_asked = connection.last_command.is_some_and(|spec| spec.has(SYSTEM));
         if context.system.unconfirmed.iter().any(|reply| reply.conn == connection.id) {
             connection.closing = true;
-        } else if has_asked && connection.is_tunnel_busy() && !is_late {
+        } else if has_asked && connection.is_tunnel_busy() && before.is_none() {
             let mut nobody = User::new(name, Default::default());
             nobody.generation = *generation;
             connection.login.set_user(&Arc::new(nobody));

@@ -13,6 +13,8 @@ pub struct Encryption {
     pub key: Option<KeySource>,
     /// It only unwraps.
     pub previous_key: Option<KeySource>,
+    /// `encryption-required`; `None` for `auto`.
+    pub required: Option<bool>,
     pub rotate_every_ms: Option<u64>,
     /// `no`, `yes` or a URL.
     pub instance_metadata: String,
@@ -25,6 +27,7 @@ impl Default for Encryption {
         Encryption {
             key: None,
             previous_key: None,
+            required: None,
             rotate_every_ms: Some(30 * 86_400_000),
             instance_metadata: "no".into(),
             keyring: Keyring::default(),
@@ -33,6 +36,14 @@ impl Default for Encryption {
 }
 
 impl Encryption {
+    pub fn is_on(&self) -> bool {
+        self.key.is_some()
+    }
+
+    pub fn is_required(&self) -> bool {
+        self.required.unwrap_or(self.is_on())
+    }
+
     /// The lines of INFO.
     pub fn info(&self, unix_ms: i64) -> String {
         match self.keyring.newest() {

@@ -92,6 +92,8 @@ impl Flags {
             settings::take_all(&mut config, named).map_err(ConfigError)?;
             config.file = Some(std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         }
+        let rows = self.named.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
+        config.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.named).map_err(ConfigError)?;
         config.of_environment = self.of_environment;
         config.take_told_cluster().map_err(ConfigError)?;

@@ -7,6 +7,7 @@
 //! - [`access`]: users and logins.
 //! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
 //! - [`settings`]: a row for each setting, of which all else is made.
+//! - [`shared`]: the settings that belong to a cluster.
 //! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
 //!   [`redis_flags`]: its command line.
 //! - [`log_filter`]: what is logged, which only the environment says.
@@ -30,6 +31,7 @@ pub mod redis_conf;
 mod redis_flags;
 pub mod rewrite;
 pub mod settings;
+pub mod shared;
 pub mod tls;
 
 use std::net::IpAddr;
@@ -108,6 +110,10 @@ pub struct Config {
     pub file: Option<PathBuf>,
     /// Names and values that the environment has: they stay out of the file.
     pub of_environment: Vec<(String, Vec<u8>)>,
+    /// Settings that flags or the environment name. They override the file.
+    pub flag_names: Vec<&'static str>,
+    /// Cluster settings for which this node keeps its own value.
+    pub local_settings: Vec<&'static str>,
     pub port: u16,
     /// Port of other nodes, on the same addresses as that of clients.
     pub peer_port: u16,
@@ -149,6 +155,8 @@ pub struct Config {
     pub checkpoint_log_bytes: u64,
     /// Need not be text.
     pub requirepass: Option<Vec<u8>>,
+    /// The cluster has another password, of which this node knows only the hash.
+    pub is_password_outdated: bool,
     pub access: access::Access,
     pub protected_mode: bool,
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
@@ -168,6 +176,8 @@ pub struct Config {
     pub output_limits: OutputLimits,
     /// Memory that data and clients may take on all cores together; 0 any amount.
     pub maxmemory_bytes: u64,
+    /// The most that this machine takes of its cluster's `maxmemory`. No setting.
+    pub memory_possible_bytes: u64,
     pub maxmemory_clients: ClientMemory,
     pub eviction: Eviction,
     /// No setting of an operator's.
@@ -238,6 +248,8 @@ impl Default for Config {
         Config {
             file: None,
             of_environment: Vec::new(),
+            flag_names: Vec::new(),
+            local_settings: Vec::new(),
             port: 6379,
             peer_port: 16379,
             peer_port_told: false,
@@ -263,6 +275,7 @@ impl Default for Config {
             checkpoint_bytes_per_second: crate::limits::CHECKPOINT_BYTES_PER_SECOND,
             checkpoint_log_bytes: crate::limits::CHECKPOINT_LOG_BYTES,
             requirepass: None,
+            is_password_outdated: false,
             access: access::Access::default(),
             protected_mode: true,
             disable_thp: true,
@@ -277,6 +290,7 @@ impl Default for Config {
             query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
             output_limits: OutputLimits::default(),
             maxmemory_bytes: 0,
+            memory_possible_bytes: u64::MAX,
             maxmemory_clients: ClientMemory::Bytes(0),
             eviction: Eviction::default(),
             entry: EntryLimits::default(),

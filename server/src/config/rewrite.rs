@@ -32,7 +32,7 @@ pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
     let is_number = |name: &str| defaults.get(name).is_some_and(|value| number(value).is_some());
     let mut replaced: Vec<(Range<usize>, String)> = Vec::new();
     let mut added = String::new();
-    let changeable = |name: &str| settings::find(name).is_some_and(Setting::is_changeable);
+    let changeable = |name: &str| settings::find(name).is_some_and(|it| config.rewrites(it));
     for (name, value) in settings::all(config).filter(|(name, _)| changeable(name)) {
         match places.get(name) {
             Some(place) if bytes_of(place.get_ref()).as_ref() == Some(&value) => {}

@@ -32,6 +32,8 @@ pub const PASSPHRASE: &str = "tls-key-file-pass";
 /// A value that is refused may be a key itself.
 pub const ENCRYPTION_KEY: &str = "encryption-key";
 pub const PREVIOUS_KEY: &str = "encryption-previous-key";
+pub const ENCRYPTION_REQUIRED: &str = "encryption-required";
+pub const ARCHIVE_WINDOW: &str = "archive-window";
 pub const TOKEN: &str = "cluster-token";
 
 const IMMUTABLE: &str = "can't set immutable config";
@@ -42,6 +44,26 @@ pub fn rows() -> impl Iterator<Item = &'static Setting> {
 
 pub fn find(name: &str) -> Option<&'static Setting> {
     rows().find(|setting| setting.name.eq_ignore_ascii_case(name))
+}
+
+/// The cluster's settings, each under its first name.
+pub fn cluster_rows() -> impl Iterator<Item = &'static Setting> {
+    rows().filter(|setting| setting.is_cluster_wide && setting.second_name_of.is_none())
+}
+
+/// One of [`cluster_rows()`], by any of its names.
+pub fn find_cluster_row(name: &str) -> Option<&'static Setting> {
+    let setting = find(name).filter(|setting| setting.is_cluster_wide)?;
+    setting.second_name_of.map_or(Some(setting), find)
+}
+
+fn parse_local(text: &str) -> Result<Vec<&'static str>, SetError> {
+    let parse = |name| match find_cluster_row(name).map(|setting| setting.name) {
+        None => Err(format!("'{name}' is not a cluster setting")),
+        Some(ARCHIVE_WINDOW | ENCRYPTION_REQUIRED) => Err(format!("{name} cannot differ by node")),
+        Some(name) => Ok(name),
+    };
+    text.split([' ', ',']).filter(|name| !name.is_empty()).map(parse).collect()
 }
 
 /// Whether CONFIG SET of this name loads TLS again.
@@ -95,6 +117,17 @@ impl Config {
     /// None, if it is empty.
     pub fn set_password(&mut self, password: &[u8]) {
         self.requirepass = (!password.is_empty()).then(|| password.to_owned());
+        self.is_password_outdated = false;
+    }
+
+    /// Whether `local-settings` has this name.
+    pub fn is_local(&self, name: &str) -> bool {
+        self.local_settings.contains(&name)
+    }
+
+    /// Whether CONFIG REWRITE writes this setting.
+    pub fn rewrites(&self, setting: &Setting) -> bool {
+        setting.is_changeable() && !(setting.name == PASSWORD && self.is_password_outdated)
     }
 
     /// Changes one setting while the server runs. The error is the reason alone.

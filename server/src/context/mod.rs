@@ -22,6 +22,7 @@ use crate::acl::failures::Failures;
 use crate::acl::log::Log;
 use crate::acl::table::Users;
 use crate::config::Config;
+use crate::config::shared::node::NodeSettings;
 use crate::connection::Connection;
 use crate::connection::login::Login;
 use crate::machine::host::Host;
@@ -127,7 +128,7 @@ impl Context {
             turn_meter: TurnMeter::default(),
             budget: Budget::default(),
             pause: Pause::default(),
-            system: SystemCopy::default(),
+            system: SystemCopy { settings: NodeSettings::new(&config), ..SystemCopy::default() },
             mesh_pressed: false,
             was_pressed: false,
             next_housekeeping_ns: 0,

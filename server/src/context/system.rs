@@ -2,6 +2,7 @@
 
 use engine::system::Records;
 
+use crate::config::shared::node::NodeSettings;
 use crate::machine::io::ConnId;
 use crate::mesh::system::Currency;
 
@@ -11,6 +12,7 @@ pub struct SystemCopy {
     pub released: Records,
     /// The first shard's own records, during an operation that may change them.
     pub draft: Option<Records>,
+    pub settings: NodeSettings,
     pub currency: Currency,
     pub unconfirmed: Vec<Unconfirmed>,
 }

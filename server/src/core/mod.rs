@@ -8,7 +8,7 @@
 //! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
 //!   `cuts`: a cut where leaders are spread. `notices`: clients hear that such a lead has moved.
 //!   `final_cut`: an orderly stop archives the last writes.
-//! - [`seen`]: the view of a simulation.
+//! - [`seen`]: the view of a simulation. `settings`: CONFIG SET, and cluster settings.
 //! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
 //!
 //! The flows of commands are in `dispatch`.
@@ -20,6 +20,7 @@ mod growth;
 pub mod lead;
 mod notices;
 pub mod seen;
+pub(crate) mod settings;
 mod spread;
 pub mod storage;
 pub mod system;

@@ -7,16 +7,21 @@ use engine::command::spec::flag::DENYOOM;
 use engine::error::{CommandError, CommandResult};
 use engine::system::{Edit, SYSTEM_SHARD, Section};
 use replication::fault::{Fault, is_planted};
+use replication::ids::ShardId;
+use replication::version::Version;
 
-use super::Core;
+use super::{Core, settings};
 use crate::admin::users;
+use crate::config::cluster::NODES_MAX;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::system::Unconfirmed;
 use crate::eviction::OUT_OF_MEMORY;
+use crate::mesh::kinds::SCRIPTS;
 use crate::mesh::message::Message;
-use crate::mesh::system::SystemNews;
+use crate::mesh::system::{Currency, SystemNews};
 use crate::replica::lead::serving::READ_ONLY;
+use crate::replica::settings::PERIOD_NS;
 
 const PLACE: usize = SYSTEM_SHARD as usize;
 
@@ -94,11 +99,45 @@ pub(crate) fn drive(core: &mut Core) {
 
 #[cold]
 fn publish(core: &mut Core) {
-    let Core { context, store, replication, .. } = core;
-    if !context.is_coordinator() {
-        replication.system.due_ns = u64::MAX;
+    if !core.context.is_coordinator() {
+        core.replication.system.due_ns = u64::MAX;
         return;
     }
+    let owes_scripts = share_scripts(core);
+    publish_records(core, owes_scripts);
+    if core.replication.replicas.is_grouped() {
+        let due_ns = &mut core.replication.system.due_ns;
+        *due_ns = (core.context.now.mono_ns + PERIOD_NS).min(*due_ns);
+        settings::drive(core);
+    }
+}
+
+/// Exchanges cached scripts with the other nodes. Returns whether a new leader still lacks some.
+fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool {
+    let mut messages = Vec::new();
+    for (from, body) in std::mem::take(&mut replication.system.scripts) {
+        messages.extend(scripts.on_shared(context, from, &body).map(|receipt| (from, receipt)));
+    }
+    if !replication.replicas.is_grouped() || is_planted(Fault::ScriptsUnshared) {
+        return false;
+    }
+    let peers = replication.links.peers_applying(Version::SETTINGS);
+    // Relays grow with the square of the nodes.
+    let relays = peers.len() < NODES_MAX;
+    for &peer in &peers {
+        messages.extend(scripts.next_shared(context, peer, relays).map(|body| (peer.0, body)));
+    }
+    for (to, mut body) in messages {
+        body.push(SCRIPTS);
+        replication.links.send(to, ShardId(SYSTEM_SHARD), &body);
+    }
+    scripts.sharing.retain_peers(|node| replication.links.address_of(node).is_some());
+    let leader = replication.leader(context);
+    scripts.are_owed_to(leader.filter(|leader| peers.iter().any(|(node, _)| node == leader)))
+}
+
+fn publish_records(core: &mut Core, owes_scripts: bool) {
+    let Core { context, store, replication, .. } = core;
     users::store_configured(context, store, replication);
     let own = store.shards.get_mut(PLACE).map(|held| held.released_records().clone());
     let known = &context.system.released;
@@ -106,6 +145,7 @@ fn publish(core: &mut Core) {
         .filter(|records| records.revision() > known.revision())
         .max_by_key(|records| records.revision());
     let currency = replication.drive_leases(context, newer.as_ref().unwrap_or(known));
+    let currency = Currency { owes_scripts, ..currency };
     if newer.is_none() && currency == context.system.currency {
         return;
     }
@@ -120,7 +160,8 @@ fn publish(core: &mut Core) {
 
 #[cold]
 pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }: SystemNews) {
-    let lacked_lease = core.replication.lacks_lease(&core.context);
+    let held_tunnels = core.replication.holds_new_tunnels(&core.context);
+    core.replication.spread.has_news |= held_tunnels && core.replication.is_spread();
     let is_deaf = is_planted(Fault::RevokedOnOneCore) && !core.context.is_coordinator();
     let system = &mut core.context.system;
     system.currency = currency;
@@ -140,7 +181,7 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
         core.settle(connection);
         core.clients.mark_dirty(conn);
     }
-    if lacked_lease && !core.tunnels.is_empty() {
+    if held_tunnels && !core.tunnels.is_empty() {
         core.tend_all_tunnels();
     }
 }
@@ -149,7 +190,9 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
 pub(super) fn on_records(core: &mut Core, is_late: bool) {
     let revision = core.context.system.released.revision();
     tracing::debug!(core = core.context.id, revision, is_late, "new system records");
-    for conn in users::renew(&mut core.context, &mut core.clients, is_late) {
+    let before = is_late.then(|| core.context.users.clone());
+    settings::on_records(core);
+    for conn in users::renew(&mut core.context, &mut core.clients, before) {
         core.kill_connection(conn);
     }
 }

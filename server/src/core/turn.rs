@@ -212,6 +212,11 @@ impl Core {
     fn commit_stage(&mut self) {
         self.close_entries();
         self.drive_groups();
+        if !self.gatherings.aligning.is_empty() {
+            std::mem::take(&mut self.gatherings.aligning)
+                .into_iter()
+                .for_each(|it| self.on_gather(it));
+        }
         system::drive(self);
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
@@ -284,6 +289,7 @@ impl Core {
             Message::GroupMessages(messages) => {
                 replication.on_group_messages(context, store, checkpoints, &messages)
             }
+            Message::ShardLoaded { loaded_ns } => replication.floors.on_load(loaded_ns),
             Message::Started => checkpoints.on_core_started(),
             Message::Growth(step) => super::growth::on_step(self, *step),
             Message::Stand(stand) => replication.on_stand(*stand),

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use crate::limits::TUNNEL_PRIMARY_NS_MAX;
 use crate::machine::io::ConnId;
+use crate::mesh::message::Gather;
 use crate::placement::ShardSet;
 
 /// The gatherings that this core started.
@@ -25,6 +27,12 @@ pub struct Gatherings {
     pub(crate) running: bool,
     /// The last one was turned back: no other sets out before this time.
     pub(crate) not_before_ns: u64,
+    /// At a follower: trips of any core that wait here for an entry.
+    pub(crate) aligning: Vec<Box<Gather>>,
+    /// The shards of the running trip, if a follower has aligned them.
+    pub(crate) aligned: ShardSet,
+    /// The first and the last of a series of reads that found their shards unaligned.
+    unaligned_ns: Option<(u64, u64)>,
 }
 
 impl Gatherings {
@@ -44,6 +52,19 @@ impl Gatherings {
         self.last_id += 1;
         self.errands.insert(self.last_id, (conn, needed));
         self.last_id
+    }
+
+    /// A read finds its shards unaligned. Returns whether that has lasted too long to wait on.
+    pub fn note_unaligned(&mut self, now_ns: u64) -> bool {
+        let series =
+            self.unaligned_ns.filter(|(_, last_ns)| now_ns < last_ns + TUNNEL_PRIMARY_NS_MAX);
+        let first_ns = series.map_or(now_ns, |(first_ns, _)| first_ns);
+        self.unaligned_ns = Some((first_ns, now_ns));
+        now_ns >= first_ns + TUNNEL_PRIMARY_NS_MAX
+    }
+
+    pub fn note_aligned(&mut self, shards: &ShardSet) {
+        (self.aligned, self.unaligned_ns) = (shards.clone(), None);
     }
 
     pub fn is_running(&self) -> bool {

@@ -14,6 +14,7 @@ use engine::error::CommandError;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_planted};
 
+use super::alignment::are_aligned;
 use crate::admin::debug::check_protected;
 use crate::admin::login::wait_before;
 use crate::admin::pause::is_paused;
@@ -234,6 +235,7 @@ impl Core {
             None => self.store.shards_needed(spec, args),
         };
         match self.route(&needed) {
+            Route::Here if !are_aligned(self, &needed) => self.gather(connection, needed, args),
             Route::Here => self.run_here(connection, spec, args, &needed),
             Route::Core { core, shard } if connection.scope.is_some() => {
                 self.leave_core_port(connection, (core, shard), spec, args);

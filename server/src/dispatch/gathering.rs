@@ -11,13 +11,14 @@ use engine::command::call::Run;
 use engine::command::spec::flag::{ADMIN, BLOCKING};
 use engine::command::table::find_command;
 use engine::keyspace::Shard;
+use engine::system::SYSTEM_SHARD;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_planted};
 use replication::ids::ShardId;
 use replication::release::Transaction;
 use smallvec::SmallVec;
 
-use super::spread;
+use super::{alignment, spread};
 use crate::clients::ahead::{Next, read_ahead};
 use crate::clients::waiting_room::Parked;
 use crate::connection::replies::Hold;
@@ -29,6 +30,7 @@ use crate::limits::{
     COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, GATHERED_OPERATIONS_MAX,
 };
 use crate::machine::io::ConnId;
+use crate::mesh::alignment::Alignment;
 use crate::mesh::lead::Period;
 use crate::mesh::message::{Answers, ForwardedCommands, ForwardedHead, Gather, Message};
 use crate::placement::{ShardSet, add_shard};
@@ -112,10 +114,11 @@ impl Core {
                 self.waiting.park(shard, Parked::Gather(gather));
                 return;
             }
-            // What was collected here so far belongs to this core's log.
-            self.close_entry(shard);
-            gather.collected.extend(self.send_away(shard));
-            gather.wanted.remove(0);
+            self.add_to_trip(&mut gather, shard);
+        }
+        if gather.alignment.is_some() {
+            let Some(done) = alignment::align(self, gather) else { return };
+            gather = done;
         }
         if gather.origin == self.context.id {
             self.waiting.wake_trip(gather);
@@ -123,6 +126,22 @@ impl Core {
             let origin = gather.origin;
             self.context.outbox.send(origin, Message::Gather(gather));
         }
+    }
+
+    #[inline]
+    fn add_to_trip(&mut self, gather: &mut Gather, shard: u16) {
+        let Core { context, store, replication, .. } = self;
+        if replication.applies_shards_apart() && gather.wanted.len() + gather.collected.len() > 1 {
+            let new = || Box::new(Alignment::new(context.homes.len()));
+            replication.note_position(shard, gather.alignment.get_or_insert_with(new));
+        } else if shard == SYSTEM_SHARD && replication.settings.has_submissions() {
+            // Between trips of other cores the shard is at home only for this moment.
+            replication.store_settings(context, store);
+        }
+        // What was collected here so far belongs to this core's log.
+        self.close_entry(shard);
+        gather.collected.extend(self.send_away(shard));
+        gather.wanted.remove(0);
     }
 
     /// Every shard is in hand: runs all queued operations that need no more than these. One that
@@ -148,6 +167,10 @@ impl Core {
             self.replication.spread.leads[usize::from(shard.id())].leased_until_ns =
                 gather.leased_until_ns;
         }
+        let is_aligned = gather.is_aligned();
+        if is_aligned && gather.alignment.is_some() {
+            self.gatherings.note_aligned(&held);
+        }
         self.take_in_hand(gather.collected);
         let queue = std::mem::take(&mut self.waiting.for_trip);
         for (place, (conn, needed)) in queue.into_iter().enumerate() {
@@ -162,9 +185,12 @@ impl Core {
                 self.waiting.for_trip.push_back((conn, needed));
                 continue;
             }
-            self.run_gathered_operation(conn, &held);
+            if is_aligned || alignment::admit(self, conn, &needed) {
+                self.run_gathered_operation(conn, &held);
+            }
             self.serve_keys();
         }
+        self.gatherings.aligned.clear();
         self.send_home(gather.id, &held);
     }
 

@@ -12,6 +12,7 @@
 //! - `large`: commands and entries that run on a thread beside the core.
 
 pub mod admission;
+mod alignment;
 pub mod caller;
 mod clients;
 pub mod execution;

@@ -15,8 +15,8 @@ use engine::system::Section;
 use lua::Callee;
 use replication::fault::{Fault, is_planted};
 
-use super::large;
 use super::slice::{Halt, Slice};
+use super::{alignment, large};
 use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::Parked;
 use crate::connection::replies::take_long_body;
@@ -258,6 +258,9 @@ impl Core {
     /// The turn of the long jobs: one of them gets a slice.
     #[cold]
     pub(crate) fn drive_scripts(&mut self) {
+        if self.scripts.cache.take_changed() {
+            self.replication.system.due_ns = 0;
+        }
         self.end_lost_jobs();
         while let Some(trip) =
             self.scripts.long.next_trip(&self.context, &mut self.gatherings.last_id)
@@ -287,7 +290,9 @@ impl Core {
     }
 
     pub(super) fn on_script_trip(&mut self, mut gather: Gather) {
-        let is_usable = self.may_run(&gather) && !gather.has_skipped;
+        let is_usable = self.may_run(&gather)
+            && !gather.has_skipped
+            && (gather.is_aligned() || alignment::admit_job(self, gather.id));
         self.scripts.long.on_trip(&self.context, &mut gather, is_usable);
         gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
     }
@@ -440,7 +445,7 @@ impl Core {
         self.settle(connection);
     }
 
-    fn fail_long_job(&mut self, mut long: LongJob, CommandError(text): CommandError) {
+    pub(super) fn fail_long_job(&mut self, mut long: LongJob, CommandError(text): CommandError) {
         self.undo_long_job(&mut long);
         self.context.measures.calls.fail(long.spec);
         if let Some(mut connection) = self.clients.connections.take(long.conn) {
@@ -505,7 +510,7 @@ impl Core {
         for shard in self.scripts.long.busy_shards(&self.context) {
             for parked in std::mem::take(self.waiting.line(shard)) {
                 match parked {
-                    Parked::Client(conn) => _ = self.refuse_waiting(conn),
+                    Parked::Client(conn) => _ = self.refuse_waiting(conn, BUSY),
                     Parked::Forwarded { from, head, .. } => {
                         self.context.count_error(BUSY.as_bytes());
                         let answer = write_reply(head.protocol, |reply| reply.error(BUSY));
@@ -515,20 +520,22 @@ impl Core {
                 }
             }
             let mut aside = std::mem::take(&mut self.waiting.for_script);
-            aside.retain(|(conn, needed)| !needed.contains(&shard) || !self.refuse_waiting(*conn));
+            aside.retain(|(conn, needed)| {
+                !needed.contains(&shard) || !self.refuse_waiting(*conn, BUSY)
+            });
             self.waiting.for_script = aside;
         }
     }
 
     /// False for a client that waits for a key: it goes on waiting.
-    fn refuse_waiting(&mut self, conn: ConnId) -> bool {
+    pub(super) fn refuse_waiting(&mut self, conn: ConnId, why: &'static str) -> bool {
         let Some(mut connection) = self.clients.connections.take(conn) else { return true };
         let waits = matches!(connection.waiting, Waiting::Shard { .. } | Waiting::Trip { .. });
         if waits
             && let Waiting::Shard { command, .. } | Waiting::Trip { command, .. } =
                 self.waiting.leave(&mut connection)
         {
-            self.refuse(&mut connection, command.as_args(), BUSY.as_bytes().into());
+            self.refuse(&mut connection, command.as_args(), why.as_bytes().into());
         }
         self.settle(connection);
         waits

@@ -38,14 +38,12 @@ use crate::admin::shards::{answer_shards, write_text};
 use crate::admin::slowlog::{slowlog_command, write_entries, write_passages};
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
-use crate::config::settings::PASSWORD;
 use crate::connection::replies::{Hold, take_long_body};
 use crate::connection::waiting::{Heard, NodeWait, Waiting};
 use crate::connection::{Connection, ReplyMode};
-use crate::core::Core;
+use crate::core::{Core, settings};
 use crate::crossing::inquiries::{Pending, Purpose};
 use crate::limits::IDLE_BUFFER_BYTES_MAX;
-use crate::machine::io::Output;
 use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker, Question, Watching};
 use crate::metrics::memory_figures::Figures;
@@ -94,7 +92,9 @@ impl Core {
             }
             Command::Unwatch => self.unwatch(connection),
             Command::ClientCommand => client_command(context, inquiries, connection, name, args),
-            Command::Config => config_command(context, inquiries, connection, name, args),
+            Command::Config => {
+                config_command(context, replication, inquiries, connection, name, args, in_exec)
+            }
             Command::Info => info(inquiries, connection.is_at_core_port(), args),
             Command::Command => command_command(connection, spec, args),
             Command::Help => connection.reply(|reply| write_help(reply, args.at(0))),
@@ -338,6 +338,7 @@ impl Core {
             Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
             Question::Members(order) => answer_members(context, store, replication, *order),
             Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
+            Question::ClusterSettings(change) => settings::on_order(self, change, asker),
             Question::Split => answer_split(context, replication),
             Question::Grow(order) => replication.order_growth(context, order, asker),
             Question::Checkpoint { wait } => {
@@ -358,26 +359,10 @@ impl Core {
 
     /// Does what every core is told to do.
     fn obey(&mut self, order: &Question) {
-        let Core { context, memory, replication, pubsub, .. } = self;
+        let Core { context, replication, pubsub, .. } = self;
         match order {
-            Question::Settings(changes) => {
-                let before_s = context.config.tcp_keepalive_s;
-                for (name, value) in changes {
-                    // Checked by the asking core before it asked.
-                    let _ = context.config.set_bytes(name, value);
-                    if name == PASSWORD {
-                        context.users.set_requirepass(context.config.requirepass.as_deref());
-                    }
-                }
-                let seconds = context.config.tcp_keepalive_s;
-                if seconds != before_s {
-                    context.outputs.push(Output::Keepalive { seconds });
-                }
-                context.settings = context.config.engine_settings();
-                memory.account.set_limit(context.config.maxmemory_bytes);
-                context.measures.configure(&context.config);
-                pubsub.configure(context, &mut self.store.shards);
-            }
+            Question::Settings(values) => settings::change(self, values),
+            Question::Rewritten => context.system.settings.on_rewritten(&context.config),
             Question::Shutdown { at_once } => crate::core::final_cut::on_stop(self, *at_once),
             Question::Failover(order) => replication.obey_failover(context, *order),
             Question::ResetStats => self.reset_stats(),

@@ -15,6 +15,7 @@ use engine::system::SYSTEM_SHARD;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
+use super::alignment::are_aligned;
 use super::caller::Caller;
 use super::large::Invocation;
 use super::spread;
@@ -294,6 +295,12 @@ impl Slice<'_> {
         let is_in_hand = match self.held {
             Some(held) => needed.iter().all(|shard| held.contains(shard)),
             None if self.core.replication.is_spread() => spread::serves_all(self.core, needed),
+            None if self.core.replication.applies_shards_apart() => {
+                let mut all = self.job.touched.clone();
+                needed.iter().for_each(|shard| add_shard(&mut all, *shard));
+                all.len() == self.job.touched.len()
+                    || self.core.store.holds_all(needed) && are_aligned(self.core, &all)
+            }
             None => self.core.store.holds_all(needed),
         };
         if !is_in_hand {

@@ -6,11 +6,14 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::keys::{KeyPositions, key_positions, needs_all_shards};
 use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{ADMIN, ALL_SHARDS, SHARD_CURSOR, SYSTEM};
+use engine::command::spec::flag::{
+    ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
+};
 use engine::command::table::find_command;
 use engine::keyspace::Shard;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
+use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
 use crate::clients::waiting_room::Parked;
@@ -21,6 +24,7 @@ use crate::core::Core;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::SpreadNews;
 use crate::replica::lead::Serving;
+use crate::replica::spread::limits::LEADER_WAIT_NS_MAX;
 use crate::replica::spread::reports::tell;
 use crate::replica::spread::verdict::Verdict;
 use crate::tunnel::follower::place_of;
@@ -30,6 +34,8 @@ pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the 
 const NOT_IN_TRANSACTIONS: &str =
     "ERR Command not allowed inside a transaction while leaders are spread";
 const NEEDS_ALL: &str = "ERR This command needs all shards on one node, and leaders are spread";
+const UNLEASED: &str = "CLUSTERDOWN This node cannot reach the leader of shard 0, so its users \
+                        and functions may be outdated";
 const SORT_PATTERN: &str = "ERR BY and GET options of SORT denied in Cluster mode when keys \
                             formed by the pattern may be in different slots.";
 
@@ -59,7 +65,7 @@ pub(super) fn run(
         Serving::Everything | Serving::Waits => None,
     };
     // Without that leader a node says what it knows itself.
-    let only_asks = || args.len() == 1 || args.is(1, "shards");
+    let only_asks = || args.len() == 1 || args.is(1, "shards") || args.is(1, "settings");
     let is_order = matches!(spec.run, Run::Server(ServerCommand::Archive))
         && place_of(connection, spec) == Place::Primary;
     let is_for_first =
@@ -77,9 +83,11 @@ pub(super) fn run(
             return waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
         }
     }
-    let stale = first_leader.filter(|_| place_of(connection, spec) != Place::Session);
-    let stale = stale.and_then(|_| replication.refuse_as_stale(context, spec));
-    match stale.map_or_else(|| examine(core, connection, spec, args), |text| Err(text.into())) {
+    let verdict = match replication.unleased_ns(context) {
+        None => examine(core, connection, spec, args),
+        Some(unleased_ns) => examine_unleased(core, connection, spec, args, unleased_ns),
+    };
+    match verdict {
         Ok(()) if is_node_wide(spec) => {
             // It is never forwarded: the shards that it means are those that this core knows of.
             let needed = core.store.shards_needed(spec, args);
@@ -103,6 +111,36 @@ pub(super) fn run(
             }
             core.refuse(connection, args, text.into_bytes().into());
         }
+    }
+}
+
+/// This node's users and functions may be outdated. It reads as a follower that is cut off does.
+#[cold]
+fn examine_unleased(
+    core: &Core,
+    connection: &Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    unleased_ns: u64,
+) -> Result<(), Obstacle> {
+    if place_of(connection, spec) != Place::Session
+        && let Some(text) = core.replication.refuse_as_stale(&core.context, spec)
+    {
+        return Err(text.into());
+    }
+    examine(core, connection, spec, args)?;
+    let writes = |spec: &CommandSpec| {
+        spec.has(WRITE | MAY_REPLICATE | SYSTEM) || spec.is_script() && !spec.has(READONLY)
+    };
+    let needs_lease = match &connection.transaction {
+        Some(queued) => is_exec(spec) && queued.specs.iter().any(|spec| writes(spec)),
+        None => writes(spec),
+    };
+    let patience_ns = LEADER_WAIT_NS_MAX.max(3 * core.context.config.election_timeout_ns());
+    match needs_lease && !is_planted(Fault::WritesUnleased) {
+        false => Ok(()),
+        true if unleased_ns < patience_ns => Err(Obstacle::Wait),
+        true => Err(UNLEASED.into()),
     }
 }
 

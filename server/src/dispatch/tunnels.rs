@@ -57,12 +57,11 @@ impl Core {
                 false => self.queue_command(connection, spec, args),
             });
         }
-        if outlasts_token(connection, spec) {
+        if is_login(spec) && !self.prepare_login(connection) {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
         }
-        let is_for_own_scripts = (matches!(spec.run, Run::Server(ServerCommand::Script))
-            || spec.full_name == "function|kill")
-            && self.scripts.obey_at_follower(&mut self.context, spec.name, args);
+        let is_for_own_scripts = matches!(spec.full_name, "script|kill" | "function|kill")
+            && self.scripts.kill_at_follower(&mut self.context);
         let place = match place_of(connection, spec) {
             _ if is_for_own_scripts => Place::Node,
             // Who is there is asked above all where nobody leads.
@@ -86,20 +85,44 @@ impl Core {
             Place::Node => self.run_on_node(connection, spec, args),
             Place::Primary => match spec.run {
                 Run::Server(ServerCommand::Exec) => self.exec_as_replica(connection, spec, args),
-                _ => self.tunnels.pass_on(
-                    &mut self.context,
-                    &mut self.waiting,
-                    connection,
-                    spec,
-                    args,
-                ),
+                _ => {
+                    self.note_passed_script(spec, args);
+                    self.tunnels.pass_on(
+                        &mut self.context,
+                        &mut self.waiting,
+                        connection,
+                        spec,
+                        args,
+                    )
+                }
             },
+        }
+    }
+
+    /// Whether a login may run now. It would lift the deadline of a token from commands that still
+    /// wait at the leader. Without a lease its password may be revoked, so it gets a new tunnel.
+    fn prepare_login(&mut self, connection: &mut Connection) -> bool {
+        let is_open = connection.tunnel.as_ref().is_some_and(|it| it.upstream.conn().is_some());
+        let is_in_doubt = is_open && self.replication.lacks_lease(&self.context);
+        if connection.is_tunnel_busy() {
+            return !is_in_doubt && connection.login.expires_ns == u64::MAX;
+        }
+        if is_in_doubt {
+            self.tunnels.leave_upstream(&mut self.context, &mut self.waiting, connection, true);
+        }
+        true
+    }
+
+    fn note_passed_script(&mut self, spec: &CommandSpec, args: Args<'_>) {
+        if let Run::Server(ServerCommand::Eval | ServerCommand::Script) = spec.run {
+            let leader = self.replication.leader(&self.context);
+            self.scripts.note_passed_on(&mut self.context, leader, spec, args);
         }
     }
 
     fn is_about_missing_nodes(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         matches!(spec.run, Run::Server(ServerCommand::Nodes))
-            && args.len() == 1
+            && (args.len() == 1 || args.is(1, "settings"))
             && self.replication.replicas.serving == Serving::AsReplica(None)
     }
 
@@ -208,6 +231,7 @@ impl Core {
         for command in transaction.commands() {
             if let (Some(tunnel), Some(spec)) = (&mut connection.tunnel, specs(command)) {
                 tunnel.listens.note(spec, command.as_args(), true);
+                self.note_passed_script(spec, command.as_args());
             }
         }
         if changes {
@@ -423,10 +447,7 @@ impl Core {
     }
 }
 
-/// A new login would lift the deadline of a token from commands that still wait at the leader.
-fn outlasts_token(connection: &Connection, spec: &CommandSpec) -> bool {
+fn is_login(spec: &CommandSpec) -> bool {
     use ServerCommand::{Auth, Hello, Reset};
-    connection.login.expires_ns != u64::MAX
-        && matches!(spec.run, Run::Server(Auth | Hello | Reset))
-        && connection.is_tunnel_busy()
+    matches!(spec.run, Run::Server(Auth | Hello | Reset))
 }

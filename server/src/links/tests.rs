@@ -122,6 +122,7 @@ fn who_asks_with_another_token_is_told_so() {
         let mut links = links(2, core, 2);
         links.begin_turn(2 * LINK_HELLO_NS_MAX);
         let question = Question {
+            means: Default::default(),
             cluster: [8; 16],
             directory: directory_of(4),
             shards: 0,

@@ -5,6 +5,7 @@
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::link::LinkError;
+use replication::link::start::Start;
 use replication::version::{NotApplied, Version, Versions};
 
 use super::Links;
@@ -43,5 +44,13 @@ impl Links {
             return Some(self.place.applied);
         }
         self.peers.get(&node).filter(|peer| peer.is_linked()).map(|peer| peer.applied)
+    }
+
+    /// The linked nodes whose programs know a version, as this one does, with their starts.
+    pub fn peers_applying(&self, version: Version) -> Vec<(NodeId, Start)> {
+        let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked());
+        let able =
+            linked.filter(|(_, peer)| peer.applied.most.min(self.place.applied.most) >= version);
+        able.map(|(node, peer)| (*node, peer.start)).collect()
     }
 }

@@ -26,6 +26,9 @@
 //! | 20 | whether a follower has the frame's shard in memory | u8: 0 asks, 1 says that it has |
 //! | 21 | a step of a cut for the archive | see `super::cuts` |
 //! | 22 | the sender's answer to a split | the roster's revision u64; why not, or nothing |
+//! | 23 | a node's settings and order, or the order's confirmation | JSON |
+//! | 24 | cached scripts, or their receipt | see `script/sharing.rs` |
+//! | 25 | a question for the shard's commit index | a time u64; in the answer also the index u64 |
 //! | 28 | the sender's fitness to lead | `Unfit` or 0: u8; its log's latency in µs: u32 |
 
 pub const OF_GROUP: u8 = 0;
@@ -50,6 +53,9 @@ pub(crate) const PUBLISHED: u8 = 19;
 pub(crate) const READY: u8 = 20;
 pub(crate) const CUT: u8 = 21;
 pub(crate) const SPLIT: u8 = 22;
+pub(crate) const SETTINGS: u8 = 23;
+pub(crate) const SCRIPTS: u8 = 24;
+pub(crate) const FLOOR: u8 = 25;
 pub(crate) const FITNESS: u8 = 28;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

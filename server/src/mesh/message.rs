@@ -12,6 +12,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::release::{Report, Transaction};
 
+use super::alignment::{Alignment, State};
 use super::archive::ArchiveNews;
 use super::growth::GrowthStep;
 use super::lead::{Drained, Period, Stand, Word};
@@ -44,6 +45,10 @@ pub enum Message {
     },
     /// What the sender's start had to write to its log is on its disk.
     Started,
+    /// A shard of this follower was replaced by a checkpoint of the leader.
+    ShardLoaded {
+        loaded_ns: u64,
+    },
     /// Messages of other nodes for groups of the receiver's shards.
     GroupMessages(Box<GroupMessages>),
     /// How the sender stands, for the first core; what that one says is next.
@@ -235,6 +240,8 @@ pub struct Gather {
     pub has_skipped: bool,
     /// Where leaders are spread: the end of the first lease of those that it has.
     pub leased_until_ns: u64,
+    /// At a follower, for several shards.
+    pub alignment: Option<Box<Alignment>>,
 }
 
 impl Gather {
@@ -248,7 +255,13 @@ impl Gather {
             is_turned_back: false,
             has_skipped: false,
             leased_until_ns: u64::MAX,
+            alignment: None,
         })
+    }
+
+    /// Whether its shards may be read together.
+    pub fn is_aligned(&self) -> bool {
+        self.alignment.as_ref().is_none_or(|alignment| alignment.state() == State::Aligned)
     }
 }
 

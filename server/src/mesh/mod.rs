@@ -4,6 +4,7 @@
 //! - [`outbox`]: their order.
 //! - [`kinds`]: the kinds of those that come from other nodes.
 
+pub mod alignment;
 pub mod archive;
 pub mod cuts;
 pub mod fitness;

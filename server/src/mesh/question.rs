@@ -9,6 +9,7 @@ use super::archive::ArchiveOrder;
 use super::lead::FailoverOrder;
 use super::members::MembersOrder;
 use super::scripts::RunningFunction;
+use super::system::SettingsChange;
 use crate::acl::log::{Entry, Refusal};
 use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
@@ -33,6 +34,10 @@ pub enum Question {
     /// The client with this id, for CLIENT TRACKING REDIRECT.
     RedirectTarget(u64),
     Settings(Vec<(String, Vec<u8>)>),
+    /// The first core answers.
+    ClusterSettings(Arc<SettingsChange>),
+    /// CONFIG REWRITE has written the file.
+    Rewritten,
     /// Without handing over the lead first, or not.
     Shutdown {
         at_once: bool,

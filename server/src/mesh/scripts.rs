@@ -4,17 +4,20 @@ use std::sync::Arc;
 
 use engine::args::OwnedArgs;
 use lua::{Bytecode, Sha};
+use replication::group::NodeId;
 
 use crate::placement::ShardSet;
 
 #[derive(Clone, Debug)]
 pub enum ScriptNews {
-    /// A pinned script came by SCRIPT LOAD, and is never evicted.
     Cached {
         script: Arc<Script>,
-        is_pinned: bool,
+        load: Load,
     },
-    Flushed,
+    /// Scripts up to this stamp go, at all nodes. `None`: all go, at this node.
+    Flushed {
+        stamp: Option<u64>,
+    },
     Blocking {
         core: u16,
         blocks: bool,
@@ -26,6 +29,25 @@ pub enum ScriptNews {
         core: u16,
         trip: u64,
     },
+}
+
+/// The arrival of a script in the cache.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// Orders loads and flushes among nodes: microseconds since 1970, and above every known stamp.
+    pub stamp: u64,
+    /// It came by SCRIPT LOAD, and is never evicted.
+    pub is_pinned: bool,
+    pub source: Source,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Client,
+    /// That node has it from a client.
+    Node(NodeId),
+    /// From a node that has it from a third one.
+    Relay,
 }
 
 /// Shards that have been with a script for so long that no trip should wait for them.

@@ -1,5 +1,7 @@
 //! The first core's news about the system keyspace.
 
+use std::collections::BTreeMap;
+
 use engine::system::Records;
 
 #[derive(Clone, Debug)]
@@ -15,8 +17,21 @@ pub struct SystemNews {
 pub struct Currency {
     /// At a leader: every node has this revision, or has no lease.
     pub confirmed: u64,
-    /// At a follower: until then no change is answered that it lacks.
+    /// Until then no change is answered that this node lacks.
     pub leased_until_ns: u64,
     /// At a follower: newer records are on their way.
     pub is_behind: bool,
+    /// At a follower: its cached scripts are still on their way to a new leader.
+    pub owes_scripts: bool,
+}
+
+/// A CONFIG SET or CONFIG RESET with cluster settings.
+#[derive(Clone, Debug, Default)]
+pub struct SettingsChange {
+    /// For the cluster. `None` resets a setting.
+    pub order: BTreeMap<String, Option<String>>,
+    /// For this node, once the cluster has confirmed its part.
+    pub local: Vec<(String, Vec<u8>)>,
+    /// For the client's core at once, so that the rest of its transaction sees them.
+    pub previewed: Vec<(String, Vec<u8>)>,
 }

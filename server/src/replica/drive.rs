@@ -3,7 +3,7 @@
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::{Entry, NodeId, Role};
-use replication::ids::{Lsn, ShardId};
+use replication::ids::{Index, Lsn, ShardId};
 use replication::link::frame::Received;
 use replication::log::LogWriter;
 
@@ -156,7 +156,7 @@ impl Replication {
                 self.carry_out(context, store, checkpoints, shard, replica, work);
                 worked = true;
             }
-            self.apply_committed(context, store, shard, replica);
+            self.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
             worked |= change_standing(context, store, shard, replica);
             if !worked || context.failure.is_some() {
                 break;
@@ -253,6 +253,7 @@ impl Replication {
                 self.gather_leads(context, store);
             }
             self.mark_decided(store);
+            self.ask_for_floors(context);
         }
         self.spread.has_ticked = true;
         self.drive_spread_stop(context);

@@ -11,15 +11,18 @@
 //! - [`release`]: committed entries become released. [`holders`]: the nodes that have them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: followers that lag.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
+//! - [`settings`]: reports and orders of nodes. [`dependencies`]: whole reads at followers.
 
 pub mod catchup;
 mod clock;
+pub mod dependencies;
 pub mod drive;
 pub mod holders;
 pub mod lead;
 pub mod members;
 pub mod release;
 pub mod replicas;
+pub mod settings;
 pub mod shard;
 pub mod spread;
 pub mod system;
@@ -30,10 +33,12 @@ use replication::ids::ShardId;
 
 use crate::links::Links;
 use catchup::CatchUp;
+use dependencies::FloorQueries;
 use holders::Holders;
 use lead::{Growth, Handover};
 use members::Membership;
 use replicas::Replicas;
+use settings::SettingsExchange;
 use shard::Replica;
 use spread::Spread;
 use system::SystemLeases;
@@ -47,6 +52,8 @@ pub struct Replication {
     pub membership: Membership,
     pub holders: Holders,
     pub system: SystemLeases,
+    pub settings: SettingsExchange,
+    pub floors: FloorQueries,
     pub growth: Growth,
     pub spread: Spread,
 }
@@ -61,6 +68,8 @@ impl Replication {
             membership: Membership::default(),
             holders: Holders::default(),
             system: SystemLeases::default(),
+            settings: SettingsExchange::default(),
+            floors: FloorQueries::default(),
             growth: Growth::default(),
             spread: Spread::new(shard_count),
         }

@@ -133,6 +133,7 @@ impl Replication {
         if replica.propose(index, payload) {
             held.close_entry();
             if let Some(transaction) = transaction {
+                replica.dependencies.push(decided, index, Arc::clone(&transaction));
                 store.release.begin(shard, index, transaction);
             }
             store.release.note_marked(shard, decided);

@@ -10,6 +10,7 @@ use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Rol
 use super::catchup::Receiving;
 use super::catchup::patience::Patience;
 use super::clock::Clock;
+use super::dependencies::Dependencies;
 use super::lead::{Coordinator, Serving, Told};
 use super::shard::{Replica, Standing};
 use super::telling::Telling;
@@ -113,6 +114,7 @@ impl Replicas {
                 applied_ns: 0,
                 pending: VecDeque::new(),
                 pending_bytes: 0,
+                dependencies: Dependencies::recovered(applied),
                 refused: false,
                 is_out: false,
                 aside: None,

@@ -8,6 +8,7 @@ use replication::group::{Base, Entry, Group, NodeId};
 use replication::ids::{Index, Lsn, Term};
 
 use super::catchup::Sending;
+use super::dependencies::Dependencies;
 
 /// One shard's replica on this node.
 pub struct Replica {
@@ -22,6 +23,7 @@ pub struct Replica {
     /// Committed entries behind it, and their bytes.
     pub(crate) pending: VecDeque<Entry>,
     pub(crate) pending_bytes: usize,
+    pub(crate) dependencies: Dependencies,
     /// An entry that was executed could not be appended.
     pub(crate) refused: bool,
     /// An operation has the shard's memory in hand. Whatever becomes of the replica meanwhile, it

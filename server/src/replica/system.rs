@@ -20,9 +20,10 @@ use super::Replication;
 use super::lead::Serving;
 use crate::context::Context;
 use crate::limits::{SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
-use crate::mesh::kinds::{SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
+use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
 use crate::mesh::lead::Period;
 use crate::mesh::system::Currency;
+use crate::store::Store;
 
 #[derive(Default)]
 pub struct SystemLeases {
@@ -30,6 +31,8 @@ pub struct SystemLeases {
     pub due_ns: u64,
     /// Released records of the leader, or of the first shard as it left for another core.
     pub offered: Option<Records>,
+    /// Messages of this turn about cached scripts.
+    pub scripts: Vec<(NodeId, Vec<u8>)>,
     currency: Currency,
 
     // As a follower.
@@ -70,6 +73,11 @@ impl Replication {
             && !self.leader(context).is_some_and(|leader| self.is_too_old(context, leader))
     }
 
+    /// Its clients may have logged in by outdated users, or rely on scripts that the leader lacks.
+    pub(crate) fn holds_new_tunnels(&self, context: &Context) -> bool {
+        context.system.currency.owes_scripts || self.lacks_lease(context)
+    }
+
     /// The error for a command that this follower may not answer itself without a lease.
     pub(crate) fn refuse_as_stale(
         &self,
@@ -81,11 +89,32 @@ impl Replication {
             () if !context.config.serves_stale_data => {
                 "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
             }
-            () if context.system.currency.is_behind => "LOADING This node is loading its users",
+            () if context.system.currency.is_behind || self.has_just_joined(context) => {
+                "LOADING This node is loading its users"
+            }
             () => return None,
         };
         let tells_state = matches!(spec.run, Run::Server(Cluster | Info | Nodes | Role));
         (!tells_state && self.lacks_lease(context)).then_some(refusal)
+    }
+
+    /// Whether the first core may change the system keyspace without a client's command.
+    pub(crate) fn may_edit_system(&self, context: &Context, store: &Store) -> bool {
+        self.decides(context) && !self.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
+    }
+
+    /// With spread leaders: the time for which this node has had no lease, if it has none. Its own
+    /// shards take no writes then, since a right or a function may have been revoked.
+    #[inline]
+    pub(crate) fn unleased_ns(&self, context: &Context) -> Option<u64> {
+        let since_ns = context.system.currency.leased_until_ns.max(context.config.started.mono_ns);
+        self.spread.checked_ns.checked_sub(since_ns)
+    }
+
+    /// Such a node may have keys before it knows the cluster's password.
+    fn has_just_joined(&self, context: &Context) -> bool {
+        let has_joined = context.config.cluster.iter().any(|it| !it.founders.contains(&it.node));
+        has_joined && context.system.released.revision() == 0 && self.shares_settings(context)
     }
 
     /// With a program that knows no leases, the cluster has no records.
@@ -118,6 +147,8 @@ impl Replication {
             (SYSTEM_PIECE, &[revision, first, ..]) => {
                 own.on_piece(u64::from_le_bytes(revision), u64::from_le_bytes(first), &body[16..])
             }
+            (SETTINGS, _) => self.on_settings_message(context, from, body),
+            (SCRIPTS, _) if context.is_coordinator() => own.scripts.push((from, body.to_vec())),
             _ => context.stats.group_messages_unknown += 1,
         }
     }
@@ -134,6 +165,9 @@ impl Replication {
             Serving::AsReplica(Some(leader)) => self.report(context, leader, records.revision()),
             Serving::AsReplica(None) | Serving::Waits => self.system.partial = Default::default(),
         }
+        // An election in the first shard may outlast the leases, and should move no other lead.
+        let is_long = self.unleased_ns(context) > Some(duration_ns(context));
+        self.set_isolated(self.is_spread() && is_long);
         Currency { is_behind: self.system.partial.0 != 0, ..self.system.currency }
     }
 
@@ -163,6 +197,15 @@ impl Replication {
             true => self.is_leased(SYSTEM_SHARD),
             false => !self.withholds_replies(context),
         };
+        // Its other shards may outlast its lead of the first one, so it holds a lease itself.
+        let own_ns = now_ns + lease_ns(duration_ns(context));
+        let is_due = own_ns >= self.system.currency.leased_until_ns + duration_ns(context) / 8;
+        if self.is_spread() {
+            self.system.due_ns = now_ns + duration_ns(context) / 8;
+            if leads && is_due {
+                self.system.currency.leased_until_ns = own_ns;
+            }
+        }
         let own = &mut self.system;
         if own.inherited.is_none_or(|(of, _)| of != period) {
             (own.inherited, own.wanted) = (Some((period, until_ns)), records.revision());
@@ -182,7 +225,7 @@ impl Replication {
         while self.system.currency.confirmed < records.revision() {
             let (last_ns, own) = (self.last_outdated_lease_ns(), &mut self.system);
             if now_ns < last_ns && !is_planted(Fault::RevokedUnconfirmed) {
-                own.due_ns = last_ns;
+                own.due_ns = own.due_ns.min(last_ns);
                 return;
             }
             own.currency.confirmed = std::mem::replace(&mut own.wanted, records.revision());

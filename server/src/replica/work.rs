@@ -1,6 +1,8 @@
 //! The work that a group asks for: records for the core's log, messages for the other nodes, and
 //! committed entries for the shard's memory.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engine::effect::apply::apply_batch;
 use engine::keyspace::Shard;
@@ -35,6 +37,7 @@ impl Replication {
         }
         if let Some(base) = &work.install {
             self.install(context, store, checkpoints, shard, replica, base);
+            self.note_loaded(context, replica);
         }
         self.membership.changed |= !work.members.is_empty() || work.install.is_some();
         self.write_work(context, store, checkpoints, shard, replica, &work);
@@ -148,13 +151,13 @@ impl Replication {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        shard: ShardId,
+        (shard, through): (ShardId, Index),
         replica: &mut Replica,
     ) {
         if replica.pending.is_empty() {
             return;
         }
-        let point = store.release.point(shard);
+        let point = store.release.point(shard).min(through);
         let place = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
         while (self.replicas.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
@@ -216,10 +219,13 @@ fn take_entry(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: E
     note_end(&mut store.release, shard, &entry);
     match said {
         Content::Entry { transaction: Some(transaction), .. } => {
-            store.release.begin(shard, entry.index, transaction.into());
+            let transaction = Arc::new(transaction);
+            replica.dependencies.push(replica.applied, entry.index, Arc::clone(&transaction));
+            store.release.begin(shard, entry.index, transaction);
         }
         Content::Void { from } if from > store.release.point(shard) => {
             store.release.void(shard, from, entry.index);
+            replica.dependencies.truncate(from);
             replica.voids += 1;
             replica.aside.iter_mut().for_each(|aside| aside.void(from));
             while replica.pending.back().is_some_and(|last| last.index >= from)

@@ -1,7 +1,9 @@
 //! SCRIPT and its subcommands.
 
 use engine::args::Args;
+use engine::command::spec::CommandSpec;
 use engine::error::{CommandError, CommandResult};
+use replication::group::NodeId;
 
 use super::source::parse_sha;
 use super::{NO_SCRIPT, Scripts};
@@ -9,7 +11,7 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
-use crate::mesh::scripts::ScriptNews;
+use crate::mesh::scripts::{ScriptNews, Source};
 
 impl Scripts {
     pub fn command(
@@ -27,26 +29,52 @@ impl Scripts {
         }
     }
 
-    /// A follower runs read-only scripts itself, so it obeys what it passes on. Returns whether
-    /// the subcommand is meant for this node alone.
-    pub fn obey_at_follower(&mut self, context: &mut Context, name: &str, args: Args<'_>) -> bool {
-        match self.change_of(name, args) {
-            Ok(Some(news)) => self.tell(context, news),
-            _ if name != "kill" => {}
-            _ if self.long.has_scripts() => return true,
-            _ => context.tell_others_of(&Question::KillScripts),
+    /// A follower runs read-only scripts itself. Returns whether a KILL is for this node alone.
+    pub fn kill_at_follower(&mut self, context: &mut Context) -> bool {
+        if !self.long.has_scripts() {
+            context.tell_others_of(&Question::KillScripts);
         }
-        false
+        self.long.has_scripts()
+    }
+
+    /// A follower caches the scripts that it passes on: the leader may fail before it shares them.
+    pub fn note_passed_on(
+        &mut self,
+        context: &mut Context,
+        leader: Option<NodeId>,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) {
+        let source = leader.map_or(Source::Client, Source::Node);
+        let news = match spec.name {
+            "eval" | "eval_ro" if self.find(spec, args).is_none() => {
+                self.compile(args.at(1)).ok().map(|it| self.loaded(context, it, false, source))
+            }
+            name => self.change_of(context, (name, source), args).ok().flatten(),
+        };
+        match news {
+            // The leader orders the flush among the loads of other nodes.
+            Some(ScriptNews::Flushed { .. }) => {
+                self.tell(context, ScriptNews::Flushed { stamp: None })
+            }
+            Some(news) => self.tell(context, news),
+            None => {}
+        }
     }
 
     /// The change that a subcommand makes to the cache.
-    fn change_of(&self, name: &str, args: Args<'_>) -> Result<Option<ScriptNews>, CommandError> {
+    fn change_of(
+        &self,
+        context: &Context,
+        (name, source): (&str, Source),
+        args: Args<'_>,
+    ) -> Result<Option<ScriptNews>, CommandError> {
         let has_mode = args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
         match name {
-            "load" => {
-                Ok(Some(ScriptNews::Cached { script: self.compile(args.at(2))?, is_pinned: true }))
+            "load" => Ok(Some(self.loaded(context, self.compile(args.at(2))?, true, source))),
+            "flush" if args.len() == 2 || has_mode => {
+                Ok(Some(ScriptNews::Flushed { stamp: Some(self.cache.next_stamp(context.now)) }))
             }
-            "flush" if args.len() == 2 || has_mode => Ok(Some(ScriptNews::Flushed)),
             "flush" => Err(CommandError::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
             _ => Ok(None),
         }
@@ -61,7 +89,7 @@ impl Scripts {
         args: Args<'_>,
     ) -> CommandResult {
         let find = |word| self.cache.get(&parse_sha(word)?);
-        match (self.change_of(name, args)?, name) {
+        match (self.change_of(context, (name, Source::Client), args)?, name) {
             (Some(news), _) => {
                 connection.reply(|reply| match &news {
                     ScriptNews::Cached { script, .. } => reply.bulk(&script.sha),

@@ -3,6 +3,7 @@
 //! Invariant: nobody sees or logs half of a job. A job that cannot end is undone (ADR 37).
 //!
 //! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
+//! - [`sharing`]: the cache on its way to other nodes.
 //! - `libraries`: known functions. `top_level`: their registration. `function_command`: FUNCTION.
 //! - [`job`]: the state of one job. [`timer`]: its slices. [`long_jobs`]: jobs between slices.
 //!
@@ -16,6 +17,7 @@ mod libraries;
 pub mod log;
 pub mod long_jobs;
 pub mod offline;
+pub mod sharing;
 pub mod source;
 pub mod timer;
 pub mod top_level;
@@ -31,7 +33,7 @@ use lua::{Callee, Sandbox, Sha, sha_of};
 use crate::context::Context;
 use crate::limits::IDLE_BUFFER_BYTES_MAX;
 use crate::mesh::message::Message;
-use crate::mesh::scripts::{Flags, Script, ScriptNews};
+use crate::mesh::scripts::{Flags, Load, Script, ScriptNews, Source};
 use crate::metrics::scripts::ScriptFigures;
 use cache::{Cache, Habits};
 use job::{Job, Running};
@@ -46,6 +48,7 @@ const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. 
 #[derive(Default)]
 pub struct Scripts {
     pub cache: Cache,
+    pub sharing: sharing::Sharing,
     libraries: Libraries,
     pub long: LongJobs,
     /// Made for the first script. A slice takes it out.
@@ -127,7 +130,7 @@ impl Scripts {
             key_count = count_keys(args, NOT_AN_INTEGER)?;
             if has_source(spec) && self.cache.get(&sha).is_none() {
                 let script = Arc::new(source::compile(sha, args.at(1))?);
-                self.tell(context, ScriptNews::Cached { script, is_pinned: false });
+                self.tell(context, self.loaded(context, script, false, Source::Client));
             }
             let known = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
             (callee, flags, habits) = (Callee::Script(sha), known.script.flags, known.habits);
@@ -190,13 +193,21 @@ impl Scripts {
         self.on_news(context, news);
     }
 
-    pub fn on_news(&mut self, context: &Context, news: ScriptNews) {
+    pub fn on_news(&mut self, context: &mut Context, news: ScriptNews) {
         self.is_active = true;
         match news {
-            ScriptNews::Cached { script, is_pinned } => self.cache.insert(script, is_pinned),
+            ScriptNews::Cached { script, load } => {
+                let spared = self.cache.insert(script, load);
+                // Other nodes do not see that these are in use, and evict them now.
+                for script in if context.config.is_member() { spared } else { Vec::new() } {
+                    if self.cache.get(&script.sha).is_some() {
+                        self.tell(context, self.loaded(context, script, false, Source::Client));
+                    }
+                }
+            }
             ScriptNews::Blocking { core, blocks: true } => self.blocking.push(core),
             ScriptNews::Blocking { core, .. } => self.blocking.retain(|other| *other != core),
-            ScriptNews::Flushed => self.cache.clear(),
+            ScriptNews::Flushed { stamp } => self.cache.flush(stamp),
             ScriptNews::Occupied(occupation) => self.long.on_occupied(occupation),
             ScriptNews::Recalled(shard) => self.long.on_recalled(shard),
             ScriptNews::Vacated { core, trip } => self.long.on_vacated(context, core, trip),
@@ -253,6 +264,17 @@ impl Scripts {
 
     pub fn reset_figures(&mut self) {
         (self.cache.evicted, self.undone, self.large_commands) = (0, 0, 0);
+    }
+
+    fn loaded(
+        &self,
+        context: &Context,
+        script: Arc<Script>,
+        is_pinned: bool,
+        source: Source,
+    ) -> ScriptNews {
+        let stamp = self.cache.next_stamp(context.now);
+        ScriptNews::Cached { script, load: Load { stamp, is_pinned, source } }
     }
 
     fn has_garbage(&self) -> bool {

@@ -50,6 +50,8 @@ impl AskError {
 pub enum Reply {
     Wait(String),
     Welcome(Found, Welcome),
+    /// See [`Answer::TryArchive`].
+    TryArchive(Vec<u8>),
 }
 
 /// Asks who listens there which cluster it is of. `None`: it waits for one itself.
@@ -75,6 +77,7 @@ pub fn ask(
 ) -> Result<Reply, AskError> {
     match talk(name, (token, tls), 0, &question.encode())?.1 {
         Answer::Wait(why) => Ok(Reply::Wait(why)),
+        Answer::TryArchive(settings) => Ok(Reply::TryArchive(settings)),
         Answer::Welcome(welcome) => {
             let found = ask_cluster(name, token, tls, 0)?;
             let found = found.ok_or_else(|| AskError::Refused(format!("{name} has no cluster")))?;

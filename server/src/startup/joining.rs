@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
-use replication::link::meeting::{Answer, Question, Welcome};
+use replication::link::meeting::{Answer, Means, Question, Welcome};
 use replication::link::proof::{Keys, id_of_founders};
 use replication::version::{Version, Versions};
 
@@ -23,6 +23,8 @@ use super::reception::Reception;
 use super::talks::{Talk, Talks};
 use crate::config::Config;
 use crate::config::join::Join;
+use crate::config::settings::take_all;
+use crate::config::shared::{ARCHIVE, Values};
 use crate::runtime::supervisor;
 use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
@@ -83,7 +85,8 @@ pub fn await_cluster(
     let cluster = [0; 16];
     let election_timeout_ms = config.election_timeout_ms as u16;
     let applied = config.applied;
-    let own = Question { cluster, directory, shards, address, election_timeout_ms, applied };
+    let means = Means { has_key: config.encryption.is_on(), has_archive: config.is_local(ARCHIVE) };
+    let own = Question { cluster, directory, shards, address, election_timeout_ms, applied, means };
     let (met, strangers, said) = (BTreeMap::new(), BTreeMap::new(), String::new());
     let (tls, formed) = (tls.cloned(), None);
     let mut joining = Joining { config, join, tls, host, own, met, strangers, said, formed };
@@ -183,7 +186,7 @@ impl Joining<'_> {
     }
 
     fn on_answers(&mut self, answers: Vec<Result<Reply, AskError>>) {
-        let mut reasons = Vec::new();
+        let (mut reasons, mut archive) = (Vec::new(), None);
         for answer in answers {
             match answer {
                 Ok(Reply::Welcome(found, welcome)) => {
@@ -191,8 +194,14 @@ impl Joining<'_> {
                     return;
                 }
                 Ok(Reply::Wait(why)) => reasons.push(why),
+                Ok(Reply::TryArchive(settings)) => archive = Some(settings),
                 Err(error) => reasons.push(error.why()),
             }
+        }
+        match archive.map(|settings| try_archive(self.config, &settings)) {
+            Some(Ok(())) => self.own.means.has_archive = true,
+            Some(Err(why)) => reasons.push(why),
+            None => {}
         }
         self.strangers.retain(|_, at| at.elapsed() < MET_MAX);
         reasons.extend(self.strangers.keys().map(|address| {
@@ -202,7 +211,7 @@ impl Joining<'_> {
             )
         }));
         let said = reasons.join("; ");
-        if said != self.said {
+        if said != self.said && !said.is_empty() {
             tracing::info!("{said}");
             self.said = said;
         }
@@ -322,4 +331,19 @@ impl Joining<'_> {
             )),
         }
     }
+}
+
+/// Reads the cluster's archive with this machine's credentials and key.
+fn try_archive(config: &Config, settings: &[u8]) -> Result<(), String> {
+    let values: Values = serde_json::from_slice(settings).map_err(|error| error.to_string())?;
+    let mut tried = config.clone();
+    if values.get(ARCHIVE) != Some(&config.archive.location) {
+        take_all(&mut tried, values.into_iter().map(|(name, it)| (name, it.into())).collect())?;
+    }
+    crate::storage::archive::try_read(&tried.archive, &config.encryption).map_err(|error| {
+        format!(
+            "cannot read the cluster's archive {}: {error}. This machine joins once it has access",
+            tried.archive.location
+        )
+    })
 }

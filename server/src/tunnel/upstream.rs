@@ -72,8 +72,7 @@ impl Tunnels {
         let Some(tunnel) = &mut connection.tunnel else { return };
         let now_ns = context.now.mono_ns;
         match tunnel.upstream {
-            // Its clients may have logged in by outdated users.
-            Upstream::None if replication.lacks_lease(context) => {}
+            Upstream::None if replication.holds_new_tunnels(context) => {}
             // What was not begun when this node is to stop is not begun.
             Upstream::None if !tunnel.queue.is_empty() && !context.draining => {
                 let Some((leader, address)) =

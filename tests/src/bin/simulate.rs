@@ -139,6 +139,7 @@ fn main() -> Result<ExitCode> {
                     tells: Plan::tells_of(seed),
                     caches: seed % 11 > 2,
                     rights: seed % 13 < 4,
+                    probes: seed % 23 < 10,
                     archives: seed % 17 < 5,
                     archive_slips: seed % 17 < 3,
                     encrypts: options.encrypts || seed % 19 < 9,

@@ -46,6 +46,7 @@ pub mod outcome;
 pub mod pins;
 pub mod plan;
 pub mod planted;
+pub mod probes;
 pub mod register;
 pub mod rights;
 pub mod rot;

@@ -52,6 +52,7 @@ counts! {
     heard: usize = "messages heard",
     compared: usize = "cached values and events compared",
     revoked_tried: usize = "revoked rights tried",
+    probed: usize = "sums, scripts and settings probed",
     restored: usize = "cuts restored",
     gaps: usize = "gaps of archives",
     kills: usize = "kills",

@@ -35,6 +35,8 @@ pub struct Plan {
     pub caches: bool,
     /// Further clients change and try users and libraries.
     pub rights: bool,
+    /// Further clients check reads at followers, cached scripts and settings.
+    pub probes: bool,
     /// The nodes archive, and every cut is restored.
     pub archives: bool,
     /// An operator then starts copies against that archive, and deletes its bases.

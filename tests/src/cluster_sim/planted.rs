@@ -61,6 +61,11 @@ planted! {
     aside_unchecked AsideUnchecked 538
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 4
+    reads_unaligned ReadsUnaligned 0
+    checkpoint_unaligned CheckpointUnaligned 0
+    scripts_unshared ScriptsUnshared 0
+    settings_ignored SettingsIgnored 0
+    writes_unleased WritesUnleased 0
     token_outlives_expiry TokenOutlivesExpiry 5
     gap_unrecorded GapUnrecorded 15
     base_too_early BaseTooEarly 0
@@ -104,6 +109,7 @@ pub fn plan(seed: u64) -> Plan {
         tells: false,
         caches: false,
         rights: false,
+        probes: false,
         archives: false,
         archive_slips: false,
         encrypts: false,
@@ -220,6 +226,19 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore | Fault::TokenOutlivesExpiry => {
             Plan { rights: true, only: Some(Trouble::Partition), shards: 1, cores: 2, ..killed }
         }
+        Fault::ReadsUnaligned
+        | Fault::CheckpointUnaligned
+        | Fault::ScriptsUnshared
+        | Fault::SettingsIgnored => Plan { probes: true, shards: 3, cores: 3, ..killed },
+        Fault::WritesUnleased => Plan {
+            probes: true,
+            only: Some(Trouble::Partition),
+            shards: 3,
+            operations: 600,
+            forgetful: false,
+            ..killed
+        }
+        .spread(),
         Fault::GrowsUndrained | Fault::GrowsUndecided => {
             let quiet = Plan { only: Some(Trouble::PartitionsEnd), forgetful: false, ..killed };
             Plan { grows: true, shards: 3, cores: 3, transactions_percent: 100, ..quiet }

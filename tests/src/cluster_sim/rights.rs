@@ -5,6 +5,7 @@
 //! Every third user logs in by a short-lived JWT, and no command of it runs after the token's end.
 
 use super::client::Client;
+use super::probes::Probe;
 use super::world::{Event, World};
 use crate::harness::client::encode;
 use crate::harness::issuer::SigningKey;
@@ -29,6 +30,8 @@ pub struct Rights {
 #[derive(Default)]
 pub struct Actor {
     is_operator: bool,
+    /// It checks something other than rights.
+    probe: Option<Probe>,
     /// The right as whose user this connection has logged in.
     user: Option<u64>,
     /// The time at which its token was made.
@@ -48,7 +51,7 @@ struct Step {
 
 impl Actor {
     pub fn on_disconnect(&mut self) {
-        *self = Actor { is_operator: self.is_operator, ..Actor::default() };
+        *self = Actor { is_operator: self.is_operator, probe: self.probe, ..Actor::default() };
     }
 }
 
@@ -61,8 +64,17 @@ impl World {
         }
     }
 
+    pub fn add_probes(&mut self) {
+        for probe in Probe::ALL {
+            let mut client = Client::listener();
+            client.actor = Some(Actor { probe: Some(probe), ..Actor::default() });
+            self.clients.push(client);
+        }
+    }
+
     pub fn actor_step(&mut self, client: usize) {
-        let Some(Actor { is_operator, user, ref step, .. }) = self.clients[client].actor else {
+        let Some(Actor { is_operator, probe, user, ref step, .. }) = self.clients[client].actor
+        else {
             return;
         };
         if step.as_ref().is_some_and(|step| self.now_ns >= step.asked_ns + PATIENCE_NS) {
@@ -71,8 +83,11 @@ impl World {
         if step.is_some() || self.left == 0 || !self.connect_client(client) {
             return;
         }
-        let (right, lines) =
-            if is_operator { self.next_change() } else { self.next_probe(client, user) };
+        let (right, lines) = match probe {
+            Some(probe) => self.probe_lines(probe, self.clients[client].connection, user.is_none()),
+            None if is_operator => self.next_change(),
+            None => self.next_probe(client, user),
+        };
         self.history.note(self.now_ns, || format!("actor {client}: {lines:?}"));
         let Client { wire: Some(wire), actor: Some(actor), .. } = &mut self.clients[client] else {
             return;
@@ -167,6 +182,15 @@ impl World {
             return Ok(());
         };
         let (error, n) = (first_error(&step.replies), step.right);
+        if let (Some(probe), Some(last)) = (actor.probe, step.replies.last()) {
+            actor.user = Some(n);
+            let think_ns = self.rng.below(probe.think_ns_max());
+            match self.check_probe(probe, (n, step.asked_ns), last)? {
+                true => self.after(think_ns, Event::Step { client }),
+                false => self.drop_client(client),
+            }
+            return Ok(());
+        }
         if actor.is_operator && error.is_none() {
             match self.rights.granted.take() {
                 Some(_) => self.rights.revoked.push(n),

@@ -139,6 +139,7 @@ pub struct World {
     pub history: History,
     pub mood: Mood,
     pub rights: Rights,
+    pub probes: super::probes::Probes,
     pub timeouts: Timeouts,
     pub upgrades: Upgrades,
     pub operator: Operator,
@@ -215,6 +216,7 @@ impl World {
             history: History::begin(),
             mood,
             rights: Rights::default(),
+            probes: Default::default(),
             timeouts: Timeouts::new(&plan),
             upgrades: Upgrades::new(&plan),
             operator: Operator::new(plan.seed),
@@ -250,6 +252,9 @@ impl World {
         self.hosts.store().begin_faults(plan.seed);
         if plan.rights {
             self.add_actors();
+        }
+        if plan.probes {
+            self.add_probes();
         }
         if plan.caches {
             self.add_caches();

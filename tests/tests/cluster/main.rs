@@ -19,6 +19,8 @@ mod metrics;
 mod moves;
 mod network;
 mod scripts;
+mod sessions;
+mod settings;
 mod spread;
 mod streams;
 mod timeouts;

@@ -142,7 +142,38 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
     };
     let wanted = format!("cluster version={version}");
     let holds = |nodes: &str| nodes.lines().any(|line| line == wanted);
-    tell_until(server, &["NODES", "RAISE-VERSION", &version.to_string()], holds, out)
+    tell_until(server, &["NODES", "RAISE-VERSION", &version.to_string()], holds, out)?;
+    let began = Instant::now();
+    while version >= Version::SETTINGS.0 && began.elapsed() < RETRIES_MAX {
+        match command(server, &["NODES", "SETTINGS"]) {
+            Ok(text) if !text.starts_with("no cluster settings") => {
+                write!(out, "{}", text.replace('\r', ""))?;
+                break;
+            }
+            _ => std::thread::sleep(RETRY),
+        }
+    }
+    Ok(true)
+}
+
+/// The lines of `status` about all nodes' settings. False if a node cannot honour one.
+pub(super) fn print_settings(server: &Server, out: &mut impl Write) -> Result<bool> {
+    // A user for monitoring may lack the right to NODES.
+    let [nodes, differences] = [&["NODES"][..], &["NODES", "SETTINGS"]]
+        .map(|words| command(server, words).unwrap_or_default());
+    for line in nodes.lines() {
+        let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name));
+        if let (Some(node), Some(zone)) = (field("node="), field("zone=")) {
+            let files = if field("encrypted=") == Some("yes") { "encrypted" } else { "plain" };
+            writeln!(out, "{:<17} zone {zone}, {files} files", format!("node {node} has"))?;
+        }
+    }
+    for (kind, text) in differences.lines().filter_map(|line| line.split_once(": ")) {
+        let label =
+            if kind == "unmet" { "SETTING UNMET".into() } else { format!("setting {kind}") };
+        writeln!(out, "{label:<17} {text}")?;
+    }
+    Ok(!differences.lines().any(|line| line.starts_with("unmet: ")))
 }
 
 fn newest_version(nodes: &str) -> Option<u16> {

@@ -43,7 +43,11 @@ impl Server {
 /// Prints the status. Returns whether all is well: false if writes are refused or the last
 /// checkpoint failed, or if the cluster has no leader, or its leader no majority.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
-    report(&format!("{}:{}", server.host, server.port), &ask(server)?, out)
+    let info = ask(server)?;
+    let is_well = report(&format!("{}:{}", server.host, server.port), &info, out)?;
+    let are_met =
+        !info.contains("quoring_settings_shared:1") || super::nodes::print_settings(server, out)?;
+    Ok(is_well && are_met)
 }
 
 /// The same from the INFO of the server at `address`.

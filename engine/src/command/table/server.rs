@@ -287,6 +287,16 @@ commands! {
                 arity: 2, flags: [LOADING STALE], acl: [], keys: [],
                 run: Server(Help), place: Session,
             }
+            "reset" "parameter..." {
+                summary: "Gives cluster settings the values of the nodes' files and flags.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of settings named",
+                arity: -3, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [], keys: [],
+                run: Server(Config), place: Node,
+                help: [
+                    "RESET <name> [<name> ...]",
+                    "    Gives cluster settings the values of the nodes' files and flags.",
+                ],
+            }
             "resetstat" "" {
                 summary: "Sets counters to zero.",
                 group: "server", since: "2.0.0", cost: "O(1)",
@@ -329,7 +339,7 @@ commands! {
         run: Server(Failover), place: Node,
     }
     "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int \
-        | SPLIT [count:int] | SHARDS | SPREAD [replicas:int] | TOGETHER \
+        | SPLIT [count:int] | SETTINGS | SHARDS | SPREAD [replicas:int] | TOGETHER \
         | BALANCE (ON | OFF | PLAN):balancing \
         | MOVE (shard:int from:int to:int):replica | LEAD (shard:int node:int):lead \
         | GROW (token [ADVERTISE host] [PEER-PORT port:int]):growth]:change" {

@@ -10,11 +10,12 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive",
         "DIRECTORY|s3://BUCKET/PREFIX",
-        "The place of the continuous backup, the same on all nodes",
+        "The place of the continuous backup",
         |c| c.archive.location.clone(),
         Text(|c, v| put(&mut c.archive.location, Ok(v.into()))),
     )
-    .usually("none"),
+    .usually("none")
+    .cluster_wide(),
     Setting::new(
         "archive-window",
         "TIME",
@@ -22,7 +23,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| duration_text(c.archive.policy.window_ms),
         Text(|c, v| put(&mut c.archive.policy.window_ms, parse_duration(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "archive-base-every",
         "TIME",
@@ -30,7 +31,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| duration_text(c.archive.policy.base_every_ms),
         Text(|c, v| put(&mut c.archive.policy.base_every_ms, parse_duration(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "archive-every",
         "TIME",
@@ -38,7 +39,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| duration_text(c.archive.every_ms),
         Text(|c, v| put(&mut c.archive.every_ms, parse_duration(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "archive-log-bytes",
         "BYTES",
@@ -67,7 +68,8 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.s3.endpoint.clone(),
         Text(|c, v| put(&mut c.archive.s3.endpoint, Ok(v.into()))),
     )
-    .usually("AWS_ENDPOINT_URL, else AWS"),
+    .usually("AWS_ENDPOINT_URL, else AWS")
+    .cluster_wide(),
     Setting::new(
         "archive-region",
         "NAME",
@@ -75,21 +77,24 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.s3.region.clone(),
         Text(|c, v| put(&mut c.archive.s3.region, Ok(v.into()))),
     )
-    .usually("AWS_REGION, else us-east-1"),
+    .usually("AWS_REGION, else us-east-1")
+    .cluster_wide(),
     Setting::new(
         "archive-path-style",
         "auto|yes|no",
         "The bucket stands in the path of a request, not in the host name",
         |c| format!("{:?}", c.archive.s3.path_style).to_lowercase(),
         Text(|c, v| put(&mut c.archive.s3.path_style, word(v))),
-    ),
+    )
+    .cluster_wide(),
     Setting::new(
         "archive-checksum",
         "crc32c|md5|none",
         "The checksum by which S3 checks an upload",
         |c| format!("{:?}", c.archive.s3.checksum).to_lowercase(),
         Text(|c, v| put(&mut c.archive.s3.checksum, word(v))),
-    ),
+    )
+    .cluster_wide(),
     Setting::new(
         "archive-ca-file",
         "FILE",

@@ -87,6 +87,14 @@ pub static CLUSTERS: &[Setting] = &[
         }),
     ),
     Setting::new(
+        "local-settings",
+        "NAME…",
+        "Cluster settings for which this node keeps its own value",
+        |c| c.local_settings.join(" "),
+        Text(|c, v| put(&mut c.local_settings, super::parse_local(v))),
+    )
+    .changes(Always),
+    Setting::new(
         "catch-up-memory-bytes",
         "BYTES",
         "What is kept in memory of each shard's last entries for nodes that were away",

@@ -2,7 +2,7 @@
 
 use super::row::Set::Text;
 use super::row::Setting;
-use super::values::put;
+use super::values::{put, switch, yes_no};
 use crate::config::archive::{duration_text, parse_duration, parse_instance_metadata};
 use crate::config::encryption::KeySource;
 
@@ -25,6 +25,14 @@ pub static ENCRYPTION: &[Setting] = &[
         Text(|c, v| put(&mut c.encryption.previous_key, KeySource::parse_setting(v))),
     )
     .usually("none"),
+    Setting::new(
+        "encryption-required",
+        "auto|yes|no",
+        "A machine without a key cannot join; `auto`: yes, if there is an `encryption-key`",
+        |c| c.encryption.required.map_or("auto".into(), yes_no),
+        Text(|c, v| put(&mut c.encryption.required, (v != "auto").then(|| switch(v)).transpose())),
+    )
+    .changes_everywhere(),
     Setting::new(
         "encryption-rotate-every",
         "TIME|no",

@@ -22,9 +22,12 @@ fn names(setting: &Setting) -> String {
 fn tables() -> String {
     let mut page = String::new();
     for (topic, rows) in TOPICS {
-        write!(page, "\n## {topic}\n\n| setting | value | default | CONFIG SET | what it does |\n")
-            .and_then(|()| writeln!(page, "| --- | --- | --- | --- | --- |"))
-            .expect("a text takes everything");
+        write!(
+            page,
+            "\n## {topic}\n\n| setting | value | default | CONFIG SET | scope | what it does |\n"
+        )
+        .and_then(|()| writeln!(page, "| --- | --- | --- | --- | --- | --- |"))
+        .expect("a text takes everything");
         for setting in rows.iter().filter(|setting| setting.second_name_of.is_none()) {
             let (name, help) = (names(setting), cell(setting.help));
             let default = match (setting.default_text(), setting.is_told()) {
@@ -32,14 +35,18 @@ fn tables() -> String {
                 (text, _) => cell(&text),
             };
             let changes = if setting.is_changeable() { "yes" } else { "no" };
+            let scope = if setting.is_cluster_wide { "cluster" } else { "node" };
             let form = match setting.is_told() {
                 true => format!("`{}`", cell(setting.form)),
                 false => "fixed".into(),
             };
             let variable = setting.variable.map(|name| format!(" Also `{name}`."));
             let variable = variable.unwrap_or_default();
-            writeln!(page, "| {name} | {form} | {default} | {changes} | {help}.{variable} |")
-                .expect("a text takes everything");
+            writeln!(
+                page,
+                "| {name} | {form} | {default} | {changes} | {scope} | {help}.{variable} |"
+            )
+            .expect("a text takes everything");
         }
     }
     page + "\n"

@@ -2,7 +2,9 @@
 
 use std::ffi::OsStr;
 
-use super::values::SetError;
+use super::values::{SetError, yes_no};
+use super::{ENCRYPTION_REQUIRED, PASSWORD};
+use crate::acl::password::Hash;
 use crate::config::Config;
 
 /// How a value is taken over.
@@ -34,6 +36,8 @@ pub struct Setting {
     pub(super) get: fn(&Config) -> String,
     pub(super) set: Set,
     pub(super) change: Change,
+    /// In a cluster it has one value for all nodes. Otherwise it is each node's own.
+    pub is_cluster_wide: bool,
     /// The default, where that depends on the machine.
     pub(super) usual: Option<&'static str>,
     /// A variable that counts before the file, and behind the flag.
@@ -53,8 +57,20 @@ impl Setting {
         set: Set,
     ) -> Setting {
         let (change, usual, variable) = (Change::Never, None, None);
-        let (second_name_of, passed_over) = (None, None);
-        Setting { name, form, help, get, set, change, usual, variable, second_name_of, passed_over }
+        let (second_name_of, passed_over, is_cluster_wide) = (None, None, false);
+        Setting {
+            name,
+            form,
+            help,
+            get,
+            set,
+            change,
+            is_cluster_wide,
+            usual,
+            variable,
+            second_name_of,
+            passed_over,
+        }
     }
 
     /// CONFIG GET alone has it.
@@ -68,6 +84,15 @@ impl Setting {
 
     pub(super) const fn changes(self, change: Change) -> Setting {
         Setting { change, ..self }
+    }
+
+    pub(super) const fn cluster_wide(self) -> Setting {
+        Setting { is_cluster_wide: true, ..self }
+    }
+
+    /// CONFIG SET changes it, for the whole cluster.
+    pub(super) const fn changes_everywhere(self) -> Setting {
+        self.changes(Change::Always).cluster_wide()
     }
 
     pub(super) const fn usually(self, usual: &'static str) -> Setting {
@@ -105,7 +130,20 @@ impl Setting {
         !matches!(self.change, Change::Never)
     }
 
-    pub(super) fn take(&self, config: &mut Config, value: &OsStr) -> Result<(), SetError> {
+    /// The value as the nodes of a cluster compare it.
+    pub fn shared_value(&self, config: &Config) -> String {
+        match self.name {
+            PASSWORD => config.requirepass.iter().map(|it| Hash::of(it).to_string()).collect(),
+            ENCRYPTION_REQUIRED => yes_no(config.encryption.is_required()),
+            _ => (self.get)(config),
+        }
+    }
+
+    pub(in crate::config) fn take(
+        &self,
+        config: &mut Config,
+        value: &OsStr,
+    ) -> Result<(), SetError> {
         match self.set {
             Set::Text(set) => set(config, value.to_str().ok_or("argument must be text")?),
             Set::Bytes(set) => set(config, value),

@@ -129,7 +129,7 @@ static CLIENTS: &[Setting] = &[
             Ok(())
         }),
     )
-    .changes(Always)
+    .changes_everywhere()
     .also_from("QUORING_REQUIREPASS"),
     Setting::new(
         "protected-mode",
@@ -152,6 +152,7 @@ static CLIENTS: &[Setting] = &[
         |c| c.maxclients.to_string(),
         Text(|c, v| put(&mut c.maxclients, number(v, 1, u32::MAX.into()))),
     )
+    .cluster_wide()
     .changes(If(|c, v| match number::<usize>(v, 1, u32::MAX.into())? > c.clients_possible {
         true => Err(format!(
             "The operating system is not able to handle the specified number of clients, try with \
@@ -167,7 +168,7 @@ static CLIENTS: &[Setting] = &[
         |c| c.timeout_s.to_string(),
         Text(|c, v| put(&mut c.timeout_s, number(v, 0, i32::MAX.into()))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "tcp-keepalive",
         "SECONDS",
@@ -175,7 +176,7 @@ static CLIENTS: &[Setting] = &[
         |c| c.tcp_keepalive_s.to_string(),
         Text(|c, v| put(&mut c.tcp_keepalive_s, number(v, 0, KEEPALIVE_S_MAX.into()))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "client-output-buffer-limit",
         "CLASS HARD SOFT SECONDS…",
@@ -184,7 +185,7 @@ static CLIENTS: &[Setting] = &[
         |c| c.output_limits.to_string(),
         Text(|c, v| c.output_limits.set(v)),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "client-query-buffer-limit",
         "BYTES",
@@ -192,7 +193,7 @@ static CLIENTS: &[Setting] = &[
         |c| c.query_buffer_bytes_max.to_string(),
         Text(|c, v| put(&mut c.query_buffer_bytes_max, memory(v, 1 << 20, i64::MAX as u64))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "proto-max-bulk-len",
         "BYTES",
@@ -200,7 +201,7 @@ static CLIENTS: &[Setting] = &[
         |c| c.proto_max_bulk_len.to_string(),
         Text(|c, v| put(&mut c.proto_max_bulk_len, memory(v, 1 << 20, u64::from(u32::MAX / 4)))),
     )
-    .changes(Always),
+    .changes_everywhere(),
 ];
 
 static ACCESS: &[Setting] = &[
@@ -218,7 +219,7 @@ static ACCESS: &[Setting] = &[
         |c| if c.access.reading.grants_channels { "allchannels" } else { "resetchannels" }.into(),
         Text(|c, v| put(&mut c.access.reading.grants_channels, grants_channels(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "acllog-max-len",
         "COUNT",
@@ -226,7 +227,7 @@ static ACCESS: &[Setting] = &[
         |c| c.access.log_entries_max.to_string(),
         Text(|c, v| put(&mut c.access.log_entries_max, number(v, 0, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "auth-delay-max",
         "MILLISECONDS",
@@ -234,7 +235,7 @@ static ACCESS: &[Setting] = &[
         |c| c.access.delay_ms_max.to_string(),
         Text(|c, v| put(&mut c.access.delay_ms_max, number(v, 0, 10_000))),
     )
-    .changes(Always),
+    .changes_everywhere(),
 ];
 
 static DISK: &[Setting] = &[
@@ -324,7 +325,7 @@ static MEMORY: &[Setting] = &[
         |c| c.maxmemory_bytes.to_string(),
         Text(|c, v| put(&mut c.maxmemory_bytes, memory(v, 0, i64::MAX as u64))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "maxmemory-clients",
         "BYTES",
@@ -333,7 +334,7 @@ static MEMORY: &[Setting] = &[
         |c| c.maxmemory_clients.text(),
         Text(|c, v| put(&mut c.maxmemory_clients, ClientMemory::parse(v).map_err(Into::into))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "maxmemory-policy",
         "POLICY",
@@ -342,7 +343,7 @@ static MEMORY: &[Setting] = &[
         |c| c.eviction.policy.name().into(),
         Text(|c, v| put(&mut c.eviction.policy, policy(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "maxmemory-samples",
         "COUNT",
@@ -350,7 +351,7 @@ static MEMORY: &[Setting] = &[
         |c| c.eviction.samples.to_string(),
         Text(|c, v| put(&mut c.eviction.samples, number(v, 1, SAMPLES_MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "lfu-log-factor",
         "FACTOR",
@@ -358,7 +359,7 @@ static MEMORY: &[Setting] = &[
         |c| c.eviction.lfu_log_factor.to_string(),
         Text(|c, v| put(&mut c.eviction.lfu_log_factor, number(v, 0, i32::MAX.into()))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "lfu-decay-time",
         "MINUTES",
@@ -366,7 +367,7 @@ static MEMORY: &[Setting] = &[
         |c| c.eviction.lfu_decay_minutes.to_string(),
         Text(|c, v| put(&mut c.eviction.lfu_decay_minutes, number(v, 0, i32::MAX.into()))),
     )
-    .changes(Always),
+    .changes_everywhere(),
 ];
 
 static TIMES: &[Setting] = &[
@@ -377,7 +378,7 @@ static TIMES: &[Setting] = &[
         |c| c.slowlog_slower_than_us.to_string(),
         Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     stale_data("replica-serve-stale-data"),
     stale_data("slave-serve-stale-data").second_name_of("replica-serve-stale-data"),
     Setting::new(
@@ -387,7 +388,7 @@ static TIMES: &[Setting] = &[
         |c| yes_no(c.busy_blocks_node),
         Text(|c, v| put(&mut c.busy_blocks_node, switch(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     busy_threshold("busy-reply-threshold"),
     busy_threshold("lua-time-limit").second_name_of("busy-reply-threshold"),
     Setting::new(
@@ -397,7 +398,7 @@ static TIMES: &[Setting] = &[
         |c| c.script_stall_limit_ms.to_string(),
         Text(|c, v| put(&mut c.script_stall_limit_ms, number(v, 1, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "large-command-elements",
         "COUNT",
@@ -405,7 +406,7 @@ static TIMES: &[Setting] = &[
         |c| c.large.command_elements.to_string(),
         Text(|c, v| put(&mut c.large.command_elements, number(v, 0, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "slowlog-max-len",
         "COUNT",
@@ -413,7 +414,7 @@ static TIMES: &[Setting] = &[
         |c| c.slowlog_entries_max.to_string(),
         Text(|c, v| put(&mut c.slowlog_entries_max, number(v, 0, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "notify-keyspace-events",
         "LETTERS",
@@ -421,7 +422,7 @@ static TIMES: &[Setting] = &[
         |c| c.notified.to_string(),
         Text(|c, v| put(&mut c.notified, classes(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "tracking-table-max-keys",
         "COUNT",
@@ -429,7 +430,7 @@ static TIMES: &[Setting] = &[
         |c| c.tracked_keys_max.to_string(),
         Text(|c, v| put(&mut c.tracked_keys_max, number(v, 0, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "latency-monitor-threshold",
         "MILLISECONDS",
@@ -437,7 +438,7 @@ static TIMES: &[Setting] = &[
         |c| c.latency_threshold_ms.to_string(),
         Text(|c, v| put(&mut c.latency_threshold_ms, number(v, 0, i64::MAX))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "latency-tracking",
         "yes|no",
@@ -445,7 +446,7 @@ static TIMES: &[Setting] = &[
         |c| yes_no(c.latency_tracking),
         Text(|c, v| put(&mut c.latency_tracking, switch(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
     Setting::new(
         "latency-tracking-info-percentiles",
         "PERCENT…",
@@ -453,7 +454,7 @@ static TIMES: &[Setting] = &[
         |c| c.latency_percentiles.iter().map(f64::to_string).collect::<Vec<_>>().join(" "),
         Text(|c, v| put(&mut c.latency_percentiles, percentiles(v))),
     )
-    .changes(Always),
+    .changes_everywhere(),
 ];
 
 /// A bound of packed values, and the name that Redis had for it before 7.0, if it had one.
@@ -466,7 +467,7 @@ macro_rules! packed {
             |c| c.encoding.$field.to_string(),
             Text(|c, v| put(&mut c.encoding.$field, number(v, 0, i64::MAX))),
         )
-        .changes(Always)
+        .changes_everywhere()
     };
     ($name:literal, $field:ident, of $newer:literal) => {
         packed!($name, $field, "Its older name").second_name_of($newer)
@@ -485,7 +486,7 @@ macro_rules! packed_lists {
                 put(&mut c.encoding.list_max_listpack_size, size)
             }),
         )
-        .changes(Always)
+        .changes_everywhere()
     };
 }
 
@@ -539,7 +540,7 @@ const fn busy_threshold(name: &'static str) -> Setting {
         |c| c.busy_reply_threshold_ms.to_string(),
         Text(|c, v| put(&mut c.busy_reply_threshold_ms, number(v, 0, i64::MAX))),
     )
-    .changes(Always)
+    .changes_everywhere()
 }
 
 const fn stale_data(name: &'static str) -> Setting {
@@ -550,5 +551,5 @@ const fn stale_data(name: &'static str) -> Setting {
         |c| yes_no(c.serves_stale_data),
         Text(|c, v| put(&mut c.serves_stale_data, switch(v))),
     )
-    .changes(Always)
+    .changes_everywhere()
 }

@@ -95,6 +95,7 @@ fn a_proof_that_begins_like_a_command_is_read_as_a_proof() {
 fn who_proves_nothing_is_not_heard_and_learns_nothing() {
     let mut links = node(KEY.into());
     let question = Question {
+        means: Default::default(),
         cluster: CLUSTER,
         directory: directory_of(4),
         shards: 0,

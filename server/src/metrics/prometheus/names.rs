@@ -44,6 +44,12 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("rdb_saves", "checkpoints_total", "Checkpoints, each of one shard"),
     ("checkpoints_failed", "checkpoints_failed_total", "Failed checkpoints"),
     ("checkpoint_bytes_written", "checkpoint_written_bytes_total", "Bytes of checkpoints"),
+    (
+        "quoring_settings_drift",
+        "settings_drift",
+        "Cluster settings that its file names differently",
+    ),
+    ("quoring_settings_unmet", "settings_unmet", "Cluster settings that this node cannot honour"),
     ("archive_enabled", "archive_enabled", "1 with an archive"),
     ("archive_gaps", "archive_gaps", "Times in the window that cannot be restored"),
     ("archive_lag_seconds", "archive_lag_seconds", "Age of the newest restorable moment"),

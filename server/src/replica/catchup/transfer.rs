@@ -14,9 +14,9 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use crate::mesh::kinds::{
-    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FULL, HAND_OVER, JOIN, MOVED, NAMED,
-    OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SPLIT, SYSTEM_PIECE, SYSTEM_REPORT,
-    TLS_PORT,
+    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, JOIN, MOVED,
+    NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SCRIPTS, SETTINGS, SPLIT,
+    SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -68,7 +68,10 @@ impl Replication {
         if *kind == ANNOUNCEMENT {
             return self.on_announcement(context, from, body);
         }
-        if (SYSTEM_REPORT..=SYSTEM_PIECE).contains(kind) {
+        if *kind == FLOOR {
+            return self.on_floor_message(context, (from, shard), body);
+        }
+        if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
             return self.on_system_message(context, from, *kind, body);
         }
         if (REPORTS..=CUT).contains(kind) {

@@ -41,6 +41,9 @@ impl Replication {
         replica.standing = Standing::Serving { term };
         self.replicas.set_executing(shard.0, true);
         replica.refused = false;
+        if !self.is_spread() {
+            replica.dependencies.clear();
+        }
         follow_index(store, shard, replica);
         follow_version(context, store, shard.0, replica);
         let (core, shard, node) = (context.id, shard.0, context.node.node);
@@ -59,6 +62,7 @@ impl Replication {
     ) {
         let point = store.release.point(shard);
         replica.applied = point;
+        replica.dependencies.truncate(Index(point.0 + 1));
         // What was refused is not in the log.
         let has_all = !std::mem::take(&mut replica.refused);
         let served = match replica.standing {

@@ -304,6 +304,11 @@ impl Replication {
                 roster: self.roster().clone(),
             });
         }
+        if self.shares_settings(context)
+            && let Some(refusal) = self.settings.screen_joiner(context, question.means)
+        {
+            return refusal;
+        }
         let (address, directory) = (question.address, question.directory);
         match self.obey_members(context, store, MembersOrder::Add { address, directory }) {
             Ok(NodeId(node)) => meeting::Answer::Wait(format!("it becomes node {node}")),

@@ -74,6 +74,16 @@ pub fn check(settings: &Archive) -> Result<()> {
     open_url(settings).map(drop)
 }
 
+/// Reads the newest catalogue, and writes nothing.
+pub fn try_read(settings: &Archive, encryption: &Encryption) -> Result<()> {
+    let mut store = open(settings, false)?;
+    if let Some(needed) = ArchiveKeys::needed_by(&*store)? {
+        let wrapper = Wrapper::of(encryption).ok_or(format!("it needs the key {needed}"))?;
+        store = ArchiveKeys::new(Arc::clone(&store), wrapper, None)?.around(store);
+    }
+    Catalogue::fetch(&*store)?.map(drop).ok_or("it is empty here".into())
+}
+
 /// Whether a new archive can begin there. It needs no key, since the names tell.
 pub fn is_unused(settings: &Archive) -> Result<bool> {
     Ok(Catalogue::newest_number(&*open(settings, true)?)?.is_none())

@@ -44,7 +44,15 @@ pub fn roster(random: &mut Random) -> Roster {
 pub fn question(random: &mut Random) -> Question {
     let (cluster, directory) = ([0; 16], DirectoryId(bytes(random)));
     let (address, applied) = (address(random), Versions::OWN);
-    Question { cluster, directory, shards: 1, address, election_timeout_ms: 300, applied }
+    Question {
+        cluster,
+        directory,
+        shards: 1,
+        address,
+        election_timeout_ms: 300,
+        applied,
+        means: Default::default(),
+    }
 }
 
 /// Makes the checksum behind these bytes fit them.

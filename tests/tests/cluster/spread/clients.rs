@@ -131,7 +131,12 @@ fn check_users_and_functions(nodes: &Nodes) {
         let client = &mut nodes.client(node);
         client.send(&["FUNCTION", "LOAD", &code]).unwrap();
         assert_eq!(client.read().unwrap().flat(), format!("l{node}"));
+        let sha = nodes.ask(node, &format!("SCRIPT LOAD return'script{node}'"));
+        assert_eq!(nodes.ask(node, &format!("CONFIG SET slowlog-max-len {node}")), "OK");
         for (shard, other) in LEADERS.into_iter().enumerate() {
+            let call = format!("EVALSHA {sha} 1 {}", key_of(shard, "a"));
+            nodes.await_reply(other, &call, &format!("script{node}"));
+            nodes.await_reply(other, "CONFIG GET slowlog-max-len", &format!("len {node}"));
             nodes.await_reply(other, &format!("ACL GETUSER u{node}"), "+@all");
             assert_eq!(nodes.ask(other, &format!("AUTH u{node} secret")), "OK");
             let call = format!("FCALL f{node} 1 {}", key_of(shard, "a"));

@@ -41,6 +41,11 @@ fn a_shard_that_is_down_shows_and_the_others_are_served() {
         "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_slots_ok:4096\r",
     );
     assert_eq!(nodes.router().repeat(&format!("GET {}", key_of(1, "a"))), "v");
+    nodes.await_reply(
+        1,
+        &format!("SET {} v", key_of(1, "a")),
+        "cannot reach the leader of shard 0",
+    );
     assert_eq!(nodes.order("ready"), "ready\n");
     await_that("the shards", || nodes.shards().iter().map(|it| it.leader).eq([0, 1, 0, 0]));
 }

@@ -1,0 +1,275 @@
+//! Cluster settings: their replicated record, and the rules that change it (ADR 60). Pure.
+//!
+//! `node` has one node's side: the values that it reports, and those that it applies.
+
+pub mod node;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use serde::{Deserialize, Serialize};
+
+use super::Config;
+use super::archive::parse_duration;
+use super::settings::{self, ARCHIVE_WINDOW, ENCRYPTION_REQUIRED, PASSWORD};
+
+/// The name of the record in its section of the system keyspace.
+pub const RECORD: &[u8] = b"settings";
+
+pub const ARCHIVE: &str = "archive";
+pub const MAXMEMORY: &str = "maxmemory";
+/// The route to the store. A node that names the cluster's archive keeps its own route.
+pub const ARCHIVE_ROUTE: [&str; 4] =
+    ["archive-endpoint", "archive-region", "archive-path-style", "archive-checksum"];
+
+/// Values by name. The value of a password is its hash.
+pub type Values = BTreeMap<String, String>;
+
+static DEFAULTS: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
+    let config = Config::default();
+    settings::cluster_rows().map(|row| (row.name, row.shared_value(&config))).collect()
+});
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterSettings {
+    /// The id of the data. A restored directory has another one, and ignores the record.
+    owner: String,
+    /// All voters have reported once. From then on a setting without an entry has its default.
+    is_complete: bool,
+    entries: BTreeMap<String, Entry>,
+    /// The `password_changes` of the user `default` at the last CONFIG SET of `requirepass`.
+    password_changes: Option<u64>,
+    pub nodes: BTreeMap<u64, Report>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Entry {
+    value: String,
+    /// The value comes from CONFIG SET.
+    is_ordered: bool,
+    /// File values that were known when the value was chosen. They are not adopted.
+    known: BTreeSet<String>,
+}
+
+/// A node's own configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// From its file, flags and environment, without defaults.
+    #[serde(skip_serializing_if = "Values::is_empty")]
+    file: Values,
+    /// From a CONFIG SET before the cluster had a value.
+    #[serde(skip_serializing_if = "Values::is_empty")]
+    changed: Values,
+    /// Its `local-settings`.
+    #[serde(skip_serializing_if = "Values::is_empty")]
+    pub local: Values,
+    /// Cluster settings that it cannot honour.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmet: Vec<String>,
+    pub zone: String,
+    pub encrypts: bool,
+    /// The id of its last order. An order that is sent twice is applied once.
+    pub order: u64,
+}
+
+/// New values from CONFIG SET, or `None` from CONFIG RESET.
+pub type Order = BTreeMap<String, Option<String>>;
+
+/// The state of the cluster that the rules depend on.
+pub struct Electorate {
+    /// The leader comes first.
+    pub voters: Vec<u64>,
+    /// The cluster is older than its cluster settings, so its data may exceed some nodes' limits.
+    pub is_upgraded: bool,
+}
+
+impl ClusterSettings {
+    /// Empty unless the record belongs to this owner.
+    pub fn decode(record: Option<&[u8]>, owner: u128) -> ClusterSettings {
+        let owner = format!("{owner:x}");
+        let stored = record.and_then(|it| serde_json::from_slice::<ClusterSettings>(it).ok());
+        stored.filter(|it| it.owner == owner).unwrap_or(Self { owner, ..Self::default() })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("its maps have texts or numbers as keys")
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// `None` until the cluster has chosen one.
+    pub fn value(&self, name: &str) -> Option<&str> {
+        let default = || DEFAULTS.get(name).filter(|_| self.is_complete);
+        self.entries.get(name).map(|entry| &entry.value).or_else(default).map(String::as_str)
+    }
+
+    /// Settings for which a node's file names a value that neither holds nor was replaced by
+    /// CONFIG SET.
+    pub fn drift(&self, report: &Report) -> Vec<&'static str> {
+        let drifts = |name: &&str| {
+            self.value(name).is_some_and(|value| value != report.file_value(name))
+                && !self.has_replaced(name, report.file_value(name))
+                && !report.local.contains_key(*name)
+                && !ARCHIVE_ROUTE.contains(name)
+        };
+        DEFAULTS.keys().copied().filter(drifts).collect()
+    }
+
+    /// Takes a node's report, and its order unless that is applied already.
+    pub fn submit(
+        &mut self,
+        (node, report): (u64, Report),
+        order: &Order,
+        electorate: &Electorate,
+        password_changes: u64,
+    ) {
+        let last = self.nodes.get(&node).map_or(0, |before| before.order);
+        let id = if order.is_empty() { last } else { report.order };
+        self.nodes.insert(node, Report { order: id, ..report });
+        for (name, value) in order.iter().filter(|_| id != last) {
+            let known = self.file_values(name);
+            let entry = match value.clone() {
+                Some(value) => Entry { value, is_ordered: true, known },
+                None => self.choose(name, electorate),
+            };
+            if name == PASSWORD {
+                self.password_changes = value.as_ref().map(|_| password_changes);
+            }
+            self.entries.insert(name.clone(), entry);
+        }
+    }
+
+    /// Forgets nodes that have left. The file of a sole survivor does not become the cluster's.
+    pub fn retain_nodes(&mut self, is_member: impl Fn(u64) -> bool) {
+        let count = self.nodes.len();
+        self.nodes.retain(|node, _| is_member(*node));
+        if count > 1 && self.nodes.len() == 1 {
+            for name in DEFAULTS.keys() {
+                let Some(mut entry) = self.entry(name) else { continue };
+                entry.known.extend(self.file_values(name));
+                self.entries.insert((*name).into(), entry);
+            }
+        }
+    }
+
+    /// Chooses the first values, and adopts those that the files of all voters newly name.
+    pub fn reconcile(&mut self, electorate: &Electorate) {
+        if !electorate.voters.iter().all(|node| self.nodes.contains_key(node)) {
+            return;
+        }
+        // In the order of the names, so `archive` is settled before its route.
+        for (&name, default) in DEFAULTS.iter() {
+            let mut entry = self.entry(name).unwrap_or_else(|| self.choose(name, electorate));
+            if !self.is_complete {
+                entry.known = self.file_values(name);
+            }
+            if let Some(agreed) = self.agreed_value(name, electorate) {
+                if entry.value != agreed && entry.known.contains(&agreed) {
+                    entry.known = [agreed].into();
+                } else {
+                    self.password_changes.take_if(|_| name == PASSWORD && entry.value != agreed);
+                    entry = Entry::agreed(&agreed);
+                }
+            }
+            match entry == Entry::agreed(default) {
+                true => self.entries.remove(name),
+                false => self.entries.insert(name.into(), entry),
+            };
+        }
+        self.is_complete = true;
+    }
+
+    /// The location of the archive and the route to it, if there is one.
+    pub fn archive(&self) -> Option<Values> {
+        self.value(ARCHIVE).filter(|location| !location.is_empty())?;
+        let names = ARCHIVE_ROUTE.into_iter().chain([ARCHIVE]);
+        names.map(|name| Some((name.into(), self.value(name)?.into()))).collect()
+    }
+
+    fn entry(&self, name: &str) -> Option<Entry> {
+        self.entries.get(name).cloned().or_else(|| self.value(name).map(Entry::agreed))
+    }
+
+    fn has_replaced(&self, name: &str, file_value: &str) -> bool {
+        self.entries.get(name).is_some_and(|it| it.is_ordered && it.known.contains(file_value))
+    }
+
+    fn file_values(&self, name: &str) -> BTreeSet<String> {
+        self.nodes.values().map(|report| report.file_value(name).into()).collect()
+    }
+
+    /// The reports that have a say in a setting.
+    fn ballots(&self, name: &str, electorate: &Electorate) -> Vec<&Report> {
+        let has_say = |report: &&Report| match ARCHIVE_ROUTE.contains(&name) {
+            true => report.file_value(ARCHIVE) == self.value(ARCHIVE).unwrap_or_default(),
+            false => !report.local.contains_key(name),
+        };
+        electorate.voters.iter().filter_map(|node| self.nodes.get(node)).filter(has_say).collect()
+    }
+
+    fn agreed_value(&self, name: &str, electorate: &Electorate) -> Option<String> {
+        let ballots = self.ballots(name, electorate);
+        let first = ballots.first()?.file_value(name);
+        ballots.iter().all(|report| report.file_value(name) == first).then(|| first.into())
+    }
+
+    /// The value of most voters, or the leader's among equals. A value that keeps data wins over
+    /// both, and so does an earlier CONFIG SET.
+    fn choose(&self, name: &str, electorate: &Electorate) -> Entry {
+        let ballots = self.ballots(name, electorate);
+        let values = ballots.iter().map(|report| match report.changed.get(name) {
+            Some(changed) => (changed.as_str(), true),
+            None => (report.file_value(name), false),
+        });
+        let is_upgrade = electorate.is_upgraded && !self.is_complete;
+        let safety = |value: &str| match name {
+            ARCHIVE => u64::from(!value.is_empty()),
+            ARCHIVE_WINDOW => parse_duration(value).unwrap_or(0),
+            MAXMEMORY if is_upgrade => value.parse().unwrap_or(0_u64).wrapping_sub(1),
+            "maxmemory-policy" if is_upgrade => u64::from(
+                value == "noeviction" && values.clone().next().is_some_and(|it| it.0 == value),
+            ),
+            _ => 0,
+        };
+        let rank = |(value, is_ordered): &(&str, bool)| {
+            let votes = values.clone().filter(|other| other.0 == *value).count();
+            let protects =
+                [PASSWORD, ENCRYPTION_REQUIRED].contains(&name) && *value != default_of(name);
+            (safety(value), *is_ordered, votes, protects)
+        };
+        let (value, is_ordered) =
+            values.clone().rev().max_by_key(rank).unwrap_or((default_of(name), false));
+        Entry { value: value.into(), is_ordered, known: self.file_values(name) }
+    }
+}
+
+impl Entry {
+    fn agreed(value: &str) -> Entry {
+        Entry { value: value.into(), is_ordered: false, known: [value.into()].into() }
+    }
+}
+
+impl Report {
+    pub fn file_value(&self, name: &str) -> &str {
+        value_in(&self.file, name)
+    }
+}
+
+/// A value for logs and operators. It tells nothing of a password.
+pub fn shown<'a>(name: &str, value: &'a str) -> &'a str {
+    if name == PASSWORD && !value.is_empty() { "(hidden)" } else { value }
+}
+
+fn value_in<'a>(values: &'a Values, name: &str) -> &'a str {
+    values.get(name).map_or(default_of(name), String::as_str)
+}
+
+fn default_of(name: &str) -> &'static str {
+    DEFAULTS.get(name).map_or("", String::as_str)
+}

@@ -1,0 +1,122 @@
+use super::node::NodeSettings;
+use super::*;
+
+/// Nodes are numbered from 1, and the first one leads.
+struct Nodes {
+    shared: ClusterSettings,
+    electorate: Electorate,
+}
+
+fn config_of(file: &str) -> Config {
+    let pairs = file.split_whitespace().filter_map(|pair| pair.split_once('='));
+    let mut config = Config::default();
+    settings::take_all(&mut config, pairs.map(|(a, b)| (a.into(), b.into())).collect()).unwrap();
+    config
+}
+
+impl Nodes {
+    fn found(files: &[&str], is_upgraded: bool) -> Nodes {
+        let electorate = Electorate { voters: (1..=files.len() as u64).collect(), is_upgraded };
+        let mut nodes = Nodes { shared: ClusterSettings::decode(None, 7), electorate };
+        (1..).zip(files).for_each(|(node, file)| nodes.start(node, file));
+        nodes
+    }
+
+    fn start(&mut self, node: u64, file: &str) {
+        let config = config_of(file);
+        self.submit(node, NodeSettings::new(&config).report(&config, false), &Order::new());
+    }
+
+    fn order(&mut self, (node, id): (u64, u64), name: &str, value: Option<&str>) {
+        let report = Report { order: id, ..self.shared.nodes[&node].clone() };
+        self.submit(node, report, &[(name.into(), value.map(Into::into))].into());
+    }
+
+    fn submit(&mut self, node: u64, report: Report, order: &Order) {
+        self.shared.submit((node, report), order, &self.electorate, 0);
+        self.shared.retain_nodes(|node| self.electorate.voters.contains(&node));
+        self.shared.reconcile(&self.electorate);
+        self.shared = ClusterSettings::decode(Some(&self.shared.encode()), 7);
+    }
+
+    /// The value of `timeout`, and the nodes with drift.
+    fn timeout(&self) -> (&str, Vec<u64>) {
+        let drifting = self.shared.nodes.iter().filter(|it| !self.shared.drift(it.1).is_empty());
+        (self.shared.value("timeout").unwrap(), drifting.map(|it| *it.0).collect())
+    }
+}
+
+#[test]
+fn first_value_is_the_majority_s_unless_another_keeps_data() {
+    for (files, is_upgraded, name, value) in [
+        (["timeout=1", "timeout=2", "timeout=2"], false, "timeout", "2"),
+        (["timeout=2", "timeout=3", "timeout=1"], false, "timeout", "2"),
+        (["", "", "archive=a"], false, "archive", "a"),
+        (["", "", "archive=a archive-region=r"], false, "archive-region", "r"),
+        (["archive-window=5s", "archive-window=5s", ""], true, "archive-window", "35d"),
+        (["maxmemory=1", "maxmemory=1", ""], false, "maxmemory", "1"),
+        (["maxmemory=1", "maxmemory=1", ""], true, "maxmemory", "0"),
+        (["timeout=1 local-settings=timeout", "timeout=2", "timeout=1"], false, "timeout", "2"),
+    ] {
+        assert_eq!(Nodes::found(&files, is_upgraded).shared.value(name), Some(value), "{files:?}");
+    }
+}
+
+#[test]
+fn file_value_is_adopted_once_all_voters_name_it() {
+    let mut nodes = Nodes::found(&["timeout=1"; 3], false);
+    for (node, value, drifting) in [(1, "1", vec![1]), (2, "1", vec![1, 2]), (3, "0", vec![])] {
+        nodes.start(node, "");
+        assert_eq!(nodes.timeout(), (value, drifting));
+    }
+}
+
+#[test]
+fn order_outlives_restarts_and_replacements_until_files_change_or_a_reset() {
+    let mut nodes = Nodes::found(&["timeout=1"; 3], false);
+    nodes.order((1, 10), "timeout", Some("8"));
+    nodes.order((2, 11), "timeout", Some("9"));
+    nodes.order((1, 10), "timeout", Some("8"));
+    nodes.electorate.voters = vec![1, 2, 4];
+    [4, 1, 2].into_iter().for_each(|node| nodes.start(node, "timeout=1"));
+    assert_eq!(nodes.timeout(), ("9", vec![]));
+    nodes.order((1, 12), "timeout", None);
+    assert_eq!(nodes.timeout(), ("1", vec![]));
+    nodes.order((1, 13), "timeout", Some("9"));
+    [4, 1, 2].into_iter().for_each(|node| nodes.start(node, "timeout=2"));
+    assert_eq!(nodes.timeout(), ("2", vec![]));
+}
+
+#[test]
+fn sole_survivor_with_drift_changes_nothing() {
+    let mut nodes = Nodes::found(&[""; 3], false);
+    nodes.start(3, "timeout=5");
+    nodes.electorate.voters = vec![3];
+    nodes.start(3, "timeout=5");
+    assert_eq!(nodes.timeout(), ("0", vec![3]));
+}
+
+#[test]
+fn record_of_other_data_is_ignored() {
+    let record = Nodes::found(&["archive=a"], false).shared.encode();
+    assert_eq!(ClusterSettings::decode(Some(&record), 8).value(ARCHIVE), None);
+}
+
+#[test]
+fn small_machine_without_a_key_limits_its_memory_and_reports_both() {
+    let mut config = Config { memory_possible_bytes: 60, ..Config::default() };
+    let mut node = NodeSettings::new(&config);
+    node.cluster = Nodes::found(&["maxmemory=100 encryption-key=file:k"], false).shared;
+    node.apply(&mut config);
+    assert_eq!(config.maxmemory_bytes, 60);
+    assert_eq!(node.report(&config, false).unmet, [ENCRYPTION_REQUIRED, MAXMEMORY]);
+}
+
+#[test]
+fn every_cluster_setting_reads_its_own_value() {
+    for row in settings::cluster_rows() {
+        let mut config = Config::default();
+        row.take(&mut config, default_of(row.name).as_ref()).unwrap();
+        assert_eq!(row.shared_value(&config), default_of(row.name), "{}", row.name);
+    }
+}

@@ -1,0 +1,144 @@
+//! Clients that check what must not depend on the node that serves them: whole reads at
+//! followers, cached scripts, and settings. One node's configuration differs from the others'.
+
+use engine::rng::Rng;
+use server::config::Config;
+
+use super::plan::Plan;
+use super::world::World;
+use crate::sim::client::Reply;
+
+const ACCOUNTS: u64 = 6;
+const SETTING: &str = "slowlog-max-len";
+/// Ordered values lie above those of the nodes' configurations.
+const FIRST_VALUE: u64 = 1000;
+const READ_ALL: &str =
+    "local\tr={}for\ti=0,5\tdo\tr[i+1]=redis.call('GET','account'..i)end\treturn(r)";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Probe {
+    /// Moves amounts between accounts in different shards.
+    Transfers,
+    /// Reads all accounts after READONLY: their sum is 0.
+    Sums,
+    /// Loads a script, and calls it by its SHA for as long as its connection lasts.
+    Script,
+    /// Changes a setting at any node.
+    Orders,
+    /// Reads that setting in a transaction with a write.
+    Setting,
+}
+
+impl Probe {
+    pub const ALL: [Probe; 8] = {
+        use Probe::{Orders, Script, Setting, Sums, Transfers};
+        [Transfers, Sums, Sums, Script, Script, Orders, Setting, Setting]
+    };
+
+    pub fn think_ns_max(self) -> u64 {
+        if self == Probe::Orders { 1_500_000_000 } else { 120_000_000 }
+    }
+}
+
+#[derive(Default)]
+pub struct Probes {
+    ordered: u64,
+    /// Ascending. An order without an answer may take effect at any later time.
+    confirmed: Vec<u64>,
+}
+
+pub fn configure(config: &mut Config, plan: &Plan, machine: usize) {
+    if plan.probes && machine == 1 {
+        config.slowlog_entries_max = 7;
+    }
+}
+
+impl World {
+    /// The next commands, and a number for their check.
+    pub fn probe_lines(
+        &mut self,
+        probe: Probe,
+        connection: u64,
+        is_new: bool,
+    ) -> (u64, Vec<String>) {
+        let rng = &mut self.rng;
+        let (number, text) = match probe {
+            Probe::Transfers => {
+                let [from, to, amount] = [ACCOUNTS, ACCOUNTS, 1_000_000].map(|end| rng.below(end));
+                (0, format!("MULTI;DECRBY account{from} {amount};INCRBY account{to} {amount};EXEC"))
+            }
+            Probe::Sums => (0, format!("READONLY;{}", read_accounts(rng))),
+            Probe::Script => {
+                let source = format!("return({connection})");
+                let text = match rng.below(3) {
+                    _ if !is_new => {
+                        format!("EVALSHA {} 0", lua::sha_of(source.as_bytes()).escape_ascii())
+                    }
+                    0 => format!("SCRIPT LOAD {source}"),
+                    1 => format!("EVAL {source} 0"),
+                    _ => format!("MULTI;EVAL {source} 0;EXEC"),
+                };
+                (0, text)
+            }
+            // Lone servers and older clusters have no cluster settings.
+            Probe::Orders if self.is_growing || self.plan.upgrades => (0, "PING".into()),
+            Probe::Orders => {
+                self.probes.ordered = FIRST_VALUE.max(self.probes.ordered + 1);
+                (self.probes.ordered, format!("CONFIG SET {SETTING} {}", self.probes.ordered))
+            }
+            Probe::Setting => {
+                let least = self.probes.confirmed.last().copied().unwrap_or(0);
+                (least, format!("MULTI;SET probe{} 1;CONFIG GET {SETTING};EXEC", connection % 8))
+            }
+        };
+        (number, text.split(';').map(String::from).collect())
+    }
+
+    /// Checks the last reply. Returns whether the connection stays.
+    pub fn check_probe(
+        &mut self,
+        probe: Probe,
+        (number, asked_ns): (u64, u64),
+        reply: &Reply,
+    ) -> Result<bool, String> {
+        match (probe, reply) {
+            (_, Reply::Error(text)) if text.starts_with("NOSCRIPT") && !self.plan.upgrades => {
+                return Err("a connection has lost its script".into());
+            }
+            (_, Reply::Error(_)) => return Ok(false),
+            // An older leader does not tell what a checkpoint depends on.
+            (Probe::Sums, _) if sum(reply) != 0 && !self.plan.upgrades => {
+                return Err(format!("a read sees half a transaction: {reply:?}"));
+            }
+            (Probe::Orders, _) if number > 0 => self.probes.confirmed.push(number),
+            (Probe::Setting, _) => {
+                let value = sum(reply) as u64;
+                let is_replaced = value < FIRST_VALUE || self.probes.confirmed.contains(&value);
+                if value < number && is_replaced && asked_ns >= self.history.leases_hold_ns() {
+                    return Err(format!("{SETTING} was set to {number}; a write ran with {value}"));
+                }
+            }
+            _ => {}
+        }
+        self.outcome.probed += 1;
+        Ok(probe == Probe::Script || self.rng.below(10) > 0)
+    }
+}
+
+fn read_accounts(rng: &mut Rng) -> String {
+    let keys: Vec<_> = (0..ACCOUNTS).map(|account| format!("account{account}")).collect();
+    match rng.below(3) {
+        0 => format!("MGET {}", keys.join(" ")),
+        1 => format!("MULTI;GET {};EXEC", keys.join(";GET ")),
+        _ => format!("EVAL_RO {READ_ALL} 1 account0"),
+    }
+}
+
+/// Of all strings in a reply that are numbers.
+fn sum(reply: &Reply) -> i64 {
+    match reply {
+        Reply::Bulk(text) => engine::number::parse_i64(text).unwrap_or(0),
+        Reply::Many(parts) => parts.iter().map(sum).sum(),
+        _ => 0,
+    }
+}

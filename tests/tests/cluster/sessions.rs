@@ -1,0 +1,79 @@
+//! A connection that stays open keeps its state through a failover, and reads whole at a follower.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tests::harness::cases::converse;
+use tests::harness::cluster::run_when_led;
+use tests::harness::{Client, Cluster};
+
+fn evalsha(number: usize) -> String {
+    format!("EVALSHA {} 0", lua::sha_of(format!("return({number})").as_bytes()).escape_ascii())
+}
+
+fn connect(cluster: &Cluster, place: usize) -> Client {
+    cluster.servers[place].as_ref().unwrap().client().unwrap()
+}
+
+#[test]
+fn scripts_and_session_outlive_a_hand_over_and_a_kill() {
+    let mut cluster = Cluster::start_steady(3).unwrap();
+    let first = cluster.leader().unwrap();
+    let mut clients = [0, 1, 2].map(|place| connect(&cluster, place));
+    converse(&mut clients[0], "ACL SETUSER app on >p ~* +@all => OK; SCRIPT LOAD return(0)");
+    converse(&mut clients[1], "EVAL return(1) 0 => 1; SELECT 3; SET k v");
+    converse(&mut clients[2], "MULTI; EVAL return(2) 0; EXEC => 2");
+    // Scripts in use stay while others come and go.
+    for number in 10..700 {
+        let (own, used) = (&mut clients[first], 1 + number % 2);
+        converse(own, &format!("EVAL return({number}) 0; {} => {used}", evalsha(used)));
+    }
+    for client in &mut clients {
+        converse(client, "AUTH app p; SELECT 3; CLIENT SETNAME n; CLIENT NO-TOUCH on => OK");
+    }
+    let check = |client: &mut Client| {
+        assert_eq!(run_when_led(client, "GET k").unwrap().flat(), "v");
+        converse(client, &format!("MULTI; {}; EXEC => 0 1 2", [0, 1, 2].map(evalsha).join("; ")));
+        converse(client, "MULTI; GET k; ACL WHOAMI; CLIENT GETNAME; EXEC => v app n");
+    };
+    let second = cluster.hand_over(first, "FAILOVER").unwrap();
+    clients.iter_mut().for_each(check);
+    cluster.kill(second).unwrap();
+    cluster.leader().unwrap();
+    (0..3).filter(|place| *place != second).for_each(|place| check(&mut clients[place]));
+
+    cluster.start_node(second).unwrap();
+    cluster.await_reply(second, "INFO", "number_of_cached_scripts:501").unwrap();
+    converse(&mut clients[first], "SCRIPT FLUSH => OK");
+    for place in 0..3 {
+        cluster.await_reply(place, "INFO", "number_of_cached_scripts:0").unwrap();
+    }
+}
+
+#[test]
+fn reads_at_followers_never_see_half_an_mset() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    let (leader, is_over) = (cluster.leader().unwrap(), AtomicBool::new(false));
+    let (mut writer, keys) = (connect(&cluster, leader), ["a", "b", "c", "d", "e", "f", "g", "h"]);
+    let mut readers = [1, 2].map(|step| cluster.reader((leader + step) % 3).unwrap());
+    let calls = keys.map(|key| format!("redis.call('GET','{key}')")).join(",");
+    let reads = [format!("MGET {}", keys.join(" ")), format!("EVAL_RO return{{{calls}}} 0")];
+    let mut seen = std::collections::BTreeSet::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut write = |n| writer.run(&format!("MSET {} {n}", keys.join(&format!(" {n} "))));
+            let result = (0..500).try_for_each(|n| write(n).map(drop));
+            is_over.store(true, Ordering::Relaxed);
+            result.unwrap();
+        });
+        for round in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            seen.insert(readers[round % 2].run(&reads[round / 2 % 2]).unwrap().flat());
+        }
+    });
+    assert!(seen.len() > 1, "{seen:?}");
+    for reply in seen {
+        assert!(reply.split(' ').all(|value| Some(value) == reply.split(' ').next()), "{reply}");
+    }
+    for reader in &mut readers {
+        assert!(reader.run("INFO").unwrap().flat().contains("quoring_tunnelled_commands:0\r"));
+    }
+}

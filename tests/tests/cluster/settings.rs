@@ -1,0 +1,172 @@
+//! Settings belong to the cluster, whichever node leads and whatever a node's flags say.
+
+use std::process::Command;
+use std::time::Duration;
+
+use tests::harness::cases::converse;
+use tests::harness::cluster::TOKEN;
+use tests::harness::ports::Port;
+use tests::harness::server::{binary, ctl};
+use tests::harness::{Client, Cluster, Server, encryption};
+
+fn give_flags(cluster: &mut Cluster, flags: &str) {
+    let all = format!("--election-timeout-ms 1500 {flags}");
+    cluster.more = all.split_whitespace().map(String::from).collect();
+}
+
+fn start(flags: [&str; 3]) -> Cluster {
+    let mut cluster = Cluster::prepare(3, &[]).unwrap();
+    for (place, flags) in flags.into_iter().enumerate() {
+        give_flags(&mut cluster, flags);
+        cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
+    }
+    cluster.await_ready().unwrap();
+    cluster
+}
+
+fn restart(cluster: &mut Cluster, place: usize, flags: &str) {
+    cluster.stop(place).unwrap();
+    give_flags(cluster, flags);
+    cluster.start_node(place).unwrap();
+}
+
+fn client(cluster: &Cluster, place: usize) -> Client {
+    cluster.servers[place].as_ref().unwrap().client().unwrap()
+}
+
+fn await_everywhere(cluster: &Cluster, command: &str, part: &str) {
+    (0..3).for_each(|place| cluster.await_reply(place, command, part).unwrap());
+}
+
+fn status(cluster: &Cluster, place: usize) -> (bool, String) {
+    let at = cluster.addresses()[place].to_string();
+    ctl(&["status".as_ref(), "--at".as_ref(), at.as_ref()]).unwrap()
+}
+
+/// A new machine, once it has logged this line.
+fn join_until(cluster: &Cluster, flags: &str, why: &str) -> (Server, Port, tempfile::TempDir) {
+    let (directory, port) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());
+    let (own, other) = (port.number, cluster.peer_port(0));
+    let flags = format!(
+        "--cores 1 --election-timeout-ms 1500 --peer-port {own} --join 127.0.0.1:{other} {flags}"
+    );
+    let flags: Vec<_> = flags.split_whitespace().chain(["--cluster-token", TOKEN]).collect();
+    let server = Server::start_waiting(directory.path(), &flags).unwrap();
+    server.await_line(why, Duration::from_secs(60)).expect(why);
+    (server, port, directory)
+}
+
+#[test]
+fn config_set_at_a_follower_holds_everywhere_and_outlives_restarts() {
+    let mut cluster = start(["--timeout 500"; 3]);
+    let follower = (cluster.leader().unwrap() + 1) % 3;
+    converse(
+        &mut client(&cluster, follower),
+        "CONFIG SET maxmemory-policy allkeys-lfu lua-time-limit 77 catch-up-log-bytes 9999999 => OK; \
+         SET a 1; OBJECT FREQ a => 5; \
+         MULTI; CONFIG SET timeout 600; CONFIG GET timeout; EXEC => OK timeout 600",
+    );
+    for place in 0..3 {
+        let client = &mut client(&cluster, place);
+        converse(client, "CONFIG GET busy-reply-threshold => busy-reply-threshold 77");
+        let own = client.run("CONFIG GET catch-up-log-bytes").unwrap().flat();
+        assert_eq!(own.ends_with(" 9999999"), place == follower);
+    }
+    (0..3).for_each(|place| cluster.kill(place).unwrap());
+    (0..3).for_each(|place| cluster.start_node(place).unwrap());
+    await_everywhere(&cluster, "CONFIG GET timeout", "600");
+    assert_eq!(cluster.ask("NODES SETTINGS").unwrap().flat(), "");
+    assert_eq!(cluster.ask("CONFIG RESET timeout").unwrap().flat(), "OK");
+    await_everywhere(&cluster, "CONFIG GET timeout", "500");
+
+    (1..3).for_each(|place| cluster.kill(place).unwrap());
+    cluster.await_info(0, |info| info.contains("quoring_leader:0")).unwrap();
+    let alone = &mut client(&cluster, 0);
+    assert!(alone.run("CONFIG SET timeout 700").unwrap().flat().contains("local-settings"));
+    converse(
+        alone,
+        "CONFIG GET timeout => timeout 500; CONFIG SET local-settings timeout timeout 800 => OK; \
+         CONFIG GET timeout => timeout 800",
+    );
+}
+
+#[test]
+fn flag_of_one_node_is_drift_until_all_nodes_have_it() {
+    let mut cluster = start(["--maxmemory 50mb --zone east", "", ""]);
+    cluster.await_reply(1, "NODES", " drift=maxmemory ").unwrap();
+    await_everywhere(&cluster, "CONFIG GET maxmemory", "maxmemory 0");
+    let (_, said) = status(&cluster, 1);
+    assert!(
+        said.contains("node 1 names maxmemory \"52428800\"") && said.contains("east"),
+        "{said}"
+    );
+    (1..3).for_each(|place| restart(&mut cluster, place, "--maxmemory 50mb"));
+    await_everywhere(&cluster, "CONFIG GET maxmemory", "52428800");
+    await_everywhere(&cluster, "INFO replication", "quoring_settings_drift:0");
+}
+
+#[test]
+fn node_without_the_password_requires_the_cluster_s() {
+    let mut cluster = start(["--requirepass old", "--requirepass old", ""]);
+    cluster.await_reply(2, "PING", "NOAUTH").unwrap();
+    converse(&mut client(&cluster, 2), "AUTH old => OK; CONFIG SET requirepass new => OK");
+    restart(&mut cluster, 0, "--requirepass old");
+    await_everywhere(&cluster, "AUTH old", "WRONGPASS");
+    await_everywhere(&cluster, "AUTH new", "OK");
+    // A rolling restart changes it node by node.
+    restart(&mut cluster, 1, "--requirepass newest");
+    converse(&mut client(&cluster, 1), "AUTH newest => OK");
+}
+
+#[test]
+fn node_without_the_key_shows_and_a_new_one_is_refused() {
+    let _plain = encryption::exempt("some nodes lack the key");
+    let key = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&key, "5a".repeat(32)).unwrap();
+    let flag = format!("--encryption-key file:{}", key.path().display());
+    let cluster = start([&flag, &flag, ""]);
+    cluster.await_reply(2, "INFO replication", "quoring_settings_unmet:1").unwrap();
+    cluster.await_reply(2, "INFO replication", "role:slave").unwrap();
+    cluster.await_reply(0, "INFO replication", "quoring_settings_shared:1").unwrap();
+    let (is_well, said) = status(&cluster, 0);
+    assert!(!is_well && said.contains("node 3 stores data in the clear"), "{said}");
+
+    let _joiner = join_until(&cluster, "", "the cluster is encrypted");
+    assert_eq!(cluster.ask("CONFIG SET encryption-required no").unwrap().flat(), "OK");
+    cluster.await_reply(0, "NODES", "node=4 ").unwrap();
+}
+
+#[test]
+fn leader_without_the_flag_continues_the_archive_with_its_window() {
+    let archive = tempfile::tempdir().unwrap();
+    let flags = format!("--archive {} --archive-every 100ms", archive.path().display());
+    let cluster = start([&flags, &flags, "--archive-window 5s"]);
+    cluster.await_reply(2, "CONFIG GET archive-window", "35d").unwrap();
+    for node in [1, 2] {
+        cluster.await_reply(2, &format!("NODES DRAIN {node}"), "OK").unwrap();
+    }
+    let is_writing =
+        |info: &str| info.contains("role:writer") && info.contains("archive_status:ok");
+    cluster.ask_until(2, "INFO", is_writing).unwrap();
+    cluster.await_reply(2, "INFO", "archive_gaps:0").unwrap();
+}
+
+#[test]
+fn machine_that_cannot_read_the_archive_is_refused() {
+    let _own = encryption::exempt("it has keys of its own");
+    let site = tempfile::tempdir().unwrap();
+    let [right, wrong] = ["5a", "6b"].map(|digits| {
+        std::fs::write(site.path().join(digits), digits.repeat(32)).unwrap();
+        format!("--encryption-key file:{}/{digits}", site.path().display())
+    });
+    let flags = format!("{right} --archive {}/a --archive-every 500ms", site.path().display());
+    let cluster = start([&flags; 3].map(String::as_str));
+    let is_ready = |info: &str| {
+        ["archive_status:ok", "settings_shared:1", "settings_unmet:0"]
+            .iter()
+            .all(|it| info.contains(it))
+    };
+    cluster.ask_until(0, "INFO", is_ready).unwrap();
+    join_until(&cluster, &wrong, "cannot read the cluster's archive");
+    let _joiner = join_until(&cluster, &right, "it is a node now");
+}
