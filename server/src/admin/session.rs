@@ -116,3 +116,8 @@ pub(crate) fn time(context: &Context, connection: &mut Connection) {
         reply.bulk_integer(now_us % 1_000_000);
     });
 }
+
+pub(crate) fn quit(connection: &mut Connection) {
+    connection.reply_ok();
+    connection.closing = true;
+}

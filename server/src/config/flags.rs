@@ -93,7 +93,7 @@ impl Flags {
             config.file = Some(std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         }
         let rows = self.named.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
-        config.flag_names = rows.map(|setting| setting.name).collect();
+        config.told.own.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.named).map_err(ConfigError)?;
         config.of_environment = self.of_environment;
         config.take_told_cluster().map_err(ConfigError)?;
@@ -314,7 +314,8 @@ fn check(config: &Config) -> Result<(), ConfigError> {
 impl Config {
     /// What makes this machine a node is one thing, wherever each part of it is said.
     fn take_told_cluster(&mut self) -> Result<(), String> {
-        let Told { token, join, advertise, nodes, node } = std::mem::take(&mut self.told);
+        let Told { token, join, advertise, nodes, node, own } = std::mem::take(&mut self.told);
+        self.told.own = own;
         let token = token.as_deref();
         self.join = Join::parse(token, join.as_deref(), advertise)?;
         self.token_told = token.map(Token::of);

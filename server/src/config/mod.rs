@@ -101,6 +101,7 @@ pub struct Told {
     pub advertise: Option<String>,
     pub nodes: Option<String>,
     pub node: Option<u64>,
+    pub own: Own,
 }
 
 /// All settings; each core holds a copy.
@@ -110,10 +111,6 @@ pub struct Config {
     pub file: Option<PathBuf>,
     /// Names and values that the environment has: they stay out of the file.
     pub of_environment: Vec<(String, Vec<u8>)>,
-    /// Settings that flags or the environment name. They override the file.
-    pub flag_names: Vec<&'static str>,
-    /// Cluster settings for which this node keeps its own value.
-    pub local_settings: Vec<&'static str>,
     pub port: u16,
     /// Port of other nodes, on the same addresses as that of clients.
     pub peer_port: u16,
@@ -121,7 +118,7 @@ pub struct Config {
     pub peer_port_told: bool,
     /// What comes of the token that was named at this start.
     pub token_told: Option<Token>,
-    /// Nothing once the start has taken it.
+    /// Only `own` stays once the start has taken it.
     pub told: Told,
     /// The cluster that the node is part of.
     pub cluster: Option<Cluster>,
@@ -155,8 +152,6 @@ pub struct Config {
     pub checkpoint_log_bytes: u64,
     /// Need not be text.
     pub requirepass: Option<Vec<u8>>,
-    /// The cluster has another password, of which this node knows only the hash.
-    pub is_password_outdated: bool,
     pub access: access::Access,
     pub protected_mode: bool,
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
@@ -176,8 +171,6 @@ pub struct Config {
     pub output_limits: OutputLimits,
     /// Memory that data and clients may take on all cores together; 0 any amount.
     pub maxmemory_bytes: u64,
-    /// The most that this machine takes of its cluster's `maxmemory`. No setting.
-    pub memory_possible_bytes: u64,
     pub maxmemory_clients: ClientMemory,
     pub eviction: Eviction,
     /// No setting of an operator's.
@@ -219,6 +212,19 @@ pub struct Config {
     pub started: crate::machine::io::Now,
 }
 
+/// The ways in which this node may depart from its cluster's settings.
+#[derive(Clone, Debug, Default)]
+pub struct Own {
+    /// Settings that flags or the environment name. They override the file.
+    pub flag_names: Vec<&'static str>,
+    /// Cluster settings for which this node keeps its own value.
+    pub local_settings: Vec<&'static str>,
+    /// The cluster has another password, of which this node knows only the hash.
+    pub is_password_outdated: bool,
+    /// The most that this machine takes of the cluster's `maxmemory`.
+    pub memory_possible_bytes: Option<u64>,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct MetricsPort {
     /// 0: none.
@@ -248,8 +254,6 @@ impl Default for Config {
         Config {
             file: None,
             of_environment: Vec::new(),
-            flag_names: Vec::new(),
-            local_settings: Vec::new(),
             port: 6379,
             peer_port: 16379,
             peer_port_told: false,
@@ -275,7 +279,6 @@ impl Default for Config {
             checkpoint_bytes_per_second: crate::limits::CHECKPOINT_BYTES_PER_SECOND,
             checkpoint_log_bytes: crate::limits::CHECKPOINT_LOG_BYTES,
             requirepass: None,
-            is_password_outdated: false,
             access: access::Access::default(),
             protected_mode: true,
             disable_thp: true,
@@ -290,7 +293,6 @@ impl Default for Config {
             query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
             output_limits: OutputLimits::default(),
             maxmemory_bytes: 0,
-            memory_possible_bytes: u64::MAX,
             maxmemory_clients: ClientMemory::Bytes(0),
             eviction: Eviction::default(),
             entry: EntryLimits::default(),

@@ -22,6 +22,7 @@ use std::os::unix::ffi::OsStrExt;
 use super::access::USER;
 use super::fixed::{self, FIXED, Fixed};
 use super::{Config, Durability};
+use crate::acl::password::Hash;
 
 pub use row::{Change, Set, Setting};
 pub use rows::TOPICS;
@@ -113,21 +114,32 @@ pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result
     Ok(())
 }
 
+impl Setting {
+    /// The value as the nodes of a cluster compare it.
+    pub fn shared_value(&self, config: &Config) -> String {
+        match self.name {
+            PASSWORD => config.requirepass.iter().map(|it| Hash::of(it).to_string()).collect(),
+            ENCRYPTION_REQUIRED => values::yes_no(config.encryption.is_required()),
+            _ => (self.get)(config),
+        }
+    }
+}
+
 impl Config {
     /// None, if it is empty.
     pub fn set_password(&mut self, password: &[u8]) {
         self.requirepass = (!password.is_empty()).then(|| password.to_owned());
-        self.is_password_outdated = false;
+        self.told.own.is_password_outdated = false;
     }
 
     /// Whether `local-settings` has this name.
     pub fn is_local(&self, name: &str) -> bool {
-        self.local_settings.contains(&name)
+        self.told.own.local_settings.contains(&name)
     }
 
     /// Whether CONFIG REWRITE writes this setting.
     pub fn rewrites(&self, setting: &Setting) -> bool {
-        setting.is_changeable() && !(setting.name == PASSWORD && self.is_password_outdated)
+        setting.is_changeable() && !(setting.name == PASSWORD && self.told.own.is_password_outdated)
     }
 
     /// Changes one setting while the server runs. The error is the reason alone.

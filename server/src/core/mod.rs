@@ -133,17 +133,6 @@ impl Core {
         .begun(start.system)
     }
 
-    fn begun(mut self, records: Records) -> Core {
-        self.context.system.released = records;
-        self.scripts.follow(&self.context);
-        system::on_records(&mut self, false);
-        self.replication.begin_membership(&mut self.context);
-        self.refresh_serving();
-        self.pubsub.configure(&self.context, &mut self.store.shards);
-        self.checkpoints.note_logged_before(&self.context, &self.store);
-        self
-    }
-
     /// As FAILOVER, without a client.
     pub fn order_failover(&mut self, order: FailoverOrder) {
         self.replication.obey_failover(&mut self.context, order);

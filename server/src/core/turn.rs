@@ -1,6 +1,7 @@
 //! One turn of a core: inputs are run as they come, then the turn is closed: one entry for each
 //! touched shard, one log write for all, then what is released is sent.
 
+use engine::system::Records;
 use replication::buggify::{Point, is_taken};
 use replication::link::channel::Channel;
 
@@ -170,6 +171,18 @@ impl Machine for Core {
 }
 
 impl Core {
+    /// Prepares the first turn.
+    pub(super) fn begun(mut self, records: Records) -> Core {
+        self.context.system.released = records;
+        self.scripts.follow(&self.context);
+        system::on_records(&mut self, false);
+        self.replication.begin_membership(&mut self.context);
+        self.refresh_serving();
+        self.pubsub.configure(&self.context, &mut self.store.shards);
+        self.checkpoints.note_logged_before(&self.context, &self.store);
+        self
+    }
+
     /// Closes the clients whose tokens have expired. The clock is read anew, since a command may
     /// have come while the turn stood still.
     #[inline]

@@ -33,7 +33,7 @@ use crate::admin::nodes::{answer_members, answer_split, describe_nodes, nodes_co
 use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
 use crate::admin::rights::note_refusal;
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
-use crate::admin::session::{module_command, ping, read_mode, select, shutdown, time};
+use crate::admin::session::{module_command, ping, quit, read_mode, select, shutdown, time};
 use crate::admin::shards::{answer_shards, write_text};
 use crate::admin::slowlog::{slowlog_command, write_entries, write_passages};
 use crate::admin::transaction::{multi, watch};
@@ -73,10 +73,7 @@ impl Core {
             Command::Acl => acl_command(context, inquiries, connection, name, args),
             Command::Auth => auth(context, connection, args, in_exec),
             Command::Hello => hello(context, replication, connection, args, in_exec),
-            Command::Quit => {
-                connection.reply_ok();
-                connection.closing = true;
-            }
+            Command::Quit => quit(connection),
             Command::Reset => self.reset(connection),
             Command::Time => time(context, connection),
             Command::Multi => multi(connection),

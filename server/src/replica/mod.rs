@@ -13,6 +13,7 @@
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: reports and orders of nodes. [`dependencies`]: whole reads at followers.
 
+mod alignment;
 pub mod catchup;
 mod clock;
 pub mod dependencies;
@@ -23,6 +24,7 @@ pub mod members;
 pub mod release;
 pub mod replicas;
 pub mod settings;
+pub mod settings_exchange;
 pub mod shard;
 pub mod spread;
 pub mod system;
@@ -38,7 +40,7 @@ use holders::Holders;
 use lead::{Growth, Handover};
 use members::Membership;
 use replicas::Replicas;
-use settings::SettingsExchange;
+use settings_exchange::SettingsExchange;
 use shard::Replica;
 use spread::Spread;
 use system::SystemLeases;

@@ -3,18 +3,16 @@
 //!
 //! Invariant: an order is answered only when every node has its result or has lost its lease.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use engine::error::CommandError;
-use engine::system::{SYSTEM_SHARD, Section, Table};
+use engine::system::{SYSTEM_SHARD, Section};
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::link::meeting::{Answer, Means};
 use replication::version::Version;
 
 use super::Replication;
 use super::lead::Serving;
-use crate::config::shared::{ARCHIVE, ClusterSettings, Electorate, Order, RECORD, Report};
+use super::settings_exchange::Request;
+use crate::config::shared::{ClusterSettings, Electorate, Order, RECORD, Report};
 use crate::context::Context;
 use crate::limits::TUNNEL_PRIMARY_NS_MAX;
 use crate::mesh::kinds::SETTINGS;
@@ -32,79 +30,10 @@ const UNCONFIRMED: &str = "The cluster has not confirmed the change in time, and
 const USERS_CHANGED: &str =
     "Users changed while this node was cut off. Nothing was done; try again";
 
-#[derive(Default)]
-pub struct SettingsExchange {
-    /// Orders of this node's clients. The first one is under way.
-    requests: VecDeque<Request>,
-    next_report_ns: u64,
-    /// The last order that the leader has confirmed.
-    confirmed: u64,
-    unmet: Vec<String>,
-
-    // As the leader.
-    submissions: BTreeMap<NodeId, (Report, Order)>,
-    /// The id of each node's order, and the revision that has it.
-    unconfirmed: BTreeMap<NodeId, (u64, u64)>,
-    /// The number of nodes, and the voters, when the record was last brought up to date.
-    reconciled: Option<(usize, Vec<u64>)>,
-}
-
-pub struct Request {
-    pub asker: Asker,
-    pub change: SettingsChange,
-    id: u64,
-    deadline_ns: u64,
-    /// The users by which the client was admitted, if they may have been outdated.
-    doubted_users: Option<Table>,
-}
-
 #[derive(serde::Serialize, serde::Deserialize)]
 enum Message {
     Submit(Report, Order),
     Confirmed(u64),
-}
-
-impl SettingsExchange {
-    /// Whether the leader waits for the first shard.
-    pub fn has_submissions(&self) -> bool {
-        !self.submissions.is_empty()
-    }
-
-    /// Whether this node can honour all cluster settings.
-    pub fn are_met(&self) -> bool {
-        self.unmet.is_empty()
-    }
-
-    /// The answer to a new machine that could not honour the cluster's settings. A store that is
-    /// away for this node too keeps no machine out.
-    pub fn screen_joiner(&self, context: &Context, means: Means) -> Option<Answer> {
-        let shared = &context.system.settings.cluster;
-        if context.config.encryption.is_required() && !means.has_key {
-            return Some(Answer::Wait(
-                "the cluster is encrypted: start this machine with --encryption-key, or allow \
-                 plain nodes by CONFIG SET encryption-required no"
-                    .into(),
-            ));
-        }
-        let is_needed = !means.has_archive && !self.unmet.iter().any(|name| name == ARCHIVE);
-        let archive = shared.archive().filter(|_| is_needed)?;
-        serde_json::to_vec(&archive).ok().map(Answer::TryArchive)
-    }
-
-    fn note_unmet(&mut self, unmet: &[String]) {
-        if unmet == self.unmet {
-            return;
-        }
-        match unmet.join(", ").as_str() {
-            "" => tracing::info!("this node honours all cluster settings again"),
-            settings => tracing::error!(
-                settings,
-                "this node cannot honour cluster settings, and leads only if no other node can. \
-                 See quoring-ctl status"
-            ),
-        }
-        self.unmet = unmet.to_vec();
-    }
 }
 
 impl Replication {

@@ -91,7 +91,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     config.run_id = random_seeds()?.map(|part| format!("{:010x}", part >> 24)).concat();
     tell_memory_limit(&config);
     // A tenth is left for the kernel and for buffers.
-    config.memory_possible_bytes = crate::process::system_bytes() / 10 * 9;
+    config.told.own.memory_possible_bytes = Some(crate::process::system_bytes() / 10 * 9);
     // Held until the process ends.
     let (mut lock, mut hearing) = (None, None);
     let prepared = if config.durability == Durability::None {

@@ -90,8 +90,8 @@ pub static CLUSTERS: &[Setting] = &[
         "local-settings",
         "NAME…",
         "Cluster settings for which this node keeps its own value",
-        |c| c.local_settings.join(" "),
-        Text(|c, v| put(&mut c.local_settings, super::parse_local(v))),
+        |c| c.told.own.local_settings.join(" "),
+        Text(|c, v| put(&mut c.told.own.local_settings, super::parse_local(v))),
     )
     .changes(Always),
     Setting::new(

@@ -2,9 +2,7 @@
 
 use std::ffi::OsStr;
 
-use super::values::{SetError, yes_no};
-use super::{ENCRYPTION_REQUIRED, PASSWORD};
-use crate::acl::password::Hash;
+use super::values::SetError;
 use crate::config::Config;
 
 /// How a value is taken over.
@@ -128,15 +126,6 @@ impl Setting {
 
     pub fn is_changeable(&self) -> bool {
         !matches!(self.change, Change::Never)
-    }
-
-    /// The value as the nodes of a cluster compare it.
-    pub fn shared_value(&self, config: &Config) -> String {
-        match self.name {
-            PASSWORD => config.requirepass.iter().map(|it| Hash::of(it).to_string()).collect(),
-            ENCRYPTION_REQUIRED => yes_no(config.encryption.is_required()),
-            _ => (self.get)(config),
-        }
     }
 
     pub(in crate::config) fn take(

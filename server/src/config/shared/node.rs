@@ -30,7 +30,7 @@ impl NodeSettings {
     /// CONFIG REWRITE has written the current values. Flags still override the file.
     pub fn on_rewritten(&mut self, config: &Config) {
         let written = cluster_rows().filter(|row| config.rewrites(row));
-        for row in written.filter(|row| !config.flag_names.contains(&row.name)) {
+        for row in written.filter(|row| !config.told.own.flag_names.contains(&row.name)) {
             self.file.insert(row.name.into(), row.shared_value(config));
         }
         self.file.retain(|name, value| value != default_of(name));
@@ -56,14 +56,15 @@ impl NodeSettings {
     pub fn apply_password(&self, config: &mut Config, users: &mut Users) {
         let Some(shared) = self.cluster.value(PASSWORD) else { return };
         let (own, typed) = (value_in(&self.file, PASSWORD), config.requirepass.as_deref());
-        let is_local = config.is_local(PASSWORD) && typed.is_some() && !config.is_password_outdated;
+        let is_local =
+            config.is_local(PASSWORD) && typed.is_some() && !config.told.own.is_password_outdated;
         if is_local {
             return;
         }
         let holds = !own.is_empty() && !self.cluster.has_replaced(PASSWORD, own);
         let digits = if holds { own } else { shared };
         let hash = Hash::parse(digits.as_bytes());
-        config.is_password_outdated = typed.map(Hash::of) != hash;
+        config.told.own.is_password_outdated = typed.map(Hash::of) != hash;
         users.share_requirepass(hash, self.cluster.password_changes.filter(|_| digits == shared));
     }
 
@@ -74,7 +75,7 @@ impl NodeSettings {
             encrypts: config.encryption.is_on(),
             ..Report::default()
         };
-        if !self.cluster.is_complete || !config.local_settings.is_empty() {
+        if !self.cluster.is_complete || !config.told.own.local_settings.is_empty() {
             for row in cluster_rows() {
                 let value = row.shared_value(config);
                 if config.is_local(row.name) {
@@ -106,7 +107,9 @@ impl NodeSettings {
                 || self.cluster.value(ARCHIVE) == Some(value_in(&self.file, ARCHIVE))
         };
         match name {
-            MAXMEMORY => at_most(config.memory_possible_bytes.max(own.parse().ok()?)),
+            MAXMEMORY => at_most(
+                config.told.own.memory_possible_bytes.unwrap_or(u64::MAX).max(own.parse().ok()?),
+            ),
             "maxclients" => at_most(config.clients_possible as u64),
             _ if ARCHIVE_ROUTE.contains(&name) && names_archive() => Some(own.into()),
             _ => Some(value.into()),

@@ -1,0 +1,99 @@
+//! The positions of a follower's shards for a read, and their floors after a load (ADR 65).
+
+use replication::fault::{Fault, is_planted};
+use replication::group::NodeId;
+use replication::ids::{Index, ShardId};
+use replication::version::Version;
+
+use super::Replication;
+use super::dependencies::{Dependencies, FloorQueries};
+use super::shard::Replica;
+use crate::context::Context;
+use crate::mesh::alignment::{Alignment, Floor, Position};
+use crate::mesh::kinds::FLOOR;
+use crate::mesh::message::Message;
+
+impl Replication {
+    /// Whether a read of several shards needs an [`Alignment`].
+    #[inline]
+    pub(crate) fn applies_shards_apart(&self) -> bool {
+        self.replicas.is_grouped()
+            && !self.replicas.period.is_primary()
+            && !self.is_spread()
+            && !is_planted(Fault::ReadsUnaligned)
+    }
+
+    /// Adds an own shard as it is now.
+    pub(crate) fn note_position(&self, shard: u16, alignment: &mut Alignment) {
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let (own, applied) = (&replica.dependencies, replica.applied);
+        let loaded_ns = if is_planted(Fault::CheckpointUnaligned) { 0 } else { own.loaded_ns };
+        alignment.note(Position { shard, applied, floor: own.floor }, loaded_ns);
+        own.required.iter().enumerate().for_each(|(other, index)| alignment.require(other, *index));
+        let recent = own.recent.iter().take_while(|(index, _)| *index <= applied);
+        for part in recent.flat_map(|(_, transaction)| &transaction.participants) {
+            alignment.require(part.shard.0.into(), part.index);
+        }
+    }
+
+    /// A checkpoint of the leader replaces a shard. All shards need new floors.
+    pub(super) fn note_loaded(&mut self, context: &mut Context, replica: &mut Replica) {
+        let loaded_ns = context.now.mono_ns.max(self.floors.loaded_ns + 1);
+        replica.dependencies = Dependencies { loaded_ns, ..Default::default() };
+        self.floors.on_load(loaded_ns);
+        for core in context.other_cores() {
+            context.outbox.send(core, Message::ShardLoaded { loaded_ns });
+        }
+    }
+
+    /// With each tick, until all own shards have their floors.
+    pub(super) fn ask_for_floors(&mut self, context: &Context) {
+        let FloorQueries { loaded_ns, next_ns } = self.floors;
+        if context.now.mono_ns < next_ns || context.homes.len() == 1 || !self.applies_shards_apart()
+        {
+            return;
+        }
+        self.floors.next_ns = u64::MAX;
+        for (shard, replica) in (0..).zip(&mut self.replicas.by_shard) {
+            let Some(replica) = replica else { continue };
+            let floor = &mut replica.dependencies.floor;
+            if floor.loaded_ns >= loaded_ns {
+                continue;
+            }
+            self.floors.next_ns = context.now.mono_ns + context.config.group_tick_ns();
+            let Some(leader) = replica.group.leader() else { continue };
+            let Some(applied) = self.links.applied_by(leader) else { continue };
+            if applied.most.min(context.config.applied.most) < Version::SETTINGS {
+                // An older leader does not answer.
+                *floor = Floor { loaded_ns, index: replica.group.committed() };
+            } else if leader.0 != context.node.node {
+                let question = [&loaded_ns.to_le_bytes()[..], &[FLOOR]].concat();
+                self.links.send(leader, ShardId(shard), &question);
+            }
+        }
+    }
+
+    pub(super) fn on_floor_message(
+        &mut self,
+        context: &mut Context,
+        (from, shard): (NodeId, ShardId),
+        body: &[u8],
+    ) {
+        let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
+        match (self.replicas.get_mut(shard.0), body.as_chunks::<8>().0) {
+            (Some(replica), [loaded_ns]) => {
+                if replica.executes() && now_ns < replica.group.leased_until_ns() {
+                    let index = replica.group.committed().0.to_le_bytes();
+                    self.links.send(from, shard, &[&loaded_ns[..], &index, &[FLOOR]].concat());
+                }
+            }
+            (Some(replica), &[loaded_ns, index]) => {
+                let [loaded_ns, index] = [loaded_ns, index].map(u64::from_le_bytes);
+                if loaded_ns > replica.dependencies.floor.loaded_ns {
+                    replica.dependencies.floor = Floor { loaded_ns, index: Index(index) };
+                }
+            }
+            _ => context.stats.group_messages_unknown += 1,
+        }
+    }
+}
