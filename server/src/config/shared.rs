@@ -131,6 +131,13 @@ impl ClusterSettings {
     ) {
         let last = self.nodes.get(&node).map_or(0, |before| before.order);
         let id = if order.is_empty() { last } else { report.order };
+        // A value that lost against the other files counts again once a file changes to it.
+        for (name, entry) in self.entries.iter_mut().filter(|(_, entry)| !entry.is_ordered) {
+            let value = report.file_value(name);
+            if self.nodes.get(&node).is_some_and(|before| before.file_value(name) != value) {
+                entry.known.retain(|known| known != value || *known == entry.value);
+            }
+        }
         self.nodes.insert(node, Report { order: id, ..report });
         for (name, value) in order.iter().filter(|_| id != last) {
             let known = self.file_values(name);

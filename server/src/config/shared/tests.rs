@@ -88,6 +88,13 @@ fn order_outlives_restarts_and_replacements_until_files_change_or_a_reset() {
 }
 
 #[test]
+fn value_that_lost_is_adopted_once_the_other_files_change_to_it() {
+    let mut nodes = Nodes::found(&["timeout=5", "", ""], false);
+    [2, 3].into_iter().for_each(|node| nodes.start(node, "timeout=5"));
+    assert_eq!(nodes.timeout(), ("5", vec![]));
+}
+
+#[test]
 fn sole_survivor_with_drift_changes_nothing() {
     let mut nodes = Nodes::found(&[""; 3], false);
     nodes.start(3, "timeout=5");
