@@ -300,6 +300,8 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "ERR Script attempted to access ",
         "TRYAGAIN ",
         "MASTERDOWN ",
+        // A new node, until it knows whether its cluster has a password.
+        "LOADING This node is loading its users",
     ]
     .iter()
     .any(|word| first.starts_with(word));
