@@ -176,7 +176,7 @@ impl Machine {
         };
         let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights;
-        super::probes::configure(&mut config, &plan, number);
+        super::probes::configure(&mut config, plan, number);
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;
         }
