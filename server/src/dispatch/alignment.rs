@@ -48,7 +48,10 @@ fn is_exempt(core: &Core, spec: &CommandSpec) -> bool {
 #[cold]
 pub(super) fn admit(core: &mut Core, conn: ConnId, needed: &[u16]) -> bool {
     let spec = core.clients.connections.get_mut(conn).and_then(|it| it.last_command);
-    if are_aligned(core, needed) || spec.is_none_or(|spec| is_exempt(core, spec)) {
+    // A script may have asked for more shards than it reads. Each of its calls is checked.
+    if are_aligned(core, needed)
+        || spec.is_none_or(|spec| spec.is_script() || is_exempt(core, spec))
+    {
         return true;
     }
     let now_ns = core.context.now.mono_ns;

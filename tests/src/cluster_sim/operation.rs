@@ -302,8 +302,12 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "MASTERDOWN ",
         // A new node, until it knows whether its cluster has a password.
         "LOADING This node is loading its users",
+        UNALIGNED,
     ]
     .iter()
     .any(|word| first.starts_with(word));
     if known { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
 }
+
+/// The refusal of a read of several shards, after READONLY alone.
+pub const UNALIGNED: &str = "LOADING This follower is catching up";

@@ -7,7 +7,7 @@ use server::placement::home_of;
 
 use super::client::Asked;
 use super::history::{Ending, Record, Seen};
-use super::operation::{LISTS, Operation, WATCHED, refusal};
+use super::operation::{LISTS, Operation, UNALIGNED, WATCHED, refusal};
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
 use crate::harness::client::encode;
@@ -433,6 +433,9 @@ impl World {
             return fine.then_some(None).ok_or(format!("READONLY was answered {said:?}"));
         };
         if let Some(text) = refusal(&asked.replies)? {
+            if text.starts_with(UNALIGNED) && !self.clients[client].reader {
+                return Err(format!("{operation:?} without READONLY was answered {text}"));
+            }
             self.history.end(number, Ending::Refused);
             self.outcome.refused += 1;
             self.outcome.redirected += usize::from(text.starts_with("MOVED "));

@@ -131,7 +131,9 @@ fn endless_scripts_yield_to_a_drain_and_to_a_kill_at_their_follower() {
         let mut shows =
             |command: &str, part: &str| operator.run(command).unwrap().flat().contains(part);
         let began = Instant::now();
-        while !shows("INFO stats", "busy_shards:1") && !shows("SLOWLOG GET", "EVAL_RO") {
+        while !(shows("INFO stats", "busy_shards:1")
+            || place == leader && shows("SLOWLOG GET", "EVAL_RO"))
+        {
             assert!(began.elapsed() < Duration::from_secs(60), "the script does not run");
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -236,14 +236,17 @@ fn who_is_not_authenticated_reaches_nobody() {
     let mut here = client(&cluster, follower);
     let refused = Value::Error("NOAUTH Authentication required.".into());
     assert_eq!(here.run("SET a 1").unwrap(), refused);
-    assert_eq!(client(&cluster, leader).run("GET a").unwrap(), Value::Null);
+    let mut there = client(&cluster, leader);
+    assert_eq!(there.run("GET a").unwrap(), refused);
+    assert_eq!(there.run("AUTH secret").unwrap(), Value::ok());
+    assert_eq!(there.run("GET a").unwrap(), Value::Null);
     assert_eq!(here.run("AUTH secret").unwrap(), Value::ok());
     assert_eq!(here.run("SET a 1").unwrap(), Value::ok());
-    assert_eq!(client(&cluster, leader).run("GET a").unwrap(), Value::bulk("1"));
+    assert_eq!(there.run("GET a").unwrap(), Value::bulk("1"));
     // What nodes say to each other is no command of a client's.
     let refused = here.run("\0session 1 2 name lib ver -").unwrap();
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
-    let refused = client(&cluster, leader).run("\0session 1 2 name lib ver -").unwrap();
+    let refused = there.run("\0session 1 2 name lib ver -").unwrap();
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
 }
 
