@@ -55,6 +55,14 @@ impl Waiting {
         Waiting::Tunnel { command: None, until }
     }
 
+    /// A command that waits before it is known which node runs it.
+    pub fn postponed(&self) -> Option<&OwnedArgs> {
+        match self {
+            Waiting::Pause { command } | Waiting::Login { command, .. } => Some(command),
+            _ => None,
+        }
+    }
+
     /// Whether it waits for a key or for nodes.
     pub fn is_blocked(&self) -> bool {
         matches!(self, Waiting::Key(_) | Waiting::Nodes(_))

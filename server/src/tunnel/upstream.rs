@@ -154,6 +154,14 @@ impl Tunnels {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
+        // A postponed command must not overtake those that were passed on before it.
+        if connection.is_tunnel_busy()
+            && let Some(command) = connection.waiting.postponed().cloned()
+        {
+            waiting.leave(connection);
+            waiting
+                .enter(connection, Waiting::Tunnel { command: Some(command), until: Until::Empty });
+        }
         let Some(tunnel) = &connection.tunnel else { return };
         if tunnel.queue.is_under_way() {
             if matches!(connection.waiting, Waiting::Nothing) {
