@@ -10,77 +10,77 @@ use crate::planted::{Finding, planted, try_plan};
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 105
-    large_unfenced LargeUnfenced 7
+    group_answers_before_sync GroupAnswersBeforeSync 114
+    large_unfenced LargeUnfenced 11
     large_entry_repeated LargeEntryRepeated 0
-    lease_for_ever LeaseForEver 6276
-    answers_uncommitted AnswersUncommitted 98
-    replies_unleased RepliesUnleased 110
+    lease_for_ever LeaseForEver 6338
+    answers_uncommitted AnswersUncommitted 101
+    replies_unleased RepliesUnleased 120
     effects_kept EffectsKept 67
     applies_uncommitted AppliesUncommitted 0
-    decided_ahead DecidedAhead 568
+    decided_ahead DecidedAhead 617
     serves_at_once ServesAtOnce 0
     follower_answers FollowerAnswers 3
-    end_forgotten EndForgotten 315
+    end_forgotten EndForgotten 323
     open_taken OpenTaken 30
-    directories_unchecked DirectoriesUnchecked 25
-    tunnel_repeats TunnelRepeats 81
-    watch_forgotten WatchForgotten 397
-    leases_told_kept LeasesToldKept 202
-    removes_anyway RemovesAnyway 2189
-    received_unchecked ReceivedUnchecked 196
+    directories_unchecked DirectoriesUnchecked 29
+    tunnel_repeats TunnelRepeats 117
+    watch_forgotten WatchForgotten 476
+    leases_told_kept LeasesToldKept 221
+    removes_anyway RemovesAnyway 2682
+    received_unchecked ReceivedUnchecked 224
     emits_unraised EmitsUnraised 12
-    versions_unchecked VersionsUnchecked 263
+    versions_unchecked VersionsUnchecked 348
     checkpoint_unsynced CheckpointUnsynced 0
-    handover_undrained HandoverUndrained 645
+    handover_undrained HandoverUndrained 689
     expiry_unlogged ExpiryUnlogged 0
     follower_expires FollowerExpires 0
-    sends_only_serving SendsOnlyServing 27
-    pieces_mixed PiecesMixed 1378
-    first_entry_ignored FirstEntryIgnored 62
+    sends_only_serving SendsOnlyServing 41
+    pieces_mixed PiecesMixed 1431
+    first_entry_ignored FirstEntryIgnored 79
     own_entry_uncounted OwnEntryUncounted 0
-    full_awaits_marker FullAwaitsMarker 6
-    marker_unsaid MarkerUnsaid 21
-    replay_overtaken ReplayOvertaken 860
-    out_ignored OutIgnored 141
-    leaves_alone LeavesAlone 3245
-    waiting_queued WaitingQueued 111
+    full_awaits_marker FullAwaitsMarker 7
+    marker_unsaid MarkerUnsaid 28
+    replay_overtaken ReplayOvertaken 4645
+    out_ignored OutIgnored 160
+    leaves_alone LeavesAlone 5
+    waiting_queued WaitingQueued 128
     askers_unseen AskersUnseen 9
-    shorter_at_once ShorterAtOnce 4126
-    starts_unchecked StartsUnchecked 399
+    shorter_at_once ShorterAtOnce 4675
+    starts_unchecked StartsUnchecked 497
     holders_assumed HoldersAssumed 0
-    heard_unreleased HeardUnreleased 614
-    notified_unreleased NotifiedUnreleased 32
-    cache_outlives_leader CacheOutlivesLeader 158
-    witness_forgotten WitnessForgotten 1992
+    heard_unreleased HeardUnreleased 651
+    notified_unreleased NotifiedUnreleased 45
+    cache_outlives_leader CacheOutlivesLeader 179
+    witness_forgotten WitnessForgotten 2062
     moved_to_own_core MovedToOwnCore 0
     moved_unnoted MovedUnnoted 0
-    doubt_denied DoubtDenied 104
+    doubt_denied DoubtDenied 177
     grows_undrained GrowsUndrained 7
     grows_undecided GrowsUndecided 29
-    aside_unchecked AsideUnchecked 538
+    aside_unchecked AsideUnchecked 567
     revoked_unconfirmed RevokedUnconfirmed 0
-    revoked_on_one_core RevokedOnOneCore 4
+    revoked_on_one_core RevokedOnOneCore 6
     reads_unaligned ReadsUnaligned 0
     checkpoint_unaligned CheckpointUnaligned 0
-    scripts_unshared ScriptsUnshared 0
+    scripts_unshared ScriptsUnshared 2
     settings_ignored SettingsIgnored 0
-    writes_unleased WritesUnleased 0
-    token_outlives_expiry TokenOutlivesExpiry 5
+    writes_unleased WritesUnleased 181
+    token_outlives_expiry TokenOutlivesExpiry 7
     gap_unrecorded GapUnrecorded 15
     base_too_early BaseTooEarly 0
-    time_goes_back TimeGoesBack 4
+    time_goes_back TimeGoesBack 8
     archives_undecided ArchivesUndecided 19
     names_forgotten NamesForgotten 1
-    votes_unmet VotesUnmet 4
-    membership_unmarked MembershipUnmarked 4
+    votes_unmet VotesUnmet 8
+    membership_unmarked MembershipUnmarked 9
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
-    shard_unleased ShardUnleased 173
-    shard_answers_kept ShardAnswersKept 12
-    spread_unsettled SpreadUnsettled 30
+    shard_unleased ShardUnleased 276
+    shard_answers_kept ShardAnswersKept 39
+    spread_unsettled SpreadUnsettled 132
     split_unawaited SplitUnawaited 4
-    cut_unheld CutUnheld 0
+    cut_unheld CutUnheld 4
 }
 
 /// Kinds of troubles that there were when the first seeds here were found.
@@ -188,7 +188,10 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         Fault::ReplayOvertaken => {
             Plan { only: Some(Trouble::Failover), cores: 2, buggify: true, ..usual }
         }
-        Fault::LeavesAlone => Plan { only: Some(Trouble::Stop), shards: 5, cores: 2, ..usual },
+        Fault::LeavesAlone => {
+            let wide = Plan { shards: 5, cores: 3, clients: 24, buggify: true, ..longer };
+            Plan { only: Some(Trouble::Stop), transactions_percent: 100, ..wide }
+        }
         // A node that came leads, and others start with a core that has no shard.
         // All are elsewhere, and only names lead there.
         Fault::NamesForgotten => Plan { only: Some(Trouble::Move), named: true, ..longer },

@@ -10,7 +10,7 @@ use super::tests::plan;
 use super::world::World;
 use crate::sim::node::Waiting;
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 16;
 /// Several in each shard.
 const KEYS: usize = 30;
 /// The node holds its lease for longer, and its checkpoints are not there by then.

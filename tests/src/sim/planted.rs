@@ -14,17 +14,17 @@ planted! {
     durable_out_of_order DurableOutOfOrder 9
     failed_write_taken FailedWriteTaken 39
     corruption_cut CorruptionCut 19
-    chain_unchecked ChainUnchecked 4418
+    chain_unchecked ChainUnchecked 4707
     link_forgotten LinkForgotten 7
     witness_forgotten WitnessForgotten 879
     decided_early DecidedEarly 65
-    predecessor_ignored PredecessorIgnored 167
+    predecessor_ignored PredecessorIgnored 198
     marked_early MarkedEarly 4
     halves_taken HalvesTaken 4
-    cut_once CutOnce 250
+    cut_once CutOnce 375
     void_forgotten VoidForgotten 19
     checkpoint_unsynced CheckpointUnsynced 0
-    checkpoint_unreleased CheckpointUnreleased 350
+    checkpoint_unreleased CheckpointUnreleased 605
     segments_released_early SegmentsReleasedEarly 12
     no_fallback NoFallback 11
     line_jumped LineJumped 1876
