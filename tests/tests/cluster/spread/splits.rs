@@ -21,6 +21,8 @@ fn a_cluster_splits_under_a_writer_and_then_spreads() {
     // Each node gives its own, and a follower may be behind until then.
     let digest = router.repeat("DEBUG DIGEST");
 
+    // Only one node lacks the memory.
+    assert_eq!(nodes.ask(2, "CONFIG SET local-settings maxmemory"), "OK");
     assert_eq!(nodes.ask(2, "CONFIG SET maxclients 77 maxmemory 100mb"), "OK");
     nodes.refuses("split --shards 1024", "node 2: A shard takes 25 KB");
     assert!(nodes.order("split --shards 6").ends_with("the cluster has 6 shards\n"));
