@@ -5,7 +5,6 @@ history: three nodes take writes, lose their leader twice, and their archive for
 time. Then seconds are drawn and restored. Each must lie between the reads around its cut.
 cost: SET at 50x16, with and without an archive in turns.
 restore: mixed keys from a base and by `import --dir`, beside Redis's load of its RDB file.
-Redis is found in $PEERS_DIR.
 """
 
 import argparse
@@ -27,10 +26,10 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from cores import cpu_seconds
 from hits import Client, encode
 from roundtrip import BATCH, FILL, is_ready
-from saving import PEERS, info
+from saving import info
+from servers import cpu_seconds, peer_path
 
 PATIENCE_S = 300
 ROUND_S = 0.05
@@ -305,7 +304,7 @@ def cost(site: Site) -> None:
 
 
 def restore(site: Site) -> None:
-    peer, keys = Path(PEERS, site.options.peer), site.options.keys
+    peer, keys = Path(peer_path(site.options.peer)), site.options.keys
     source = site.serve("--dir .", peer)
     client = Client(source.port, PATIENCE_S)
     client.run("CONFIG", "SET", "save", "")
@@ -360,7 +359,7 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=3, help="cost: of each server")
     parser.add_argument("--cores", type=int, default=1, help="cost: of each server")
     parser.add_argument("--keys", type=int, default=5_000_000, help="restore: their number")
-    parser.add_argument("--peer", default="redis-8.2", help="restore: the server to compare with")
+    parser.add_argument("--peer", default="redis-8.8", help="restore: the server to compare with")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     for part in options.parts:

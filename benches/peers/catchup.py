@@ -12,11 +12,47 @@ median of those before; and how the leader brought the follower up to date, as i
 """
 import argparse, json, os, signal, statistics, subprocess, tempfile, time
 
-from hits import Client, encode
-from replicas import quoring
+from hits import await_client, Client, encode, free_port
 from saving import info
 
 BATCH = 16
+TOKEN = "the secret of a bench"
+
+
+class Nodes:
+    """Three processes; `port` is the one that takes writes."""
+
+    def __init__(self, argvs, env, folder):
+        self.processes = []
+        for number, argv in enumerate(argvs):
+            log = open(os.path.join(folder, f"out{number}"), "w")
+            self.processes.append(subprocess.Popen(argv, stdout=log, stderr=log, env=env))
+
+    def stop(self):
+        for process in self.processes:
+            process.send_signal(signal.SIGKILL)
+            process.wait()
+
+
+def quoring(options, folder):
+    ports, peers = [free_port() for _ in range(3)], [free_port() for _ in range(3)]
+    named = ",".join(f"{n + 1}=127.0.0.1:{peers[n]}" for n in range(3))
+    argvs = []
+    for n in range(3):
+        directory = os.path.join(folder, str(n))
+        argvs.append([options.quoring, "--port", str(ports[n]), "--dir", directory, "--cores", "1", "--shards", str(options.shards),
+                      "--cluster-token", TOKEN, "--node", str(n + 1), "--nodes", named])
+    nodes = Nodes(argvs, os.environ, folder)
+    clients = [await_client(port, "quoring") for port in ports]
+    until = time.monotonic() + 30
+    while time.monotonic() < until:
+        for port, client in zip(ports, clients):
+            if info(client).get("role") == "master":
+                nodes.port = port
+                return nodes
+        time.sleep(0.05)
+    nodes.stop()
+    raise SystemExit("no node of Quoring leads")
 
 
 def window(options, nodes):

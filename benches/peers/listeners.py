@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What a message costs that is published: CPU of the server for each one that a listener gets, beside its peers.
 
-    listeners.py [--quoring PATH] [--peers redis-7.0,redis-8.2,valkey-9.1] [--rounds 3] [--listeners 1,10,1000]
+    listeners.py [--quoring PATH] [--peers redis-8.8,valkey-9.1] [--rounds 3] [--listeners 1,10,1000]
                  [--pipelines 16] [--messages 100000] [--bytes 64]
 
 Each server runs alone, without persistence, pinned to processor 0 (Quoring with --cores 1); redis-benchmark publishes on the
@@ -11,9 +11,8 @@ the server's CPU microseconds a message that a listener got (user and system tim
 """
 import argparse, os, select, signal, socket, statistics, subprocess, tempfile, threading, time
 
-from cores import cpu_seconds
-from large import times
-from saving import PEERS, start
+from saving import start
+from servers import cpu_seconds, peer_path
 
 
 class Listeners:
@@ -77,7 +76,7 @@ def main():
     numbers = lambda text: [int(number) for number in text.split(",")]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quoring", default="target/release/quoring")
-    parser.add_argument("--peers", default="redis-7.0,redis-8.2,valkey-9.1")
+    parser.add_argument("--peers", default="redis-8.8,valkey-9.1")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--listeners", type=numbers, default=[1, 10, 1000])
     parser.add_argument("--pipelines", type=numbers, default=[16])
@@ -87,7 +86,7 @@ def main():
     parser.set_defaults(durability="none", spread=False)
     options = parser.parse_args()
     os.sched_setaffinity(0, {1})
-    peers = {name: os.path.join(PEERS, name) for name in options.peers.split(",") if name}
+    peers = {name: peer_path(name) for name in options.peers.split(",") if name}
     rounds = {}
     for _ in range(options.rounds):
         for name, path in {"quoring": options.quoring, **peers}.items():
@@ -101,7 +100,7 @@ def main():
             ]
             best = min((cpu_us for cpu_us, _ in figures[1:]), default=0)
             cells = [f"{cpu_us:.2f}, {rate / 1e3:.0f} k" for cpu_us, rate in figures]
-            cells[0] += f" ({times(figures[0][0], best)})"
+            cells[0] += f" ({figures[0][0] / best:.2f})" if best else ""
             print(f"| {count} | {pipeline} | " + " | ".join(cells) + " |")
 
 

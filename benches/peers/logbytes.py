@@ -2,7 +2,7 @@
 """Bytes of the log a server writes for each byte that clients gave it, beside the AOF of Redis and Valkey; and how much
 disk a steady load takes.
 
-    logbytes.py [--quoring PATH] [--peers redis-7.0,redis-8.2,valkey-9.1] [--seconds 4]
+    logbytes.py [--quoring PATH] [--peers redis-8.8,valkey-9.1] [--seconds 4]
     logbytes.py --steady MINUTES [--quoring PATH] [--keys 2000000] [--checkpoint-log-bytes 64mb]
 
 The first form starts each server alone, pinned to processor 0, where every reply waits for the disk (Quoring with
@@ -26,7 +26,8 @@ device, for each byte of payload.
 import argparse, os, random, signal, subprocess, sys, tempfile, time
 
 from hits import await_client, Client, encode, free_port
-from saving import JEMALLOC, PEERS, info
+from saving import info
+from servers import peer_path
 
 # Name, clients, pipeline, words of the command, bytes of payload a command.
 KEYS = 100_000
@@ -44,16 +45,14 @@ LOADS = [
 
 
 def start(name, path, directory, more=()):
-    port, env = free_port(), dict(os.environ)
+    port = free_port()
     if name == "quoring":
         argv = [path, "--port", str(port), "--dir", directory, "--cores", "1", *more]
     else:
         argv = [path, "--port", str(port), "--bind", "127.0.0.1", "--dir", directory, "--save", "", "--appendonly", "yes",
                 "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
-        if name.startswith("valkey"):
-            env["LD_PRELOAD"] = JEMALLOC
     with open(os.path.join(directory, "..", "out"), "w") as log:
-        process = subprocess.Popen(["taskset", "-c", "0", *argv], stdout=log, stderr=log, env=env)
+        process = subprocess.Popen(["taskset", "-c", "0", *argv], stdout=log, stderr=log)
     return process, port, await_client(port, name)
 
 
@@ -121,7 +120,7 @@ def measure(name, path, load, seconds):
 
 def compare(options):
     servers = {"quoring": options.quoring}
-    servers |= {name: os.path.join(PEERS, name) for name in options.peers.split(",") if name}
+    servers |= {name: peer_path(name) for name in options.peers.split(",") if name}
     heads = ["quoring log", "effects", "device"] + [f"{name}{what}" for name in list(servers)[1:] for what in (" AOF", " device")]
     print("| load | shape | " + " | ".join(heads) + " |")
     print("| --- " * (len(heads) + 2) + "|", flush=True)
@@ -216,7 +215,7 @@ def steady(options):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--quoring", default="target/release/quoring")
-    parser.add_argument("--peers", default="redis-7.0,redis-8.2,valkey-9.1")
+    parser.add_argument("--peers", default="redis-8.8,valkey-9.1")
     parser.add_argument("--seconds", type=float, default=4)
     parser.add_argument("--steady", type=float, metavar="MINUTES")
     parser.add_argument("--keys", type=int, default=2_000_000)

@@ -2,7 +2,7 @@
 """Mixed keys from a running Valkey into Quoring, under writes, then compared key by key.
 
 The writer goes on until the cut-over pauses it. It adds to values of all types, deletes keys, and
-extends deadlines that pass during the copy. The source is found by its name in $PEERS_DIR.
+extends deadlines that pass during the copy.
 Quoring has digests of its own, so its export is compared, in a second Valkey.
 """
 
@@ -18,7 +18,7 @@ import time
 
 from hits import Client, encode
 from roundtrip import BATCH, FILL, compare, running, transfer
-from saving import PEERS
+from servers import peer_path
 
 ROUND = 100
 
@@ -73,7 +73,7 @@ def main() -> None:
     parser.add_argument("--scan", action="store_true", help="without PSYNC")
     options = parser.parse_args()
     quoring = os.path.join(options.programs, "quoring")
-    peer = os.path.join(PEERS, options.source)
+    peer = peer_path(options.source)
     with (
         tempfile.TemporaryDirectory(prefix="quoring-migration-") as directory,
         running(peer, directory) as source,

@@ -3,7 +3,7 @@
 
 Each key of each target is compared with the source: the digest of its value, and its deadline.
 No Redis reads the files of Valkey 9, so Valkey's own load is the measure for the import.
-The targets load the same keys from the export. Peers are found by their names in $PEERS_DIR.
+The targets load the same keys from the export.
 """
 
 import argparse
@@ -14,10 +14,9 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cores import cpu_seconds
-from datatypes import Server
 from hits import Client, encode, free_port
-from saving import JEMALLOC, PEERS, info
+from saving import info
+from servers import Server, cpu_seconds, peer_path
 
 BATCH = 1000
 
@@ -61,9 +60,8 @@ def running(path: str, directory: str, *flags: str) -> Iterator[Server]:
     port, name, began = free_port(), os.path.basename(path), time.monotonic()
     argv = [path, "--port", str(port), "--bind", "127.0.0.1", "--dir", directory, "--save", ""]
     argv += ["--enable-debug-command", "yes", *flags]
-    env = {"LD_PRELOAD": JEMALLOC} if name.startswith("valkey") else {}
     quiet = subprocess.DEVNULL
-    with subprocess.Popen(argv, stdout=quiet, stderr=quiet, env=env) as process:
+    with subprocess.Popen(argv, stdout=quiet, stderr=quiet) as process:
         try:
             while not is_ready(port):
                 if process.poll() is not None:
@@ -110,11 +108,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quoring", default="target/release/quoring")
     parser.add_argument("--source", default="valkey-9.1")
-    parser.add_argument("--targets", default="redis-7.2,valkey-8")
+    parser.add_argument("--targets", default="redis-8.8,valkey-9.1")
     parser.add_argument("--keys", type=int, default=5_000_000)
     parser.add_argument("--cores", default="1")
     options = parser.parse_args()
-    source_path = os.path.join(PEERS, options.source)
+    source_path = peer_path(options.source)
     with tempfile.TemporaryDirectory(prefix="quoring-roundtrip-") as directory:
         with running(source_path, directory) as source:
             for first in range(0, options.keys, BATCH):
@@ -126,7 +124,7 @@ def main() -> None:
                 server.client.run("SAVE")
                 transfer(options.quoring, server, "export", f"{directory}/back.rdb")
             for name in options.targets.split(","):
-                path = os.path.join(PEERS, name)
+                path = peer_path(name)
                 with running(path, directory, "--dbfilename", "back.rdb") as target:
                     compare(source, target, options.keys)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What a checkpoint costs while it is made, beside Valkey's and Redis's BGSAVE.
 
-    saving.py [--quoring PATH] [--keys 5000000] [--rounds 3] [--durability sync|none] [--spread] [--peers redis-8.2,valkey-9.1]
+    saving.py [--quoring PATH] [--keys 5000000] [--rounds 3] [--durability sync|none] [--spread] [--peers redis-8.8,valkey-9.1]
 
 Each server runs alone, pinned to processor 0 (Quoring with --cores 1; a child that a peer forks is pinned there too, unless
 --spread gives both processors, which the client then shares). It is filled with keys of 64-byte values; then
@@ -12,10 +12,9 @@ for what a fork copied, the copy-on-write figure that the peer itself gives), in
 """
 import argparse, os, signal, statistics, subprocess, tempfile, time
 
-from hits import await_client, Client, free_port
+from hits import await_client, free_port
+from servers import peer_path
 
-PEERS = os.environ.get("PEERS_DIR", os.path.expanduser("~/.cache/quoring-peers"))
-JEMALLOC = "/usr/lib/x86_64-linux-gnu/libjemalloc.so.2"
 QUIET_S = 4
 
 
@@ -31,7 +30,6 @@ def resident_bytes(pid):
 
 def start(name, path, options, directory):
     port = free_port()
-    env = dict(os.environ)
     if name == "quoring":
         argv = [path, "--port", str(port), "--dir", directory, "--cores", "1", "--durability", options.durability]
         # No checkpoint but the one asked for.
@@ -39,11 +37,9 @@ def start(name, path, options, directory):
     else:
         appends = {"none": ["--appendonly", "no"], "sync": ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]}[options.durability]
         argv = [path, "--port", str(port), "--bind", "127.0.0.1", "--dir", directory, "--save", ""] + appends
-        if name.startswith("valkey"):
-            env["LD_PRELOAD"] = JEMALLOC
     log = open(os.path.join(directory, "out"), "w")
     argv = ["taskset", "-c", "0,1" if options.spread else "0"] + argv
-    process = subprocess.Popen(argv, stdout=log, stderr=log, env=env)
+    process = subprocess.Popen(argv, stdout=log, stderr=log)
     return process, port, await_client(port, name)
 
 
@@ -96,9 +92,9 @@ def main():
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--durability", choices=["none", "sync"], default="sync")
     parser.add_argument("--spread", action="store_true")
-    parser.add_argument("--peers", default="redis-8.2,valkey-9.1")
+    parser.add_argument("--peers", default="redis-8.8,valkey-9.1")
     options = parser.parse_args()
-    servers = {name: os.path.join(PEERS, name) for name in options.peers.split(",") if name}
+    servers = {name: peer_path(name) for name in options.peers.split(",") if name}
     servers["quoring"] = options.quoring
     figures = {}
     for _ in range(options.rounds):

@@ -36,7 +36,8 @@ from pathlib import Path
 
 from growth import connect
 from hits import await_client, free_port
-from saving import JEMALLOC, PEERS, info
+from saving import info
+from servers import peer_path
 
 PATIENCE_S = 120
 PUBLISHED_AT_ONCE = 100
@@ -104,17 +105,15 @@ class Server:
 @contextmanager
 def serve(name: str, options: argparse.Namespace, cores: int) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="quoring-scaling-") as directory:
-        port, env = free_port(), dict(os.environ)
+        port = free_port()
         if name == "quoring":
             argv = [options.quoring, "--cores", str(cores), "--durability", options.durability]
         else:
-            argv = [os.path.join(PEERS, name), "--save", "", "--bind", "127.0.0.1"]
-        if name.startswith("valkey"):
-            env["LD_PRELOAD"] = JEMALLOC
+            argv = [peer_path(name), "--save", "", "--bind", "127.0.0.1"]
         argv += ["--port", str(port), "--dir", directory]
         argv += ["--maxclients", str(2 * max(options.clients) + 10)]
         quiet = subprocess.DEVNULL
-        with subprocess.Popen(argv, stdout=quiet, stderr=quiet, env=env) as process:
+        with subprocess.Popen(argv, stdout=quiet, stderr=quiet) as process:
             try:
                 yield Server(name, process.pid, port)
             finally:
@@ -411,7 +410,7 @@ def main() -> None:
     )
     parser.add_argument("--only", choices=list(PARTS), action="append")
     parser.add_argument("--quoring", default="target/release/quoring")
-    parser.add_argument("--peers", default="redis-7.0,redis-8.2,valkey-9.1")
+    parser.add_argument("--peers", default="redis-8.8,valkey-9.1")
     parser.add_argument("--durability", default="sync", choices=["sync", "interval", "none"])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--clients", type=numbers, default=[1000, 3000, 10_000])

@@ -2,8 +2,8 @@
 """CPU a request with TLS against without, and the p99 of others beside 1,000 handshakes a second.
 
 Each server runs alone on processor 0 without persistence, with a P-256 certificate. The tables
-have medians. Peers in $PEERS_DIR must be built with TLS, as conda-forge's are. With two
-processors the new clients share one with the measuring client, at the lowest priority.
+have medians. With two processors the new clients share one with the measuring client,
+at the lowest priority.
 A row with far fewer than 1,000 new connections a second does not show that the target is met.
 It needs `cargo build --release`, and the same with `-p quoring-bench` and `-p benches`.
 """
@@ -23,7 +23,7 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import NamedTuple
 
-from saving import PEERS
+from servers import peer_path
 
 HOST = "127.0.0.1"
 # Depth of the pipeline, offered rate, target of the ratio. At a fixed rate the client's own cost of
@@ -200,13 +200,13 @@ def main() -> None:
     parser.add_argument("--bench", default="target/release/quoring-bench")
     parser.add_argument("--handshakes", default="target/release/handshakes")
     parser.add_argument("--only", choices=["cpu", "connections"])
-    parser.add_argument("--peers", default="redis-8.8-tls,valkey-9.1-tls")
+    parser.add_argument("--peers", default="redis-8.8,valkey-9.1")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--turns", type=int, default=6, help="CPU: of each side in a round")
     parser.add_argument("--scale", type=float, default=1, help="of the length of each run")
     options = parser.parse_args()
     paths = {"quoring": os.path.abspath(options.quoring)}
-    paths |= {name: os.path.join(PEERS, name) for name in options.peers.split(",") if name}
+    paths |= {name: peer_path(name) for name in options.peers.split(",") if name}
     os.sched_setaffinity(0, [1])
     if options.only != "connections":
         print_cpu(paths, options)

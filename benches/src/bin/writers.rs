@@ -4,7 +4,7 @@
 //! Prints one line of JSON: how many writes were acknowledged in how many seconds, and how long a
 //! pipeline took, in microseconds.
 //!
-//! `benches/peers/replicas.py` runs it against clusters.
+//! `benches/peers/catchup.py` runs it against clusters.
 
 use std::io::{ErrorKind, Read, Write};
 use std::mem::MaybeUninit;

@@ -1,0 +1,347 @@
+#!/usr/bin/env python3
+"""Measures Quoring, Redis and Valkey; writes the performance page, its plots and README's table.
+
+It needs two idle processors, and micromamba or conda to install the peers.
+The text of the page is in report.md.in.
+"""
+
+import argparse
+import csv
+import os
+import platform
+import random
+import re
+import shlex
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from statistics import median
+from string import Template
+
+from hits import free_port
+from page import OWN, Figures, Row, line_plot, ratio_plot, table
+from saving import resident_bytes
+from servers import Server, await_ready, await_reply, peer_path, spawn
+
+ROOT = Path(__file__).resolve().parents[2]
+VALKEY = "Valkey 9.1"
+PEERS = {"Redis 8.8": "redis-8.8", VALKEY: "valkey-9.1"}
+NAMES = [OWN, *PEERS]
+KEYS = 1_000_000
+SET, GET = "SET key:__rand_int__ __data__", "GET key:__rand_int__"
+SCRIPT = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 600) return n"
+# Label, requests in a round, arguments of valkey-benchmark. Later rows use data of earlier ones.
+COMMANDS = [
+    ("SET", 100_000, SET),
+    ("GET", 100_000, GET),
+    ("SET, 50x1", 10_000, f"-P 1 {SET}"),
+    ("GET, 50x1", 10_000, f"-P 1 {GET}"),
+    ("MSET, 10 keys", 20_000, "MSET" + " key:__rand_int__ __data__" * 10),
+    ("MGET, 10 keys", 20_000, "MGET" + " key:__rand_int__" * 10),
+    ("INCR", 100_000, "INCR counter:__rand_int__"),
+    ("HSET", 100_000, "HSET hash __rand_int__ __data__"),
+    ("LPUSH", 100_000, "LPUSH list __data__"),
+    ("SADD", 100_000, "SADD set member:__rand_int__"),
+    ("ZADD", 50_000, "ZADD board __rand_int__ member:__rand_int__"),
+    ("XADD", 100_000, "XADD stream * sensor 1234 temperature 19.8"),
+    ("XRANGE, 10 entries", 20_000, "XRANGE stream - + COUNT 10"),
+    ("EVALSHA, rate limiter", 50_000, "-r 10000 EVALSHA {sha} 1 limit:__rand_int__"),
+    ("PFADD", 100_000, "PFADD visitors __rand_int__"),
+    ("PFCOUNT", 50_000, "PFCOUNT visitors"),
+    ("BITOP AND, 128 KiB", 3_200, "BITOP AND both left right"),
+    ("SET of 100 KB, 1x1", 1_000, "-c 1 -P 1 -r 100 -d 100000 SET large:__rand_int__ __data__"),
+    ("GET of 100 KB, 1x1", 1_000, "-c 1 -P 1 -r 100 GET large:__rand_int__"),
+]
+HASH_FIELDS = "".join(f" {field} v1234567" for field in ("name", "mail", "city", "plan", "seen"))
+# The command that adds an entry, and the one that counts them.
+ENTRIES = {
+    "string, 16-byte key and value": ("SET key:__rand_int__ val:__rand_1st__", "DBSIZE"),
+    "hash of five short fields": (f"HSET user:__rand_int__{HASH_FIELDS}", "DBSIZE"),
+    "sorted set member, 16 bytes": ("ZADD board __rand_1st__ mem:__rand_int__", "ZCARD board"),
+    "set member, 16 bytes": ("SADD set mem:__rand_int__", "SCARD set"),
+    "list item, 16 bytes": ("RPUSH list val:__rand_int__", "LLEN list"),
+}
+SHAPES = [(50, 16), (50, 1), (1, 1)]
+
+Servers = dict[str, Server]
+
+
+@dataclass
+class Section:
+    """One table's measurement. Its servers and directories last until the stack closes."""
+
+    options: argparse.Namespace
+    stack: ExitStack
+
+    def scaled(self, count: int) -> int:
+        return max(count // 20, 800) if self.options.smoke else count
+
+    def rounds(self, count: int) -> range:
+        return range(1 if self.options.smoke else count)
+
+    def command(self, name: str, durable: bool, cpus: str = "0") -> list[object]:
+        folder = self.stack.enter_context(tempfile.TemporaryDirectory(dir=self.options.dir))
+        words: list[object] = ["taskset", "-c", cpus]
+        if name == OWN:
+            words += [self.options.programs / "quoring", "--cores", 1]
+            words += ["--durability", "sync" if durable else "none"]
+        else:
+            words += [peer_path(PEERS[name]), "--save", "", "--appendfsync", "always"]
+            words += ["--appendonly", "yes" if durable else "no"]
+            words += ["--auto-aof-rewrite-percentage", 0, "--repl-diskless-sync-delay", 0]
+        return [*words, "--dir", folder]
+
+    def start(self, name: str, durable: bool, flags: str = "", cpus: str = "0") -> Server:
+        return await_ready(*spawn(self.stack, [*self.command(name, durable, cpus), *flags.split()]))
+
+    def start_all(self, durable: bool) -> Servers:
+        return {name: self.start(name, durable) for name in NAMES}
+
+    def compare(
+        self, servers: Servers, work: Callable[[Server], Figures], rounds: int = 5
+    ) -> dict[str, Figures]:
+        """Medians by kind of figure, then by server. Short alternating rounds cancel drift."""
+        results: dict[str, list[Figures]] = {name: [] for name in servers}
+        for _ in self.rounds(rounds):
+            for name in random.sample(list(servers), len(servers)):
+                results[name].append(work(servers[name]))
+        return {
+            kind: {name: median(each[kind] for each in own) for name, own in results.items()}
+            for kind in next(iter(results.values()))[0]
+        }
+
+
+def benchmark(server: Server, arguments: str, cpus: str = "1") -> Figures:
+    program = Path(peer_path(PEERS[VALKEY])).with_name("valkey-benchmark")
+    words = shlex.split(f"--csv -p {server.port} -c 50 -P 16 -r {KEYS} -d 64 {arguments}")
+    output = subprocess.check_output(["taskset", "-c", cpus, program, *words], text=True)
+    row = next(csv.DictReader(output.splitlines()))
+    return {"rate": float(row["rps"]), "p50": float(row["p50_latency_ms"])}
+
+
+def load(requests: int, arguments: str, server: Server) -> Figures:
+    before = server.cpu_seconds()
+    figures = benchmark(server, f"-n {requests} {arguments}")
+    return {**figures, "cpu": 1e6 * (server.cpu_seconds() - before) / requests}
+
+
+def fill(server: Server, count: int, command: str = SET) -> None:
+    benchmark(server, f"-c 1 -P 1000 -n {count} -r {count} --sequential {command}")
+
+
+def expect_count(server: Server, command: str, count: int) -> None:
+    if (found := int(server.client.run(*command.split()))) != count:
+        raise SystemExit(f"{command} returned {found}, expected {count}")
+
+
+def durable(section: Section) -> Iterator[Row]:
+    servers = section.start_all(True)
+    for server in servers.values():
+        fill(server, section.scaled(KEYS))
+    for (clients, depth), requests in zip(SHAPES, (150_000, 15_000, 1_500), strict=True):
+        work = partial(load, section.scaled(requests), f"-c {clients} -P {depth} {SET}")
+        found, shape = section.compare(servers, work, 7), f"{clients}x{depth}"
+        pipelines = f"pipelines of {depth}" if depth > 1 else "no pipelining"
+        headline = f"durable SET/s, {clients} clients, {pipelines}" if clients > 1 else ""
+        yield Row(f"{shape}, requests/s", found["rate"], True, headline)
+        yield Row(f"{shape}, median latency, ms", found["p50"])
+        yield Row(f"{shape}, CPU µs per request", found["cpu"])
+
+
+def start_cluster(section: Section) -> tuple[list[list[object]], list[Server]]:
+    """Returns the command line and the server of each of three nodes."""
+    members = ",".join(f"{node}=127.0.0.1:{free_port()}" for node in (1, 2, 3))
+    flags = ["--cluster-token", os.urandom(16).hex(), "--nodes", members, "--node"]
+    lines = [[*section.command(OWN, True, "0,1"), *flags, node] for node in (1, 2, 3)]
+    started = [spawn(section.stack, line) for line in lines]
+    return lines, [await_ready(*each) for each in started]
+
+
+def leader_of(nodes: list[Server]) -> Server:
+    await_reply(nodes[0].port, "SET", "probe", "1")
+    return next(it for it in nodes if await_reply(it.port, "PING").run("ROLE")[0] == b"master")
+
+
+def replicated(section: Section) -> Iterator[Row]:
+    servers = {OWN: leader_of(start_cluster(section)[1])}
+    for name in PEERS:
+        primary = servers[name] = section.start(name, True, cpus="0,1")
+        for _ in range(2):
+            section.start(name, True, f"--replicaof 127.0.0.1 {primary.port}", "0,1")
+        primary.client.run("SET", "probe", "1")
+        if primary.client.run("WAITAOF", "1", "2", "30000") != [b"1", b"2"]:
+            raise SystemExit(f"the replicas of {name} did not catch up within 30 s")
+
+    def work(depth: int, server: Server) -> Figures:
+        waits = server is not servers[OWN]
+        sequence = f"{depth} {SET}" + " ; WAITAOF 1 1 0" * waits
+        rate = benchmark(server, f"-P 1 --duration 1 -- {sequence}", "0,1")["rate"]
+        # The client counts WAITAOF as a request.
+        return {"writes": rate * depth / (depth + waits)}
+
+    for depth, headline in ((16, "SET/s on two of three disks, pipelines of 16"), (1, "")):
+        writes = section.compare(servers, partial(work, depth))["writes"]
+        yield Row(f"50x{depth}", writes, True, headline)
+
+
+def failover(section: Section) -> Iterator[Row]:
+    (lines, nodes), seconds = start_cluster(section), []
+    for _ in section.rounds(9):
+        # A node that has just started does not vote. The jitter varies the heartbeat's phase.
+        time.sleep(1 + random.random() / 10)
+        leader = nodes.index(leader_of(nodes))
+        began = time.perf_counter()
+        os.kill(nodes[leader].pid, signal.SIGKILL)
+        await_reply(nodes[leader - 1].port, "SET", "probe", "1")
+        seconds.append(time.perf_counter() - began)
+        nodes[leader] = await_ready(*spawn(section.stack, lines[leader]))
+    yield Row("kill -9 of the leader", {"median": median(seconds), "longest": max(seconds)})
+
+
+def latency(section: Section) -> Iterator[Row]:
+    servers = section.start_all(True)
+    servers[f"{VALKEY}, no persistence"] = section.start(VALKEY, False)
+    file = section.stack.enter_context(tempfile.NamedTemporaryFile())  # noqa: SIM115
+
+    def work(rate: int, server: Server) -> Figures:
+        words = ["taskset", "-c", "1", section.options.programs / "quoring-bench", "-q"]
+        words += f"--at 127.0.0.1:{server.port} -w set -P 16 --keys 10000 --rate {rate}".split()
+        words += ["-d", "100ms" if section.options.smoke else "1s", "--warm-up", "100ms"]
+        subprocess.check_output([*words, "--csv", file.name])
+        row = next(csv.DictReader(Path(file.name).read_text().splitlines()))
+        return {"p99": float(row["p99_us"]) / 1e3}
+
+    for rate in (10_000, 20_000, 40_000, 80_000):
+        yield Row(f"{rate:,}/s", section.compare(servers, partial(work, rate), 3)["p99"])
+
+
+def commands(section: Section) -> Iterator[Row]:
+    servers = section.start_all(False)
+    for server in servers.values():
+        fill(server, section.scaled(KEYS))
+        server.run_all(f"SET {key} {os.urandom(1 << 16).hex()}" for key in ("left", "right"))
+        sha = server.client.run("SCRIPT", "LOAD", SCRIPT).decode()
+    for label, requests, arguments in COMMANDS:
+        work = partial(load, section.scaled(requests), arguments.format(sha=sha))
+        yield Row(label, section.compare(servers, work)["cpu"])
+
+
+def variants(section: Section) -> Iterator[Row]:
+    servers = {
+        "one core": section.start(OWN, True),
+        "`--cores 2`": section.start(OWN, True, "--cores 2", "0,1"),
+        "`--io epoll`": section.start(OWN, True, "--io epoll"),
+    }
+    for server in servers.values():
+        fill(server, section.scaled(KEYS))
+    for label, command in (("durable SET", SET), ("GET", GET)):
+        found = section.compare(servers, partial(load, section.scaled(150_000), command))
+        yield Row(f"{label}, requests/s", found["rate"])
+        yield Row(f"{label}, CPU µs per request", found["cpu"])
+
+
+def memory(section: Section) -> Iterator[Row]:
+    count = section.scaled(KEYS)
+    for label, (command, counter) in ENTRIES.items():
+        grown = {}
+        for name, server in section.start_all(False).items():
+            before = resident_bytes(server.pid)
+            fill(server, count, command)
+            expect_count(server, counter, count)
+            grown[name] = (resident_bytes(server.pid) - before) / count
+        section.stack.close()
+        yield Row(label, grown, headline=f"bytes per {label}" if "string" in label else "")
+
+
+def restart(section: Section) -> Iterator[Row]:
+    count, found = section.scaled(2 * KEYS), {}
+    for name in NAMES:
+        line, seconds = section.command(name, name == OWN), []
+        with ExitStack() as stack:
+            server = await_ready(*spawn(stack, line))
+            fill(server, count)
+            server.client.run("SAVE")
+        for _ in section.rounds(3):
+            with ExitStack() as stack:
+                began = time.perf_counter()
+                server = await_ready(*spawn(stack, line))
+                seconds.append(time.perf_counter() - began)
+                expect_count(server, "DBSIZE", count)
+        found[name] = median(seconds)
+    yield Row(f"{count:,} keys", found)
+
+
+# The heading of each table, and whether it has a ratio.
+SECTIONS = {
+    durable: ("SET", True),
+    replicated: ("SET/s", True),
+    failover: ("seconds", False),
+    latency: ("p99 of SET, ms", False),
+    commands: ("CPU µs per request", True),
+    variants: ("50x16", False),
+    memory: ("bytes per entry", True),
+    restart: ("seconds", True),
+}
+
+
+def conditions(options: argparse.Namespace) -> dict[str, str]:
+    def output(*words: str) -> str:
+        return subprocess.check_output(words, text=True).splitlines()[-1]
+
+    cpuinfo = Path("/proc/cpuinfo").read_text()
+    model = re.search(r"model name\s*: (.*)", cpuinfo)
+    machine = "virtual machine, " * (" hypervisor" in cpuinfo)
+    machine += f"{os.cpu_count()} processors ({model[1] if model else platform.machine()}), "
+    machine += f"Linux {platform.release().split('-')[0]}, "
+    machine += output("df", "--output=fstype", options.dir)
+    build = f"{output(options.programs / 'quoring', '--version')}, {options.build}"
+    warning = "\n**Smoke run: these figures are not measurements.**\n" * options.smoke
+    date = time.strftime("%Y-%m-%d")
+    return {"machine": machine, "build": build, "date": date, "warning": warning}
+
+
+def write(out: Path, fields: dict[str, str], rows: dict[str, list[Row]]) -> None:
+    folder = out / "docs/reference"
+    folder.mkdir(parents=True, exist_ok=True)
+    template = Template(Path(__file__).with_name("report.md.in").read_text())
+    (folder / "performance.md").write_text(template.substitute(fields))
+    title = "CPU per request: best peer / Quoring (right of the line, Quoring needs less)"
+    (folder / "performance-cpu.svg").write_text(ratio_plot(title, rows["commands"]))
+    title = "p99 latency of SET in ms, by offered load"
+    (folder / "performance-latency.svg").write_text(line_plot(title, rows["latency"]))
+    shown = [row._replace(label=row.headline) for row in sum(rows.values(), []) if row.headline]
+    summary = f"{fields['warning']}\n{table('', shown)}\n\nMeasured on: {fields['machine']}.\n"
+    mark = "<!-- benches/peers/report.py -->"
+    before, _, after = (ROOT / "README.md").read_text().split(mark)
+    (out / "README.md").write_text(mark.join([before, f"\n{summary}\n", after]))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, help="directory with quoring and quoring-bench")
+    parser.add_argument("--build", default="release profile", help="the build, for the page")
+    parser.add_argument("--dir", default="/var/tmp", help="a directory on the disk to measure")
+    parser.add_argument("--out", type=Path, default=ROOT, help="write there, not to the checkout")
+    parser.add_argument("--smoke", action="store_true", help="tiny loads, to test this script")
+    options = parser.parse_args()
+    for program in ("quoring", "quoring-bench"):
+        if not (options.programs / program).is_file():
+            parser.error(f"{options.programs} has no {program}: build it first")
+    fields, rows = conditions(options), {}
+    for measure, (heading, ratios) in SECTIONS.items():
+        name, began = measure.__name__, time.monotonic()
+        with ExitStack() as stack:
+            rows[name] = list(measure(Section(options, stack)))
+        fields[name] = table(heading, rows[name], ratios)
+        print(f"{name} ({time.monotonic() - began:.0f} s)\n{fields[name]}\n", flush=True)
+    write(options.out, fields, rows)
+
+
+if __name__ == "__main__":
+    main()
