@@ -1,7 +1,7 @@
 """redis-py over TLS, with passwords and certificates. Usage: tls_python.py SERVER [PROGRAM...]
 
-The certificates are made by the commands in docs/tls.md. Each further program gets the port and
-their directory.
+The certificates are made by the commands in docs/operate/encryption.md. Each further program gets
+the port and their directory.
 """
 
 import re
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/tls.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/operate/encryption.md"
 FLAGS = (
     "--port 0 --cores 2 --durability none --requirepass word --tls-cert-file server.crt "
     "--tls-key-file server.key --tls-ca-cert-file ca.crt --tls-auth-clients optional "

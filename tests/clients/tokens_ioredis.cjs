@@ -1,4 +1,4 @@
-// ioredis renews a JWT as in docs/tokens.md. Usage: tokens_ioredis.cjs PORT KEY_FILE USER
+// ioredis renews a JWT as in docs/operate/security.md. Usage: tokens_ioredis.cjs PORT KEY_FILE USER
 const assert = require("node:assert");
 const crypto = require("node:crypto");
 const fs = require("node:fs");

@@ -76,7 +76,7 @@ impl Table {
         use std::io::Write;
 
         let Some(Finding { seed, what }) = self.find(fault, kept) else {
-            panic!("no seed from {kept} on finds {fault:?}; see Planted faults in docs/testing.md");
+            panic!("no seed from {kept} on finds {fault:?}; see docs/internals/testing.md");
         };
         println!("{fault:?}: {what}");
         if seed != kept {

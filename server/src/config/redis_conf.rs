@@ -63,7 +63,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("stream-idmp-", "XCFGSET sets it for each stream"),
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "it is as long as the system lets it be"),
-    ("tls-", "docs/tls.md lists the settings of TLS"),
+    ("tls-", "docs/operate/encryption.md lists the settings of TLS"),
     ("unixsocketgroup", ""),
     ("vset-", ""),
 ];

@@ -3,7 +3,7 @@
 //!
 //! - [`row`]: the form of a row. [`rows`], [`cluster_rows`], [`tls_rows`]: the rows by topic.
 //! - [`values`]: numbers, sizes and words, with Redis's errors.
-//! - [`page`] keeps `docs/configuration.md` as the rows are.
+//! - [`page`] keeps `docs/reference/configuration.md` as the rows are.
 
 mod archive_rows;
 mod cluster_rows;

@@ -76,7 +76,7 @@ fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
         Some(found) => Err(format!(
             "{} has the data of a Redis or Valkey ({found}), which this server does not read. \
              Nothing was changed. Name another --dir, and load an RDB file into the running \
-             server with quoring-ctl import: see docs/migration.md",
+             server with quoring-ctl import: see docs/operate/migration.md",
             directory.display()
         )),
     }

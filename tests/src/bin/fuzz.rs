@@ -14,7 +14,7 @@ static ALLOCATOR: Counting = Counting;
 #[derive(Parser)]
 #[command(name = "fuzz")]
 struct Flags {
-    /// Its name, as in docs/inputs.md; a wrong one prints the list
+    /// Its name, as in docs/internals/inputs.md; a wrong one prints the list
     fuzzer: String,
     /// How long to go on
     #[arg(long, default_value_t = 60, conflicts_with = "cases")]

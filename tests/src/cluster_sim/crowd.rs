@@ -1,6 +1,6 @@
 //! Many nodes with spread leaders: a zone is lost, all start at once, and machines join.
 //!
-//! `simulate --crowd` prints the figures of `docs/spread.md`.
+//! `simulate --crowd` prints the figures of `docs/operate/scaling.md`.
 
 use server::replica::shard::Standing;
 

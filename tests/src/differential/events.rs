@@ -74,7 +74,7 @@ impl Events {
     }
 }
 
-/// False for steps whose events differ on purpose: see `docs/compatibility.md`.
+/// False for steps whose events differ on purpose: see `docs/reference/compatibility.md`.
 pub fn is_comparable(step: &Step) -> bool {
     let differs = |words: &Words| match name(words).as_str() {
         "set" => {

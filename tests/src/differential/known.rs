@@ -1,4 +1,4 @@
-//! The differences that are meant, each with its reason. `docs/compatibility.md` says the same.
+//! Intended differences, each with its reason. `docs/reference/compatibility.md` says the same.
 
 use super::resp::Node;
 use super::step::{Words, lower, name};

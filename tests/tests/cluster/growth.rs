@@ -115,7 +115,7 @@ impl Drop for ProcessGroup {
 
 /// The script of the page, with free ports in the place of its own.
 fn script_of_the_page(first: u16, ports: &[Port; 5]) -> String {
-    let page = include_str!("../../../docs/growth.md");
+    let page = include_str!("../../../docs/operate/scaling.md");
     let (_, trial) = page.split_once("## Trial on one machine").unwrap();
     let script = trial.split("```").nth(1).unwrap().trim_start_matches("sh");
     let own = ["6380", "6381", "16379", "16380", "16381"];

@@ -1,4 +1,4 @@
-//! The page of all commands. A test keeps `docs/commands.md` as the rows and `support.txt` are.
+//! Generates `docs/reference/commands.md` from the rows and `support.txt`; a test keeps it current.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -45,7 +45,7 @@ fn page() -> String {
 
 #[test]
 fn the_page_of_commands_follows_the_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
     if std::env::var_os("QUORING_WRITE_PAGES").is_some() {
         return std::fs::write(path, page()).unwrap();
     }

@@ -20,7 +20,7 @@ const QUOTED_CHARS_MAX: usize = 128;
 /// The reason for a refused login. It is for the operator: the client hears WRONGPASS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// One of those that `docs/tokens.md` lists.
+    /// One of those that `docs/operate/security.md` lists.
     pub reason: &'static str,
     pub detail: String,
 }

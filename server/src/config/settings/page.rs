@@ -1,5 +1,5 @@
-//! The page of settings: `docs/configuration.md` has these tables between two marks, and a test
-//! keeps it so.
+//! The page of settings: `docs/reference/configuration.md` has these tables between two marks,
+//! and a test keeps it so.
 
 use std::fmt::Write;
 
@@ -55,7 +55,7 @@ fn tables() -> String {
 /// `QUORING_WRITE_PAGES=1` writes it.
 #[test]
 fn the_page_of_settings_is_that_of_the_program() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (head, rest) = page.split_once(BEGIN).unwrap();
     let (_, tail) = rest.split_once(END).unwrap();

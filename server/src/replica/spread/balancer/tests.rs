@@ -177,7 +177,7 @@ fn any_cluster_comes_to_rest_with_its_replicas_in_all_zones() {
     }
 }
 
-/// `--nocapture` prints the figures of `docs/spread.md`.
+/// `--nocapture` prints the figures of `docs/operate/scaling.md`.
 #[test]
 fn ten_machines_that_join_ninety_get_their_share_and_little_else_moves() {
     let mut model = Model::new(90, 2048, 3);
