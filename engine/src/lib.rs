@@ -35,3 +35,4 @@ pub mod slot;
 pub mod system;
 pub mod table;
 pub mod value;
+pub mod words;

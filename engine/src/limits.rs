@@ -160,3 +160,7 @@ pub const ELEMENT_BYTES_USUAL: usize = 16;
 
 /// A SCAN up to this COUNT is no large command. Tools often ask for as much, call after call.
 pub const SCAN_IN_PLACE_COUNT_MAX: usize = 10_000;
+
+/// Longest inline command, and longest line that announces a count or a length; a longer one is a
+/// protocol error, which closes the connection.
+pub const INLINE_BYTES_MAX: usize = 64 * 1024;

@@ -1,15 +1,13 @@
 //! The translation of storage orders into the runtime's operations, and back.
-#![allow(unsafe_code)]
-// JUSTIFICATION: the runtime gives a buffer's address to the kernel, which only the buffer's type
-// can promise to keep.
 
 use replication::checkpoint::FileOperation;
-use replication::log::{BlockBuffer, LogOperation, LogWriter};
+use replication::log::{BlockBuffer, LogOperation};
 
 use crate::core::Core;
+use crate::machine::io::{ConnId, Input, Machine, Now, Output};
+use crate::mesh::message::Message;
 use crate::runtime::Drives;
 use crate::runtime::exchange::carry_out;
-use crate::runtime::file::call::LogBuffer;
 use crate::runtime::file::prepare::PrepareSegment;
 use crate::runtime::file::{Done, Operation, SideOperation, Write};
 use crate::runtime::growth::prepare_growth;
@@ -18,20 +16,59 @@ use crate::storage::checkpoint_files::{read_piece, verify_checkpoint};
 use crate::storage::orders::{LogDone, StorageOperation};
 use crate::storage::rebuild_files::rebuild_shard;
 use crate::storage::segments::read_log_piece;
+use replication::link::channel::Channel;
 
-// SAFETY: the bytes lie in a heap allocation that is neither moved nor changed while the buffer is
-// owned by the runtime, which has no access but `as_ref`.
-unsafe impl LogBuffer for BlockBuffer {
-    fn registered_id(&self) -> Option<u16> {
-        None
+/// A core with the real disk behind it. Neither the core's crate nor the runtime's knows the other.
+pub struct DrivenCore(pub Core);
+
+#[deny(clippy::missing_trait_methods)] // A default method would hide the core's own.
+impl Machine for DrivenCore {
+    type Message = Message;
+    type LogDone = LogDone;
+    type LogOperation = StorageOperation;
+
+    fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
+        self.0.begin_turn(now, mesh_waiting);
+    }
+
+    fn on_end_ahead(&mut self, conn: ConnId) {
+        self.0.on_end_ahead(conn);
+    }
+
+    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
+        self.0.on_certified(conn, names);
+    }
+
+    fn stays_plain(&self, conn: ConnId) -> bool {
+        self.0.stays_plain(conn)
+    }
+
+    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
+        self.0.on_secured(conn, channel);
+    }
+
+    fn awaits_long_word(&mut self, conn: ConnId) -> bool {
+        self.0.awaits_long_word(conn)
+    }
+
+    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
+        self.0.lend_buffer(conn)
+    }
+
+    fn on_input(&mut self, input: Input<'_, Message, LogDone>) {
+        self.0.on_input(input);
+    }
+
+    fn end_turn(&mut self, outputs: &mut Vec<Output<Message, StorageOperation>>) -> Option<u64> {
+        self.0.end_turn(outputs)
     }
 }
 
-impl Drives for Core {
+impl Drives for DrivenCore {
     type Buffer = BlockBuffer;
 
     fn log_segment(&self) -> Option<u64> {
-        self.store.log.as_ref().and_then(LogWriter::current_segment)
+        self.0.see().log_segment()
     }
 
     fn into_operation(operation: StorageOperation) -> Operation<BlockBuffer> {
@@ -131,3 +168,6 @@ fn side_operation(operation: FileOperation) -> SideOperation<BlockBuffer> {
         FileOperation::Remove { name } => SideOperation::Remove { name },
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,16 +7,17 @@ use std::process::ExitCode;
 
 use server::config::Durability;
 use server::config::flags::Flags;
-use server::config::log_filter::log_filter;
+use server::config::log_filter::{log_filter, log_targets};
 use server::runtime::log_output::LogOutput;
 use server::runtime::{purger, restart, supervisor};
 use server::startup;
 use server::storage::archive::rehearsal;
 use server::storage::error::StartError;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 fn main() -> ExitCode {
     match begin_log().and_then(|()| start(Flags::from_command_line())) {
@@ -31,14 +32,13 @@ fn main() -> ExitCode {
 
 fn begin_log() -> Result<(), StartError> {
     let value = std::env::var_os("QUORING_LOG").map(|value| value.to_string_lossy().into_owned());
-    let filter = EnvFilter::try_new(log_filter(value.as_deref())?)
+    let filter: Targets = log_targets(log_filter(value.as_deref())?)
+        .parse()
         .map_err(|error| format!("QUORING_LOG cannot be understood: {error}"))?;
     // The library would report a line that cannot be written by `eprintln!`, which panics then.
-    tracing_subscriber::fmt()
-        .with_writer(LogOutput::default)
-        .log_internal_errors(false)
-        .with_env_filter(filter)
-        .init();
+    let output =
+        tracing_subscriber::fmt::layer().with_writer(LogOutput::default).log_internal_errors(false);
+    tracing_subscriber::registry().with(output).with(filter).init();
     Ok(())
 }
 

@@ -1,11 +1,7 @@
 //! Tests of the whole: the real binary, crashes, the protocol as clients see it.
 //!
 //! # Layout
-//! - [`harness`]: a server under test and a client for it.
-//! - [`sim`]: the real cores on a virtual disk, network and clock.
-//! - [`cluster_sim`]: several nodes of them in one thread, with faults between and in them.
-//! - [`planted`]: rules that are switched off, to see that the simulators find it.
-//! - [`rot`]: every byte of a data directory damaged, one at a time.
+//! - [`harness`], [`sim`], [`cluster_sim`], [`planted`]: re-exported from their own crates.
 //! - [`differential`]: random commands to Redis and Quoring, and where they differ.
 //! - [`transcript`]: replies of real servers, recorded and replayed.
 //! - [`fuzz`]: cases made from a seed for what reads bytes of clients and disks.
@@ -13,12 +9,9 @@
 //! - `tests/models`: every state of small models, without a server.
 //! - `clients`: client libraries of other languages.
 
-pub mod cluster_sim;
 pub mod differential;
 pub mod fuzz;
-pub mod harness;
-pub mod planted;
-#[cfg(test)]
-mod rot;
-pub mod sim;
 pub mod transcript;
+
+pub use harness;
+pub use simulator::{cluster_sim, planted, sim};

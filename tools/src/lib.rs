@@ -4,5 +4,6 @@
 //! - [`checks`]: tidiness of the repository, as a test.
 //! - [`ctl`]: what `quoring-ctl` does for operators.
 
-pub mod checks;
 pub mod ctl;
+
+pub use tidy as checks;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use engine::rng::Rng;
+use harness::ports::Port;
+use harness::{Cluster, Server, Value};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
-use server::storage::identity::Identity;
-use tests::harness::ports::Port;
-use tests::harness::{Cluster, Server, Value};
+use storage::identity::Identity;
 
 /// Runs the program; its exit code and what it printed.
 fn ctl(arguments: &[&str]) -> (i32, String) {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::harness::files::copy;
-use tests::harness::{Client, Server, Value};
+use harness::files::copy;
+use harness::{Client, Server, Value};
 
 const ACCEPTED: &str = "--yes-i-accept-losing-acknowledged-writes";
 const BLOCK_BYTES: usize = 4096;

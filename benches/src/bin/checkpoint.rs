@@ -21,7 +21,7 @@ use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// What a turn may walk.
 const SLICE_BYTES: usize = 64 * 1024;

@@ -1,6 +1,6 @@
 //! The real size of an allocation.
 
-/// The block that the allocator (mimalloc, as `.cargo/config.toml` has it built) uses for `bytes`:
+/// The block that the allocator (mimalloc, as `engine/allocator` builds it) uses for `bytes`:
 /// multiples of 8 up to 64 and of 16 up to 128, then four steps to each power of two; past 64 KiB
 /// whole 4 KiB pages. An empty allocation takes nothing.
 pub const fn alloc_size(bytes: usize) -> usize {

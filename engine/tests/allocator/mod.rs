@@ -6,13 +6,13 @@
 use std::ffi::c_void;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// Bytes of all blocks that this thread's heap has given out, each whole.
 pub fn allocated_bytes() -> usize {
     unsafe extern "C" fn add(
-        _: *const libmimalloc_sys::mi_heap_t,
-        area: *const libmimalloc_sys::mi_heap_area_t,
+        _: *const allocator::ffi::mi_heap_t,
+        area: *const allocator::ffi::mi_heap_area_t,
         _: *mut c_void,
         _: usize,
         sum: *mut c_void,
@@ -25,8 +25,8 @@ pub fn allocated_bytes() -> usize {
     let mut sum = 0_usize;
     // SAFETY: the default heap is this thread's; `add` keeps nothing of what it is given.
     unsafe {
-        let heap = libmimalloc_sys::mi_heap_get_default();
-        libmimalloc_sys::mi_heap_visit_blocks(heap, false, Some(add), (&raw mut sum).cast());
+        let heap = allocator::ffi::mi_heap_get_default();
+        allocator::ffi::mi_heap_visit_blocks(heap, false, Some(add), (&raw mut sum).cast());
     }
     sum
 }

@@ -10,6 +10,7 @@
 //! - `state`, `stack`: the safe side of Luau's C interface.
 //! - [`limits`]: the bounds.
 
+pub mod functions;
 mod host;
 mod library;
 pub mod limits;

@@ -45,6 +45,7 @@ use crate::config::cluster::Cluster;
 use crate::config::{Config, Durability};
 use crate::core::{Core, CoreStart};
 use crate::endpoint::Endpoint;
+use crate::glue::DrivenCore;
 use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
 use crate::machine::host::Host;
 use crate::runtime::config::LogSync;
@@ -61,6 +62,7 @@ use crate::storage::identity::{self, Identity, random_seeds};
 use crate::storage::marker::Marker;
 use crate::storage::new_directory::parent_of;
 use crate::storage::newest::{Newest, next_incarnation};
+pub use crate::storage::recovery::may_be_torn;
 use crate::storage::recovery::{self, Recovered};
 use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
@@ -121,7 +123,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let make = move |core: runtime::CoreId| {
         let mut starts = starts.lock().map_err(|_| "another core's start failed")?;
         let start = starts[usize::from(core.0)].take().ok_or("a core starts once")?;
-        Ok(Core::new(start))
+        Ok(DrivenCore(Core::new(start)))
     };
     access.warn_of_users(&users);
     tls.run(runtime_config, make, |running| {
@@ -300,14 +302,6 @@ fn warn_of_torn_ends(tails: &[Tail]) {
             );
         }
     }
-}
-
-/// Whether logs that were copied one after the other may have been written to meanwhile. Those that
-/// the last start did not use, having fewer cores, were not.
-pub fn may_be_torn(tails: &[Tail]) -> bool {
-    let last = tails.iter().map(|tail| tail.incarnation).max();
-    let used = |tail: &&Tail| tail.last_lsn.0 > 0 && Some(tail.incarnation) == last;
-    tails.len() > 1 && tails.iter().filter(used).any(|tail| !tail.sealed)
 }
 
 /// Who keeps nothing reads nothing either, as with Redis's `appendonly no`: that may be a mistake.

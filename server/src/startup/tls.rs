@@ -5,7 +5,7 @@ use std::sync::Arc;
 use replication::version::Version;
 
 use crate::config::{Config, Durability};
-use crate::core::Core;
+use crate::glue::DrivenCore;
 use crate::runtime::error::MachineError;
 use crate::runtime::limits::HANDSHAKES_MAX;
 use crate::runtime::tls::{Acceptor, Layer, NodeLayer, NodeTls};
@@ -57,7 +57,7 @@ impl TlsStart {
     pub fn run(
         self,
         config: runtime::Config,
-        make: impl Fn(CoreId) -> Result<Core, MachineError> + Send + Sync + 'static,
+        make: impl Fn(CoreId) -> Result<DrivenCore, MachineError> + Send + Sync + 'static,
         on_ready: impl FnOnce(&Running),
     ) -> Result<(), RuntimeError> {
         let TlsStart { acceptor, nodes, ports, handshakes_max } = self;

@@ -9,8 +9,11 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Parser;
 use replication::fault::Fault;
+use server::config::log_filter::log_targets;
 use tests::cluster_sim::plan::{Plan, Trouble};
 use tests::{cluster_sim, sim};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 /// Runs the real cores on a virtual disk, network and clock, with power cuts.
 #[derive(Parser)]
@@ -95,8 +98,11 @@ fn fault_named(name: &str) -> Result<Fault, String> {
 
 fn main() -> Result<ExitCode> {
     let options = Options::parse();
-    if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("QUORING_LOG") {
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    if let Ok(Ok(filter)) =
+        std::env::var("QUORING_LOG").map(|it| log_targets(&it).parse::<Targets>())
+    {
+        let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+        tracing_subscriber::registry().with(output).with(filter).init();
     }
     if options.renew {
         let all_found = sim::planted::TABLE.renew()? & cluster_sim::planted::TABLE.renew()?;

@@ -71,7 +71,7 @@ fn metrics_show_the_archive_and_its_rehearsal() {
     let page = await_page(&port, "/metrics", &parts).unwrap();
     server.stop().unwrap();
     // Dashboard and alerts use metrics that exist: here, or by their rows in a cluster.
-    let rows = include_str!("../../../server/src/metrics/prometheus/names.rs");
+    let rows = include_str!("../../../server/core/src/metrics/prometheus/names.rs");
     let users = concat!(
         include_str!("../../../tools/monitoring/dashboard.json"),
         include_str!("../../../tools/monitoring/alerts.yml")

@@ -8,10 +8,10 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use harness::certificates::Authority;
+use harness::ports::Port;
+use harness::server::{Server, forbid_io_uring};
 use serde_json::Value;
-use tests::harness::certificates::Authority;
-use tests::harness::ports::Port;
-use tests::harness::server::{Server, forbid_io_uring};
 
 const SHORT: &str = "--warm-up 0 --duration 500ms --timeout 60s --quiet";
 

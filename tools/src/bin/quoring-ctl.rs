@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use base::config::archive::parse_duration;
 use clap::{Parser, Subcommand};
-use server::config::archive::parse_duration;
 use tools::ctl::archive::location::Location;
 use tools::ctl::encryption::KeyFlags;
 use tools::ctl::shards::{self, Change, Patience};
@@ -17,7 +17,7 @@ use tools::ctl::{
 };
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// Looks at a server or its data directory; forms and changes clusters
 #[derive(Parser)]

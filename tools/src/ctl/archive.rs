@@ -19,9 +19,9 @@ use archive::flushes::Flush;
 use archive::object;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
+use base::config::archive::duration_text;
 use engine::limits::DATABASE_COUNT;
-use server::config::archive::duration_text;
-use server::storage::archive::Hold;
+use storage::archive::Hold;
 
 use fetcher::Fetcher;
 use location::Location;

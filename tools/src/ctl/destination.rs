@@ -5,9 +5,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
+use base::limits::SHARDS_MAX;
 use engine::checkpoint::packer::Packer;
-use server::limits::SHARDS_MAX;
-use server::storage::new_directory::NewDirectory;
+use storage::new_directory::NewDirectory;
 
 use super::encryption::KeyFlags;
 use super::{owner, parallel};

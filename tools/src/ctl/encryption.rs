@@ -4,10 +4,10 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Error, Result};
+use base::config::archive::parse_instance_metadata;
+use base::config::encryption::{Encryption, KeySource};
 use replication::cipher::Keyring;
-use server::config::archive::parse_instance_metadata;
-use server::config::encryption::{Encryption, KeySource};
-use server::runtime::secrets::forbid_core_dumps;
+use runtime::secrets::forbid_core_dumps;
 
 use super::status::{Server, command};
 
@@ -45,7 +45,7 @@ impl KeyFlags {
 
     /// The data keys of a directory; none for a plain one.
     pub fn unlock(&self, directory: &Path) -> Result<Keyring> {
-        server::storage::keys::unlock(directory, &self.settings()?).map_err(Error::msg)
+        storage::keys::unlock(directory, &self.settings()?).map_err(Error::msg)
     }
 }
 

@@ -14,8 +14,8 @@ use replication::log::record::{HEADER_BYTES, RecordHeader, RecordKind};
 use replication::log::recovery::{Beyond, Verdict, decide};
 use replication::log::segment::{HeaderError, SegmentHeader, number_of};
 use replication::log::walk::{Stored, walk_segment};
-use server::runtime::disk::{SegmentFile, list_segments};
-use server::storage::segments::SegmentFiles;
+use runtime::disk::{SegmentFile, list_segments};
+use storage::segments::SegmentFiles;
 
 use super::effects::describe_content;
 use super::encryption::KeyFlags;

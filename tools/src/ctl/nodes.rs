@@ -208,7 +208,7 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
         );
     }
     write_as_owner_of(directory)?;
-    let identity = server::storage::alone::force_quorum(directory)
+    let identity = storage::alone::force_quorum(directory)
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     writeln!(
         out,
@@ -225,8 +225,8 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
 pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
     write_as_owner_of(directory)?;
     let shown = directory.display();
-    let was = server::storage::alone::detach(directory)
-        .map_err(|error| anyhow::anyhow!("{shown}: {error}"))?;
+    let was =
+        storage::alone::detach(directory).map_err(|error| anyhow::anyhow!("{shown}: {error}"))?;
     writeln!(
         out,
         "{shown} is of no cluster any more: it was the directory of node {}. It has the data that \
@@ -247,7 +247,7 @@ pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result
         );
     }
     write_as_owner_of(directory)?;
-    let identity = server::storage::alone::adopt_moved(directory)
+    let identity = storage::alone::adopt_moved(directory)
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     let (node, shown) = (identity.node, directory.display());
     writeln!(out, "{shown} is the directory of node {node} from now on")?;

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow};
-use server::acl::password::Hash;
-use server::config::access::{RESCUE_FILE, RESCUE_PURPOSE};
-use server::storage::identity::{Identity, random_seeds};
+use base::acl::password::Hash;
+use base::config::access::{RESCUE_FILE, RESCUE_PURPOSE};
+use storage::identity::{Identity, random_seeds};
 
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;

@@ -13,8 +13,8 @@ use archive::store::ObjectStore;
 use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
-use server::storage::archive::Directory;
-use server::storage::new_directory::NewDirectory;
+use storage::archive::Directory;
+use storage::new_directory::NewDirectory;
 
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use archive::limits::LAG_MS_MAX;
-use server::runtime::tls::client::{Connector, Stream};
+use runtime::tls::client::{Connector, Stream};
 
 use super::cluster;
 

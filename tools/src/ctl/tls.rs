@@ -1,9 +1,9 @@
 //! The flags for TLS, under the names that `redis-cli` has.
 
 use anyhow::Result;
+use base::machine::tls::TlsSettings;
 use clap::builder::FalseyValueParser;
-use server::machine::tls::TlsSettings;
-use server::runtime::tls::client::Connector;
+use runtime::tls::client::Connector;
 
 #[derive(clap::Args, Default, PartialEq, Eq)]
 pub struct TlsFlags {

@@ -6,8 +6,8 @@ use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use server::storage::alone::replace_token;
-use server::storage::identity::Identity;
+use storage::alone::replace_token;
+use storage::identity::Identity;
 
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;

@@ -12,7 +12,7 @@ use archive::flushes::Flush;
 use archive::plan::{Plan, Target};
 use archive::undo::Undo;
 use engine::keyspace::Shards;
-use server::storage::archive::random_hasher;
+use storage::archive::random_hasher;
 
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;

@@ -12,15 +12,15 @@ use replication::log::segment::file_name;
 use replication::log::{Tail, recover};
 use replication::release::resolve::Content;
 use replication::version::Versions;
-use server::runtime::disk::is_copied;
-use server::startup::may_be_torn;
-use server::storage::checkpoint_files::{DIRECTORY, inspect_checkpoints};
-use server::storage::checkpoints::LoadedShard;
-use server::storage::identity::Identity;
-use server::storage::recovery::check_transactions;
-use server::storage::repair::Repaired;
-use server::storage::replay::Bases;
-use server::storage::segments::{SegmentFiles, core_directories};
+use runtime::disk::is_copied;
+use storage::checkpoint_files::{DIRECTORY, inspect_checkpoints};
+use storage::checkpoints::LoadedShard;
+use storage::identity::Identity;
+use storage::recovery::check_transactions;
+use storage::recovery::may_be_torn;
+use storage::repair::Repaired;
+use storage::replay::Bases;
+use storage::segments::{SegmentFiles, core_directories};
 
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;
@@ -96,7 +96,7 @@ pub fn repair(
     // The owner may have no right to the key.
     let keyring = key.unlock(directory)?;
     write_as_owner_of(directory)?;
-    let repaired = server::storage::repair::repair(directory, keyring, accepts_loss)
+    let repaired = storage::repair::repair(directory, keyring, accepts_loss)
         .map_err(|error| anyhow!("{shown}: {error}"))?;
     for file in &repaired.lengthened {
         writeln!(out, "{} has its full length again", file.display())?;

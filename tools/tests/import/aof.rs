@@ -1,6 +1,6 @@
 //! Append-only files.
 
-use tests::harness::client::encode;
+use harness::client::encode;
 
 use crate::Target;
 use crate::redis::{Redis, WRITES, contents};

@@ -12,8 +12,8 @@ use std::process::Command;
 
 use engine::command::testing::Fixture;
 use engine::rdb;
+use harness::{Client, Server, Value};
 use tempfile::TempDir;
-use tests::harness::{Client, Server, Value};
 
 /// Files that real servers saved after the commands of `SCRIPT`.
 const FILES: [&[u8]; 2] =

@@ -5,11 +5,11 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
+use harness::certificates::Authority;
+use harness::site::Site;
+use harness::{Client, Cluster};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tests::harness::certificates::Authority;
-use tests::harness::site::Site;
-use tests::harness::{Client, Cluster};
 
 use crate::Target;
 use crate::redis::{Process, Redis, WRITES, await_that, contents};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use harness::ports::Port;
+use harness::{Client, Value};
 use tempfile::TempDir;
-use tests::harness::ports::Port;
-use tests::harness::{Client, Value};
 
 /// Writes that a source passes on in another form. `?` marks those that only newer servers know.
 pub const WRITES: &str = "SET a 1 EX 100; RENAME a b; COPY b c DB 2 REPLACE; SETEX d 200 x; \

@@ -1,66 +1,35 @@
-//! A histogram of high dynamic range, laid out as Gil Tene's HdrHistogram is: each power of two has
-//! the same number of buckets.
+//! Latencies in an HdrHistogram that grows with its largest value.
 
 #[derive(Clone)]
-pub struct Histogram {
-    /// Each power of two has two to the power of this many buckets.
-    bits: u32,
-    /// Up to the last that is used.
-    buckets: Vec<u64>,
-    count: u64,
-    sum: u128,
-    most: u64,
-}
+pub struct Histogram(hdrhistogram::Histogram<u64>);
 
 impl Histogram {
-    /// It tells values apart that differ in so many decimal digits.
-    pub fn new(digits: u32) -> Histogram {
-        let bits = 10_u64.pow(digits).next_power_of_two().ilog2();
-        Histogram { bits, buckets: Vec::new(), count: 0, sum: 0, most: 0 }
+    /// Values keep this many significant decimal digits.
+    pub fn new(digits: u8) -> Histogram {
+        Histogram(hdrhistogram::Histogram::new(digits).expect("at most five digits"))
     }
 
     #[inline]
     pub fn record(&mut self, value: u64, count: u64) {
-        let shift = (value | 1).ilog2().saturating_sub(self.bits);
-        let bucket = ((shift as usize) << self.bits) + (value >> shift) as usize;
-        if bucket >= self.buckets.len() {
-            self.buckets.resize(bucket + 1, 0);
-        }
-        self.buckets[bucket] += count;
-        self.count += count;
-        self.sum += u128::from(value) * u128::from(count);
-        self.most = self.most.max(value);
+        self.0.record_n(value, count).expect("the histogram grows");
     }
 
     pub fn add(&mut self, other: &Histogram) {
-        assert_eq!(self.bits, other.bits, "histograms of one precision are added");
-        self.buckets.resize(self.buckets.len().max(other.buckets.len()), 0);
-        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, more)| *sum += more);
-        self.count += other.count;
-        self.sum += other.sum;
-        self.most = self.most.max(other.most);
+        self.0.add(&other.0).expect("the histogram grows");
     }
 
     pub fn count(&self) -> u64 {
-        self.count
+        self.0.len()
     }
 
     pub fn mean(&self) -> u64 {
-        (self.sum / u128::from(self.count.max(1))) as u64
+        self.0.mean() as u64
     }
 
-    /// The value that this share of all does not exceed: the end of its bucket. 0 if there is none.
+    /// The value that this share of all values does not exceed; 0 without values.
     pub fn quantile(&self, share: f64) -> u64 {
-        // A product that is meant to be whole may come out a little above that.
-        let (wanted, mut seen) = (((self.count as f64 * share - 1e-6).ceil() as u64).max(1), 0);
-        let reaches = |count: &u64| {
-            seen += count;
-            seen >= wanted
-        };
-        let Some(bucket) = self.buckets.iter().position(reaches) else { return self.most };
-        let shift = (bucket >> self.bits).saturating_sub(1);
-        let first = ((bucket - (shift << self.bits)) as u64) << shift;
-        (first + ((1 << shift) - 1)).min(self.most)
+        // Rounding may put a rank that is meant to be whole slightly above it.
+        self.0.value_at_quantile(share * (1.0 - 1e-12))
     }
 }
 

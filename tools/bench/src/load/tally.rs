@@ -21,7 +21,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub fn new(digits: u32) -> Counts {
+    pub fn new(digits: u8) -> Counts {
         Counts { latency: Histogram::new(digits), done: 0, errors: 0, misses: 0 }
     }
 

@@ -13,7 +13,7 @@ use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
 use indicatif::{ProgressBar, ProgressStyle};
-use server::storage::archive::random_hasher;
+use storage::archive::random_hasher;
 
 use crate::ctl::parallel;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use anyhow::{Context, Error, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
-use server::config::archive::{Archive, Checksum, PathStyle, S3Settings, parse_instance_metadata};
-use server::storage::archive::encrypted::ArchiveKeys;
-use server::storage::keys::wrapper::Wrapper;
+use base::config::archive::{Archive, Checksum, PathStyle, S3Settings, parse_instance_metadata};
+use storage::archive::encrypted::ArchiveKeys;
+use storage::keys::wrapper::Wrapper;
 
 use crate::ctl::encryption::KeyFlags;
 
@@ -86,6 +86,6 @@ impl StoreFlags {
             instance_metadata: self.archive_instance_metadata.clone().unwrap_or("no".into()),
         };
         let settings = Archive { location: location.into(), s3, ..Archive::default() };
-        server::storage::archive::open(&settings, false).map_err(Error::msg)
+        storage::archive::open(&settings, false).map_err(Error::msg)
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
-use server::runtime::tls::client::Stream;
+use runtime::tls::client::Stream;
 
 use crate::ctl::status::{Server, WANTS_PASSWORD, connect, plain};
 

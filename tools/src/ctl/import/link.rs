@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
-use server::runtime::tls::client::Stream;
+use runtime::tls::client::Stream;
 
 use crate::ctl::status::{Server, connect, plain};
 

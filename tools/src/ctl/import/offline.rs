@@ -12,8 +12,8 @@ use engine::rdb::input::Input;
 use engine::rdb::{self, file::Record};
 use engine::settings::Settings;
 use engine::system::Section;
-use server::script::offline::record_of;
-use server::storage::archive::random_hasher;
+use lua::functions::record_of;
+use storage::archive::random_hasher;
 
 use super::source::Source;
 use super::{Contents, Options};
@@ -26,8 +26,7 @@ pub fn import(
     path: &Path,
     out: &mut impl Write,
 ) -> Result<bool> {
-    server::storage::new_directory::NewDirectory::check(path)
-        .map_err(|error| anyhow!("{error}"))?;
+    storage::new_directory::NewDirectory::check(path).map_err(|error| anyhow!("{error}"))?;
     let mut packer =
         Packer::new(options.destination.shards.map_or_else(parallel::processors, usize::from), 0);
     if options.accept(pack(source, &mut packer), out)?.is_none() {

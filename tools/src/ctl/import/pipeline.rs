@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::reply::{Protocol, Reply};
-use server::runtime::tls::client::Stream;
+use runtime::tls::client::Stream;
 
 use super::commands::Outlet;
 use crate::ctl::status::{Server, connect, plain};

@@ -4,9 +4,9 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use server::config::archive::parse_duration;
-use server::machine::tls::TlsSettings;
-use server::runtime::tls::client::Connector;
+use base::config::archive::parse_duration;
+use base::machine::tls::TlsSettings;
+use runtime::tls::client::Connector;
 
 use crate::ctl::import::stores::Stores;
 use crate::ctl::status::Server;

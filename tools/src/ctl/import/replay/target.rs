@@ -55,7 +55,7 @@ impl Target {
         let mut target = Target {
             addresses: Addresses(vec![server.clone()]),
             link: None,
-            run_id: server::storage::archive::random_hasher().hash(b"run"),
+            run_id: storage::archive::random_hasher().hash(b"run"),
             filling: Batch::default(),
             unanswered: None,
             sent_count: 0,

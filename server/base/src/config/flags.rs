@@ -1,0 +1,357 @@
+//! The command line and the configuration file. A flag wins over the file, the file over the
+//! default.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::builder::OsStringValueParser;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches};
+use engine::command::glob;
+
+use crate::limits::CORES_MAX;
+use crate::limits::MEMBER_ENTRY;
+use crate::machine::toml_fault::toml_fault;
+
+use super::access::USER;
+use super::cluster::{Cluster, Token};
+use super::fixed::FIXED;
+use super::join::Join;
+use super::nearest::nearest;
+use super::redis_conf::{self, is_redis_conf};
+use super::redis_flags::{self, Words};
+use super::settings::{self, PASSWORD, Setting, TOPICS};
+
+use super::{Config, Durability, Told, rewrite};
+
+/// Names and values of settings. A value need not be text.
+type Named = Vec<(String, Vec<u8>)>;
+
+/// What the command line says.
+#[derive(Debug, Default)]
+pub struct Flags {
+    file: Option<PathBuf>,
+    named: Named,
+    of_environment: Named,
+    /// Flags of redis-server that say nothing here.
+    passed_over: Vec<String>,
+}
+
+/// A setting that cannot be: what, and what to do.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ConfigError(pub String);
+
+impl std::fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ConfigError {}
+
+impl Flags {
+    /// Reads the command line; where it asks for help or is wrong, says so and ends the process.
+    pub fn from_command_line() -> Flags {
+        let command = command();
+        let (arguments, passed_over) = redis_flags::split(std::env::args_os(), words_of)
+            .unwrap_or_else(|why| command.clone().error(ErrorKind::InvalidValue, why).exit());
+        Flags { passed_over, ..Flags::from_matches(&command.get_matches_from(arguments)) }
+    }
+
+    fn from_matches(matches: &ArgMatches) -> Flags {
+        let names =
+            settings::rows().filter(|setting| setting.is_told()).map(|setting| setting.name);
+        let words = |name: &str| {
+            let words: Vec<&OsStr> = matches.get_many::<OsString>(name)?.map(|w| &**w).collect();
+            Some((name.to_owned(), words.join(OsStr::new(" ")).into_vec()))
+        };
+        let named = names.chain(FIXED.iter().map(|fixed| fixed.name)).filter_map(words);
+        let file = matches.get_one::<OsString>("config").map(PathBuf::from);
+        let users = matches.get_many::<OsString>(USER).into_iter().flatten();
+        let named: Named =
+            named.chain(users.map(|line| (USER.into(), line.clone().into_vec()))).collect();
+        let is_there = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
+        let of_environment = named.iter().filter(|(name, _)| is_there(name)).cloned().collect();
+        Flags { file, named, of_environment, passed_over: Vec::new() }
+    }
+
+    /// The settings that hold; `processors` is how many this process may use.
+    pub fn into_config(self, processors: usize) -> Result<Config, ConfigError> {
+        let (cores, fits_segments) = (processors.clamp(1, CORES_MAX), true);
+        let mut config = Config { cores, fits_segments, ..Config::default() };
+        tell_passed_over("command line", &self.passed_over);
+        if let Some(path) = &self.file {
+            let named = read_file(path)?;
+            let secrets = [PASSWORD, USER, settings::PASSPHRASE, settings::TOKEN];
+            if named.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
+                warn_if_public(path);
+            }
+            settings::take_all(&mut config, named).map_err(ConfigError)?;
+            config.file = Some(std::path::absolute(path).unwrap_or_else(|_| path.clone()));
+        }
+        let rows = self.named.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
+        config.told.own.flag_names = rows.map(|setting| setting.name).collect();
+        settings::take_all(&mut config, self.named).map_err(ConfigError)?;
+        config.of_environment = self.of_environment;
+        config.take_told_cluster().map_err(ConfigError)?;
+        config.access.read_users(&config.dir).map_err(ConfigError)?;
+        check(&config)?;
+        Ok(config)
+    }
+}
+
+const ABOUT: &str =
+    "A Redis-compatible in-memory database that acknowledges a write once it cannot be lost";
+
+/// A flag for each setting. Those that can be one thing only are taken, and not shown.
+fn command() -> clap::Command {
+    let of = |setting: &'static Setting| {
+        let default = match setting.default_text() {
+            text if text.is_empty() => "none".into(),
+            text => text,
+        };
+        let argument = flag(setting.name)
+            .value_name(setting.form)
+            .help(format!("{} [default: {default}]", setting.help))
+            .hide(setting.second_name_of.is_some());
+        let argument =
+            if setting.form.ends_with('…') { argument.num_args(1..) } else { argument };
+        // Compose files set variables that they have no value for to nothing.
+        let is_said = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        match setting.variable.filter(is_said) {
+            Some(variable) => argument.env(variable).hide_env(true),
+            None => argument,
+        }
+    };
+    let topics = TOPICS.iter().flat_map(|(topic, rows)| {
+        let told = rows.iter().filter(|setting| setting.is_told());
+        told.map(move |setting| of(setting).help_heading(*topic))
+    });
+    clap::Command::new("quoring")
+        // Of a flag that comes again the last one counts: an image's own may be overruled.
+        .args_override_self(true)
+        .version(env!("CARGO_PKG_VERSION"))
+        .about(ABOUT)
+        .arg(flag("config").value_name("FILE").help(
+            "Configuration file; the flags below are its names. A redis.conf or valkey.conf is \
+             read too",
+        ))
+        .args(topics)
+        .arg(
+            flag(USER)
+                .value_name("NAME RULE…")
+                .action(ArgAction::Append)
+                .help_heading("Users")
+                .help("A user to begin with; may be repeated"),
+        )
+        .args(FIXED.iter().map(|fixed| flag(fixed.name).hide(true)))
+}
+
+fn flag(name: &'static str) -> Arg {
+    // Some take -1 or -2.
+    Arg::new(name).long(name).value_parser(OsStringValueParser::new()).allow_negative_numbers(true)
+}
+
+/// Whether there is such a flag, and how many words it takes.
+fn words_of(name: &str) -> Option<Words> {
+    let setting = settings::find(name).filter(|setting| setting.is_told());
+    match name == USER || setting.is_some_and(|setting| setting.form.ends_with('…')) {
+        true => Some(Words::Some),
+        false => (name == "config" || setting.is_some()).then_some(Words::One),
+    }
+}
+
+/// Whether a start takes a setting of this name.
+fn is_told(name: &str) -> bool {
+    settings::find(name).is_some_and(Setting::is_told)
+}
+
+/// Whoever reads the file has the secrets in it.
+fn warn_if_public(path: &Path) {
+    if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o007 != 0) {
+        let file = path.display();
+        tracing::warn!("everybody on this machine may read the secrets in {file}: chmod o= {file}");
+    }
+}
+
+fn read_file(path: &Path) -> Result<Named, ConfigError> {
+    let shown = path.display();
+    let bytes = std::fs::read(path)
+        .map_err(|e| ConfigError(format!("cannot read the configuration file {shown}: {e}")))?;
+    let text = text_of(&bytes)
+        .ok_or_else(|| ConfigError(format!("configuration file {shown}: it is no text")))?;
+    let parsed = match is_redis_conf(&text) {
+        true => parse_redis_conf(&text),
+        false => parse_file(&text),
+    };
+    parsed.map_err(|e| ConfigError(format!("configuration file {shown}: {e}")))
+}
+
+/// With or without a mark of its encoding, as editors save it.
+fn text_of(bytes: &[u8]) -> Option<String> {
+    let wide = |from: fn([u8; 2]) -> u16| {
+        let pairs = bytes[2..].chunks_exact(2).map(|pair| from([pair[0], pair[1]]));
+        char::decode_utf16(pairs).collect::<Result<String, _>>().ok()
+    };
+    match bytes {
+        [0xFF, 0xFE, ..] => wide(u16::from_le_bytes),
+        [0xFE, 0xFF, ..] => wide(u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] => narrow_text(rest),
+        _ => narrow_text(bytes),
+    }
+}
+
+/// Comments may be in an older encoding: nobody reads them here.
+fn narrow_text(bytes: &[u8]) -> Option<String> {
+    let lines =
+        bytes.split_inclusive(|byte| *byte == b'\n').map(|line| match str::from_utf8(line) {
+            Err(_) if line.trim_ascii_start().starts_with(b"#") => Some("#\n"),
+            text => text.ok(),
+        });
+    lines.collect()
+}
+
+fn tell_passed_over(of: &str, passed_over: &[String]) {
+    if !passed_over.is_empty() {
+        tracing::info!("these settings of the {of} do not apply: {}", passed_over.join(", "));
+    }
+}
+
+fn parse_redis_conf(text: &str) -> Result<Named, String> {
+    let read = |pattern: &str| {
+        let files = files_of(pattern).map_err(|error| error.to_string())?;
+        let text = |file: PathBuf| {
+            let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
+            text_of(&bytes).ok_or_else(|| format!("{} is no text", file.display()))
+        };
+        files.into_iter().map(text).collect()
+    };
+    let found = redis_conf::parse(text, &is_told, &read)?;
+    tell_passed_over("configuration file", &found.passed_over);
+    Ok(found.settings.into_iter().map(|(name, value)| (name, value.into_bytes())).collect())
+}
+
+/// The files that a line `include` means: one, or those of a folder whose names fit, in order.
+fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
+    let path = Path::new(pattern);
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    if !name.iter().any(|byte| b"*?[".contains(byte)) {
+        return Ok(vec![path.into()]);
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder.unwrap_or(Path::new(".")))? {
+        let path = entry?.path();
+        let found = path.file_name().unwrap_or_default().as_encoded_bytes();
+        if !found.starts_with(b".") && glob::matches(name, found) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// What a file says.
+fn parse_file(text: &str) -> Result<Named, String> {
+    let table: toml::Table = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
+    let mut named = Vec::new();
+    for (name, value) in table {
+        if name == USER {
+            let lines: Vec<String> =
+                value.try_into().map_err(|_| "user is a list of texts, one for each user")?;
+            named.extend(lines.into_iter().map(|line| (USER.to_owned(), line.into_bytes())));
+            continue;
+        }
+        if !is_told(&name) && !settings::is_known(&name) {
+            let known = settings::rows().filter(|setting| setting.is_told());
+            return Err(match nearest(&name, known.map(|setting| setting.name)) {
+                Some(meant) => format!("there is no setting '{name}'; is '{meant}' meant?"),
+                None => format!("there is no setting '{name}'"),
+            });
+        }
+        let value = bytes_of(&name, &value)?;
+        named.push((name, value));
+    }
+    Ok(named)
+}
+
+/// A value as a flag has it: a number may be in quotes, a switch true or yes, addresses one text or
+/// a list.
+fn bytes_of(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
+    if name == PASSWORD {
+        let bytes = rewrite::bytes_of(value).filter(|_| !value.is_bool());
+        return bytes.ok_or_else(|| "a password is a text in quotes, or a list of bytes".into());
+    }
+    let words = |list: &Vec<toml::Value>| {
+        let words: Option<Vec<&str>> = list.iter().map(toml::Value::as_str).collect();
+        words.map(|words| words.join(" ").into_bytes())
+    };
+    let bytes = value.as_array().map_or_else(|| rewrite::bytes_of(value), words);
+    bytes.ok_or_else(|| format!("{name} is a number, a text, true or false, not {value}"))
+}
+
+fn check(config: &Config) -> Result<(), ConfigError> {
+    let refuse = |text: String| Err(ConfigError(text));
+    // Stored users may protect the server: then the start asks once it has loaded them.
+    if !config.dir.join("node.toml").exists() {
+        config.check_protection().map_err(ConfigError)?;
+    }
+    if config.is_member() && config.client_ports().any(|port| port == config.peer_port && port != 0)
+    {
+        let port = config.peer_port;
+        return refuse(format!("peer-port {port} is the port of clients: name another"));
+    }
+    config.check_core_ports().map_err(ConfigError)?;
+    if config.is_member() || config.join.is_some() {
+        check_member(config)?;
+    }
+    Ok(())
+}
+
+impl Config {
+    /// What makes this machine a node is one thing, wherever each part of it is said.
+    fn take_told_cluster(&mut self) -> Result<(), String> {
+        let Told { token, join, advertise, nodes, node, own } = std::mem::take(&mut self.told);
+        self.told.own = own;
+        let token = token.as_deref();
+        self.join = Join::parse(token, join.as_deref(), advertise)?;
+        self.token_told = token.map(Token::of);
+        // With a token alone the directory says the rest.
+        if nodes.is_some() || node.is_some() {
+            self.set_cluster(Cluster::parse(token, node, nodes.as_deref())?);
+        }
+        Ok(())
+    }
+
+    /// The data directory is that of a node of this cluster, or of none.
+    pub fn take_part(&mut self, cluster: Option<Cluster>) -> Result<(), ConfigError> {
+        self.set_cluster(cluster);
+        self.fit_to_growth();
+        if self.is_member() { check_member(self) } else { Ok(()) }
+    }
+
+    fn set_cluster(&mut self, cluster: Option<Cluster>) {
+        let Some(cluster) = cluster else { return };
+        // Where an operator has said both, the port that was named is the one to listen on.
+        if self.cluster.is_none() && !self.peer_port_told {
+            self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
+        }
+        self.entry = MEMBER_ENTRY;
+        self.cluster = Some(cluster);
+    }
+}
+
+/// What a node of a cluster cannot have yet.
+fn check_member(config: &Config) -> Result<(), ConfigError> {
+    let refuse = |text: &str| Err(ConfigError(text.into()));
+    if config.durability != Durability::Sync {
+        return refuse("a node of a cluster acknowledges with --durability sync only, for now");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! The settings of a lone server that becomes the first node of a cluster.
+
+use replication::group::NodeId;
+
+use super::cluster::Cluster;
+use super::{Config, Durability};
+use crate::limits::DESCRIPTORS_LINKS_CORE;
+use crate::limits::MEMBER_ENTRY;
+use crate::machine::founding::Founding;
+
+impl Config {
+    /// The port for nodes with which this lone server can grow, or the reason why it cannot.
+    pub fn port_to_grow(&self, asked: Option<u16>) -> Result<u16, String> {
+        let port = asked.unwrap_or(self.peer_port);
+        Err(match self.durability {
+            _ if self.is_member() => "this directory was detached from a cluster and still has \
+                its id, so it cannot grow. Copy its keys to a new server with quoring-ctl export \
+                and import"
+                .into(),
+            Durability::None => "a server with durability none has no log to replicate. Copy its \
+                keys to a cluster with quoring-ctl export and import"
+                .into(),
+            Durability::Interval => {
+                "a cluster has durability sync only. Say CONFIG SET durability sync first".into()
+            }
+            // The next start would listen elsewhere.
+            _ if self.peer_port_told && port != self.peer_port => {
+                format!("this server was started with --peer-port {}: use that", self.peer_port)
+            }
+            _ if port == 0 => "the port for nodes cannot be 0".into(),
+            Durability::Sync => return Ok(port),
+        })
+    }
+
+    /// The server is the only node of this cluster from now on.
+    pub fn grow(&mut self, cluster: Cluster) {
+        self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
+        self.entry = MEMBER_ENTRY;
+        self.cluster = Some(cluster);
+        let of_links = DESCRIPTORS_LINKS_CORE as usize * self.cores;
+        self.limit_clients(self.clients_possible.saturating_sub(of_links).max(self.cores));
+    }
+
+    /// A server that has grown starts with the settings that it had alone.
+    pub(super) fn fit_to_growth(&mut self) {
+        if self.has_grown() && self.durability == Durability::Interval {
+            tracing::warn!(
+                "this server has grown into a cluster: durability is sync, not interval"
+            );
+            self.durability = Durability::Sync;
+        }
+    }
+
+    /// Whether this node began as a lone server.
+    pub fn has_grown(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.grown)
+    }
+}
+
+impl Cluster {
+    /// The cluster of one that a lone server has become.
+    pub fn grown(id: u128, node: NodeId, founding: &Founding) -> Cluster {
+        let (keys, founded) = (Some(founding.key.into()), founding.version);
+        let nodes = vec![(node, founding.address)];
+        Cluster { keys, founded, grown: true, ..Cluster::of(id, node, nodes) }
+    }
+}

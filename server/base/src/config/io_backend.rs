@@ -1,0 +1,28 @@
+//! The setting `io`.
+
+/// The kernel interface for sockets and files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Io {
+    #[default]
+    Uring,
+    /// With threads for files: for systems that forbid io_uring.
+    Epoll,
+}
+
+impl Io {
+    /// As the flag says it.
+    pub fn flag(self) -> &'static str {
+        match self {
+            Io::Uring => "uring",
+            Io::Epoll => "epoll",
+        }
+    }
+
+    /// As INFO says it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Io::Uring => "io_uring",
+            Io::Epoll => "epoll",
+        }
+    }
+}

@@ -1,0 +1,418 @@
+//! The configuration: by flag, in the file, or while the server runs with CONFIG, under the same
+//! names.
+//!
+//! - [`flags`]: the command line and the file.
+//! - [`cluster`]: the nodes that this one is one of. `growth`: a lone server becomes the first.
+//! - [`tls`]: the ports that speak TLS.
+//! - [`access`]: users and logins.
+//! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
+//! - [`settings`]: a row for each setting, of which all else is made.
+//! - [`shared`]: the settings that belong to a cluster.
+//! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
+//!   [`redis_flags`]: its command line.
+//! - [`log_filter`]: what is logged, which only the environment says.
+//! - [`rewrite`]: the file with the values that hold now. [`nearest`]: what a wrong name may mean.
+//! - [`memory_text`], [`output_limits`]: values that have a form of their own.
+
+pub mod access;
+pub mod archive;
+pub mod cluster;
+pub mod discovery;
+pub mod encryption;
+pub mod fixed;
+pub mod flags;
+mod growth;
+pub mod io_backend;
+pub mod join;
+pub mod log_filter;
+pub mod memory_text;
+pub mod nearest;
+pub mod output_limits;
+pub mod redis_conf;
+mod redis_flags;
+pub mod rewrite;
+pub mod settings;
+pub mod shared;
+pub mod tls;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use engine::classes::Classes;
+use engine::settings::{EntryLimits, Eviction, Settings};
+use engine::value::limits::EncodingLimits;
+use replication::version::Versions;
+
+use crate::acl::table::Users;
+use crate::limits::{
+    CLIENTS_MAX, GROUP_ELECTION_TICKS, QUERY_BUFFER_BYTES_MAX, QUERY_BUFFER_BYTES_POSSIBLE,
+    SLOWLOG_ENTRIES_MAX,
+};
+use cluster::{Cluster, Token};
+use discovery::Discovery;
+use io_backend::Io;
+use join::Join;
+use output_limits::{ClientMemory, OutputLimits};
+
+/// When a write is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Durability {
+    /// Once it is on stable storage.
+    Sync,
+    /// From memory; it reaches stable storage within a second.
+    Interval,
+    /// There is no log: a cache.
+    None,
+}
+
+impl Durability {
+    pub fn name(self) -> &'static str {
+        match self {
+            Durability::Sync => "sync",
+            Durability::Interval => "interval",
+            Durability::None => "none",
+        }
+    }
+}
+
+/// Who may use DEBUG, as in Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum DebugAccess {
+    No,
+    Yes,
+    /// Connections from this machine.
+    Local,
+}
+
+impl DebugAccess {
+    pub fn name(self) -> &'static str {
+        match self {
+            DebugAccess::No => "no",
+            DebugAccess::Yes => "yes",
+            DebugAccess::Local => "local",
+        }
+    }
+}
+
+/// What a start was told of its cluster, of which [`cluster`] and [`join`] are made.
+#[derive(Clone, Debug, Default)]
+pub struct Told {
+    pub token: Option<String>,
+    pub join: Option<String>,
+    pub advertise: Option<String>,
+    pub nodes: Option<String>,
+    pub node: Option<u64>,
+    pub own: Own,
+}
+
+/// All settings; each core holds a copy.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The configuration file, if there is one.
+    pub file: Option<PathBuf>,
+    /// Names and values that the environment has: they stay out of the file.
+    pub of_environment: Vec<(String, Vec<u8>)>,
+    pub port: u16,
+    /// Port of other nodes, on the same addresses as that of clients.
+    pub peer_port: u16,
+    /// It was named at this start: the data directory may know another one.
+    pub peer_port_told: bool,
+    /// What comes of the token that was named at this start.
+    pub token_told: Option<Token>,
+    /// Only `own` stays once the start has taken it.
+    pub told: Told,
+    /// The cluster that the node is part of.
+    pub cluster: Option<Cluster>,
+    /// Whom to ask while the data directory is empty.
+    pub join: Option<Join>,
+    pub discovery: Discovery,
+    pub tls: tls::Tls,
+    /// The same on all nodes of a cluster: their leases rest on it.
+    pub election_timeout_ms: u64,
+    /// Bytes of a group's entries kept in memory for replicas that lack them; a follower that has
+    /// more to apply keeps its leader waiting.
+    pub catch_up_memory_bytes: usize,
+    /// Bytes of each core's log kept for such replicas; 0: they get checkpoints.
+    pub catch_up_log_bytes: u64,
+    /// What each core reads of log and checkpoints for them; 0: no limit.
+    pub catch_up_bytes_per_second: u64,
+    pub bind: Vec<IpAddr>,
+    pub metrics: MetricsPort,
+    pub dir: PathBuf,
+    pub cores: usize,
+    /// Shards of a new data directory; an existing one keeps its own.
+    pub shards: Option<usize>,
+    pub durability: Durability,
+    /// At a start without one it fits the volume, and gets smaller with that.
+    pub log_segment_bytes: u64,
+    pub fits_segments: bool,
+    pub log_writes_in_flight: usize,
+    /// Work on checkpoints by each core; 0: no limit.
+    pub checkpoint_bytes_per_second: u64,
+    /// Bytes of entries since its last checkpoint at which a shard's next one is due.
+    pub checkpoint_log_bytes: u64,
+    /// Need not be text.
+    pub requirepass: Option<Vec<u8>>,
+    pub access: access::Access,
+    pub protected_mode: bool,
+    /// No transparent huge pages for this process: a fault then never waits for 2 MB.
+    pub disable_thp: bool,
+    pub maxclients: usize,
+    /// Clients that there are descriptors for. No setting.
+    pub clients_possible: usize,
+    /// Seconds after which an idle client is closed; 0 never.
+    pub timeout_s: u64,
+    pub tcp_keepalive_s: u32,
+    /// By what cores use sockets and files. Where nothing was asked for, the start finds out.
+    pub io: Option<Io>,
+    pub poll_us: u32,
+    pub proto_max_bulk_len: usize,
+    pub encoding: EncodingLimits,
+    pub query_buffer_bytes_max: usize,
+    pub output_limits: OutputLimits,
+    /// Memory that data and clients may take on all cores together; 0 any amount.
+    pub maxmemory_bytes: u64,
+    pub maxmemory_clients: ClientMemory,
+    pub eviction: Eviction,
+    /// No setting of an operator's.
+    pub entry: EntryLimits,
+    /// Nor this: versions of the cluster that this program applies.
+    pub applied: Versions,
+    /// Microseconds from which on a command is in SLOWLOG; 0 every command, negative none.
+    pub slowlog_slower_than_us: i64,
+    pub slowlog_entries_max: usize,
+    /// Milliseconds from which on LATENCY records an event; 0 none.
+    pub latency_threshold_ms: u64,
+    /// Whether every command's time is counted for LATENCY HISTOGRAM.
+    pub latency_tracking: bool,
+    /// `notify-keyspace-events`.
+    pub notified: Classes,
+    /// `tracking-table-max-keys`; 0 for any number.
+    pub tracked_keys_max: usize,
+    /// Those of INFO latencystats.
+    pub latency_percentiles: Vec<f64>,
+    pub enable_debug: DebugAccess,
+    /// DEBUG SET-ACTIVE-EXPIRE.
+    pub active_expire: bool,
+    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
+    pub scripts_may_debug: bool,
+    pub busy_reply_threshold_ms: u64,
+    pub busy_blocks_node: bool,
+    pub script_stall_limit_ms: u64,
+    pub large: Large,
+    pub serves_stale_data: bool,
+    pub archive: archive::Archive,
+    pub encryption: encryption::Encryption,
+    /// 40 digits that no two starts share.
+    pub run_id: String,
+    /// The address that this node takes while it is the only one of its cluster.
+    pub lone_address: Option<std::net::SocketAddr>,
+    /// Keys that the start has recovered.
+    pub keys_loaded: usize,
+    /// The clocks at the first turn.
+    pub started: crate::machine::io::Now,
+}
+
+/// The ways in which this node may depart from its cluster's settings.
+#[derive(Clone, Debug, Default)]
+pub struct Own {
+    /// Settings that flags or the environment name. They override the file.
+    pub flag_names: Vec<&'static str>,
+    /// Cluster settings for which this node keeps its own value.
+    pub local_settings: Vec<&'static str>,
+    /// The cluster has another password, of which this node knows only the hash.
+    pub is_password_outdated: bool,
+    /// The most that this machine takes of the cluster's `maxmemory`.
+    pub memory_possible_bytes: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct MetricsPort {
+    /// 0: none.
+    pub port: u16,
+    /// `None`: as `bind`.
+    pub bind: Option<Vec<IpAddr>>,
+}
+
+/// From where on a command or a string is large.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Large {
+    /// 0: no command is.
+    pub command_elements: usize,
+    /// Only the simulator changes it.
+    pub string_bytes: usize,
+}
+
+impl Default for Large {
+    fn default() -> Large {
+        let command_elements = crate::limits::LARGE_COMMAND_ELEMENTS;
+        Large { command_elements, string_bytes: engine::limits::SHARED_BYTES_MIN }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            file: None,
+            of_environment: Vec::new(),
+            port: 6379,
+            peer_port: 16379,
+            peer_port_told: false,
+            token_told: None,
+            told: Told::default(),
+            cluster: None,
+            join: None,
+            discovery: Discovery::default(),
+            tls: tls::Tls::default(),
+            election_timeout_ms: crate::limits::ELECTION_TIMEOUT_MS,
+            catch_up_memory_bytes: crate::limits::CATCH_UP_MEMORY_BYTES,
+            catch_up_log_bytes: crate::limits::CATCH_UP_LOG_BYTES,
+            catch_up_bytes_per_second: crate::limits::CATCH_UP_BYTES_PER_SECOND,
+            bind: vec![IpAddr::from([127, 0, 0, 1])],
+            metrics: MetricsPort::default(),
+            dir: PathBuf::from("quoring-data"),
+            cores: 1,
+            shards: None,
+            durability: Durability::Sync,
+            log_segment_bytes: crate::limits::SEGMENT_BYTES_MOST,
+            fits_segments: false,
+            log_writes_in_flight: replication::log::limits::WRITES_IN_FLIGHT_DEFAULT,
+            checkpoint_bytes_per_second: crate::limits::CHECKPOINT_BYTES_PER_SECOND,
+            checkpoint_log_bytes: crate::limits::CHECKPOINT_LOG_BYTES,
+            requirepass: None,
+            access: access::Access::default(),
+            protected_mode: true,
+            disable_thp: true,
+            maxclients: CLIENTS_MAX,
+            clients_possible: usize::MAX,
+            timeout_s: 0,
+            tcp_keepalive_s: 300,
+            io: None,
+            poll_us: 0,
+            proto_max_bulk_len: engine::limits::STRING_BYTES_MAX,
+            encoding: EncodingLimits::default(),
+            query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
+            output_limits: OutputLimits::default(),
+            maxmemory_bytes: 0,
+            maxmemory_clients: ClientMemory::Bytes(0),
+            eviction: Eviction::default(),
+            entry: EntryLimits::default(),
+            applied: Versions::OWN,
+            slowlog_slower_than_us: 10_000,
+            slowlog_entries_max: SLOWLOG_ENTRIES_MAX,
+            latency_threshold_ms: 0,
+            latency_tracking: false,
+            notified: Classes::default(),
+            tracked_keys_max: 1_000_000,
+            latency_percentiles: vec![50.0, 99.0, 99.9],
+            enable_debug: DebugAccess::No,
+            active_expire: true,
+            scripts_may_debug: false,
+            busy_reply_threshold_ms: 5000,
+            busy_blocks_node: false,
+            script_stall_limit_ms: crate::limits::SCRIPT_STALL_MS,
+            large: Large::default(),
+            serves_stale_data: true,
+            archive: archive::Archive::default(),
+            encryption: encryption::Encryption::default(),
+            lone_address: None,
+            run_id: "0".repeat(40),
+            keys_loaded: 0,
+            started: Default::default(),
+        }
+    }
+}
+
+impl Config {
+    /// Whether the node is part of a cluster, or was.
+    pub fn is_member(&self) -> bool {
+        self.cluster.is_some()
+    }
+
+    /// Bytes of one client not yet run with which it is closed.
+    pub fn query_bytes_max(&self) -> usize {
+        self.query_buffer_bytes_max.min(QUERY_BUFFER_BYTES_POSSIBLE)
+    }
+
+    /// The users that there are without any record.
+    pub fn users(&self) -> Users {
+        Users::new(&self.access.users, self.requirepass.as_deref(), self.access.rescue)
+    }
+
+    /// Refuses to listen to a network from which the configuration would let anyone in.
+    pub fn check_protection(&self) -> Result<(), String> {
+        match self.bind.iter().find(|address| !address.is_loopback()) {
+            Some(address) if self.protected_mode && self.users().is_open() => Err(format!(
+                "bind {address} would let anyone on the network in: set --requirepass, or say \
+                 --protected-mode no if the network itself is closed"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether `protected-mode` keeps a client out. The start refuses to listen where it would, and
+    /// the password may be taken away afterwards.
+    pub fn is_closed_to(&self, users: &Users, client: IpAddr) -> bool {
+        users.is_open() && self.protected_mode && !client.to_canonical().is_loopback()
+    }
+
+    /// The name by which an operator has said that this node is reached.
+    pub fn advertised_name(&self) -> Option<&str> {
+        let advertised = self.join.as_ref().and_then(|join| join.advertise.as_deref());
+        advertised.or(self.cluster.as_ref().and_then(Cluster::own_name))
+    }
+
+    /// By which operators have said at this start that nodes are, as HOST:PORT, whichever is where.
+    pub fn names_of_nodes(&self) -> impl Iterator<Item = &String> {
+        let of_cluster = self.cluster.iter().flat_map(|cluster| &cluster.names);
+        self.join.iter().flat_map(|join| &join.named).chain(of_cluster.map(|(_, name)| name))
+    }
+
+    /// None without a metrics port.
+    pub fn metrics_addresses(&self) -> Vec<std::net::SocketAddr> {
+        let bind = self.metrics.bind.as_ref().unwrap_or(&self.bind).iter();
+        bind.filter(|_| self.metrics.port != 0).map(|ip| (*ip, self.metrics.port).into()).collect()
+    }
+
+    /// Whether other nodes may come.
+    pub fn has_port_for_nodes(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| !cluster.detached)
+    }
+
+    /// There are descriptors for so many clients: as Redis, fewer clients rather than no start.
+    pub fn limit_clients(&mut self, possible: usize) {
+        self.clients_possible = possible;
+        if possible < self.maxclients {
+            let asked = std::mem::replace(&mut self.maxclients, possible);
+            tracing::warn!(
+                asked,
+                maxclients = possible,
+                "the limit of open files allows fewer clients; raise it (ulimit -n) for more"
+            );
+        }
+    }
+
+    /// The time between two ticks of a group.
+    pub fn group_tick_ns(&self) -> u64 {
+        self.election_timeout_ms * 1_000_000 / GROUP_ELECTION_TICKS as u64
+    }
+
+    /// The election timeout, in whole ticks.
+    pub fn election_timeout_ns(&self) -> u64 {
+        self.group_tick_ns() * GROUP_ELECTION_TICKS as u64
+    }
+
+    pub fn engine_settings(&self) -> Settings {
+        Settings {
+            encoding: self.encoding,
+            string_bytes_max: self.proto_max_bulk_len,
+            active_expire: self.active_expire,
+            cluster_enabled: self.discovery.cluster_enabled,
+            is_in_script: false,
+            has_log: self.durability != Durability::None,
+            eviction: self.eviction,
+            entry: self.entry,
+            shared_bytes_min: self.large.string_bytes,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The page of settings: `docs/reference/configuration.md` has these tables between two marks,
+//! and a test keeps it so.
+
+use std::fmt::Write;
+
+use super::{Setting, TOPICS, rows};
+
+const BEGIN: &str = "<!-- made from server/src/config/settings/rows.rs -->\n";
+const END: &str = "<!-- end -->\n";
+
+/// A bar would end the cell.
+fn cell(text: &str) -> String {
+    text.replace('|', "\\|")
+}
+
+fn names(setting: &Setting) -> String {
+    let others = rows().filter(|other| other.second_name_of == Some(setting.name));
+    let others = others.map(|other| format!(", `{}`", other.name)).collect::<String>();
+    format!("`{}`{others}", setting.name)
+}
+
+fn tables() -> String {
+    let mut page = String::new();
+    for (topic, rows) in TOPICS {
+        write!(
+            page,
+            "\n## {topic}\n\n| setting | value | default | CONFIG SET | scope | what it does |\n"
+        )
+        .and_then(|()| writeln!(page, "| --- | --- | --- | --- | --- | --- |"))
+        .expect("a text takes everything");
+        for setting in rows.iter().filter(|setting| setting.second_name_of.is_none()) {
+            let (name, help) = (names(setting), cell(setting.help));
+            let default = match (setting.default_text(), setting.is_told()) {
+                (text, true) if text.is_empty() => "none".into(),
+                (text, _) => cell(&text),
+            };
+            let changes = if setting.is_changeable() { "yes" } else { "no" };
+            let scope = if setting.is_cluster_wide { "cluster" } else { "node" };
+            let form = match setting.is_told() {
+                true => format!("`{}`", cell(setting.form)),
+                false => "fixed".into(),
+            };
+            let variable = setting.variable.map(|name| format!(" Also `{name}`."));
+            let variable = variable.unwrap_or_default();
+            writeln!(
+                page,
+                "| {name} | {form} | {default} | {changes} | {scope} | {help}.{variable} |"
+            )
+            .expect("a text takes everything");
+        }
+    }
+    page + "\n"
+}
+
+/// `QUORING_WRITE_PAGES=1` writes it.
+#[test]
+fn the_page_of_settings_is_that_of_the_program() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let (head, rest) = page.split_once(BEGIN).unwrap();
+    let (_, tail) = rest.split_once(END).unwrap();
+    let made = format!("{head}{BEGIN}{}{END}{tail}", tables());
+    if std::env::var_os("QUORING_WRITE_PAGES").is_some() {
+        return std::fs::write(path, &made).unwrap();
+    }
+    assert!(page == made, "write it anew: QUORING_WRITE_PAGES=1 cargo test -p quoring page");
+}

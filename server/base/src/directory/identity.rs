@@ -1,0 +1,366 @@
+//! The identity of a data directory: the file `node.toml`, written when the directory is made, at
+//! each start of a node of a cluster, and whenever another node is met that was not here before, or
+//! has started since. It is a secret of the nodes: its owner alone may read it.
+
+mod file;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use replication::cipher::Keyring;
+use replication::fault::{Fault, is_planted};
+use replication::group::NodeId;
+use replication::link::hello::DirectoryId;
+use replication::link::proof::Keys;
+use replication::log::LogIdentity;
+use replication::version::Version;
+
+use super::error::StartError;
+use super::origin::{Origin, write_whole};
+use crate::config::Config;
+use crate::config::cluster::{Cluster, Token};
+use crate::limits::ELECTION_TIMEOUT_MS;
+use crate::machine::split::SplitPlan;
+use file::{directory_of, hex};
+
+pub const FILE: &str = "node.toml";
+/// The text of that file while a split replaces the others. No program takes it for an identity.
+pub const SPLIT_MARK: &str = "# The shards are being split. A start completes it.\n";
+/// How a token is replaced, said in the log.
+const REPLACE: &str = "stop one node after the other, say `quoring-ctl token DIR` there, and start \
+                       it again";
+/// What a directory that waits for its cluster is called.
+const JOINING_FILE: &str = "joining";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    pub cluster: u128,
+    /// PBKDF2 of the token, which is not kept itself; `None`: the cluster's id is a hash of that.
+    pub keys: Option<Keys>,
+    /// Stands for `keys` until [`Identity::unlock`]. It is written again as it was read.
+    pub encrypted_keys: Option<Vec<u8>>,
+    pub node: u64,
+    pub shards: usize,
+    /// The version that the cluster began with. What it has since then the logs know.
+    pub founded: Version,
+    /// The nodes that the cluster began with; none where this one has no peers.
+    pub voters: Vec<u64>,
+    /// The node began as a lone server: logs and checkpoints of that time may be there.
+    pub grown: bool,
+    /// Of this directory, whatever node it is of; zeros in one of format 1, until its next start.
+    pub directory: DirectoryId,
+    /// The directories that other nodes had when they were first met.
+    pub met: BTreeMap<u64, DirectoryId>,
+    /// Where the nodes were when the directory was made; none in one of an older format.
+    pub addresses: BTreeMap<u64, SocketAddr>,
+    /// How often a survivor went on alone, and who does not count since then.
+    pub epoch: u8,
+    pub lost: Vec<u64>,
+    /// With which this node of a cluster took part last; 0 in a directory of an older format, and
+    /// without a cluster.
+    pub election_timeout_ms: u64,
+    /// The node has agreed to split the cluster's shards.
+    pub split: Option<SplitPlan>,
+    /// What tells it from copies of it, and from what it was before.
+    pub origin: Origin,
+    /// The data keys, once they are unwrapped. They have a file of their own.
+    pub keyring: Keyring,
+}
+
+/// Its user expects what is there to be served.
+fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
+    const FILES: [&str; 3] = ["dump.rdb", "appendonlydir", "appendonly.aof"];
+    match FILES.iter().find(|name| directory.join(name).exists()) {
+        None => Ok(()),
+        Some(found) => Err(format!(
+            "{} has the data of a Redis or Valkey ({found}), which this server does not read. \
+             Nothing was changed. Name another --dir, and load an RDB file into the running \
+             server with quoring-ctl import: see docs/operate/migration.md",
+            directory.display()
+        )),
+    }
+}
+
+/// For how long a node that starts with this election timeout takes no part yet. With a longer one
+/// before, a leader that still has that may hold a lease that rests on what this node promised it
+/// before the start, and the new timeout would forget too early (`docs/adr/0017`).
+pub fn owed_ms(before_ms: u64, now_ms: u64) -> u64 {
+    let owed = before_ms > now_ms && !is_planted(Fault::ShorterAtOnce);
+    if owed { before_ms } else { 0 }
+}
+
+impl Identity {
+    /// Reads the directory's identity, or gives a new directory one with `shards` shards, as a node
+    /// of `cluster` if there is one.
+    pub fn load_or_create(
+        directory: &Path,
+        shards: usize,
+        cluster: Option<&Cluster>,
+    ) -> Result<Identity, String> {
+        Identity::load_or_create_with(directory, shards, cluster, || Ok(Keyring::default()))
+    }
+
+    /// The same, where `begin_keys` makes the data keys of a new directory.
+    pub fn load_or_create_with(
+        directory: &Path,
+        shards: usize,
+        cluster: Option<&Cluster>,
+        begin_keys: impl FnOnce() -> Result<Keyring, String>,
+    ) -> Result<Identity, String> {
+        let path = directory.join(FILE);
+        let shown = path.display();
+        match std::fs::read_to_string(&path) {
+            Ok(text) => {
+                let mut identity = Identity::parse(&text).map_err(|e| format!("{shown}: {e}"))?;
+                identity.check_cluster(cluster).map_err(|e| format!("{shown}: {e}"))?;
+                if identity.directory == DirectoryId::default() {
+                    identity.directory = new_directory()?;
+                    identity.create(directory).map_err(|e| format!("cannot write {shown}: {e}"))?;
+                }
+                Ok(identity)
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                if directory.join("core-0").exists() {
+                    return Err(format!(
+                        "{shown} is missing, but there are logs beside it; restore it from a backup"
+                    ));
+                }
+                refuse_data_of_redis(directory)?;
+                let identity = match cluster {
+                    Some(cluster) => Identity {
+                        cluster: cluster.id,
+                        keys: cluster.keys,
+                        keyring: begin_keys()?,
+                        node: cluster.node.0,
+                        shards,
+                        founded: cluster.founded,
+                        voters: cluster.founders.iter().map(|node| node.0).collect(),
+                        directory: new_directory()?,
+                        addresses: cluster.nodes.iter().map(|(id, at)| (id.0, *at)).collect(),
+                        epoch: cluster.epoch,
+                        lost: cluster.lost.iter().map(|node| node.0).collect(),
+                        ..Identity::default()
+                    },
+                    None => Identity {
+                        cluster: random()?,
+                        node: 1,
+                        shards,
+                        directory: new_directory()?,
+                        ..Identity::default()
+                    },
+                };
+                identity.create(directory).map_err(|e| format!("cannot write {shown}: {e}"))?;
+                Ok(identity)
+            }
+            Err(error) => Err(format!("cannot read {shown}: {error}")),
+        }
+    }
+
+    pub fn log(&self, core: u16) -> LogIdentity {
+        LogIdentity { cluster: self.cluster, node: self.node, core }
+    }
+
+    /// Whether a directory has an identity.
+    pub fn exists(directory: &Path) -> bool {
+        directory.join(FILE).exists()
+    }
+
+    /// The identity that a directory will have once it is a node's: the same at each start.
+    pub fn directory_to_be(directory: &Path) -> Result<DirectoryId, String> {
+        let path = directory.join(JOINING_FILE);
+        let shown = path.display();
+        match std::fs::read_to_string(&path) {
+            Ok(text) => directory_of(text.trim()).map_err(|e| format!("{shown}: {e}")),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                let id = new_directory()?;
+                write_whole(directory, JOINING_FILE, |_| Ok(hex(id)))
+                    .map_err(|e| format!("cannot write {shown}: {e}"))?;
+                Ok(id)
+            }
+            Err(error) => Err(format!("cannot read {shown}: {error}")),
+        }
+    }
+
+    /// Whether its shards' groups have replicas on other nodes, or had.
+    pub fn is_grouped(&self) -> bool {
+        !self.voters.is_empty()
+    }
+
+    /// The split that the next start carries out.
+    pub fn decided_split(&self) -> Option<&SplitPlan> {
+        self.split.as_ref().filter(|plan| plan.is_decided)
+    }
+
+    /// Whether it is of a cluster's node, rather than of a server of its own.
+    pub fn is_member(&self) -> bool {
+        self.is_grouped() && !self.origin.detached
+    }
+
+    /// The node takes part with this election timeout, from when [`owed_ms`] is over.
+    pub fn note_election_timeout(&mut self, directory: &Path, ms: u64) -> std::io::Result<()> {
+        if self.election_timeout_ms == ms {
+            return Ok(());
+        }
+        self.election_timeout_ms = ms;
+        self.create(directory)
+    }
+
+    /// An operator has said where nodes are: later starts with the directory alone go by that.
+    pub fn note_addresses(&mut self, directory: &Path, told: &Cluster) -> std::io::Result<()> {
+        let is_told = |(node, _): &&(NodeId, SocketAddr)| told.told.contains(node);
+        let said = told.nodes.iter().filter(is_told).map(|(node, address)| (node.0, *address));
+        let mut addresses = self.addresses.clone();
+        addresses.extend(said);
+        if std::mem::replace(&mut self.addresses, addresses.clone()) == addresses {
+            return Ok(());
+        }
+        self.create(directory)
+    }
+
+    /// With which it may have promised something before this start.
+    pub fn promised_with_ms(&self) -> u64 {
+        match self.election_timeout_ms {
+            // It was no setting.
+            0 => ELECTION_TIMEOUT_MS,
+            ms => ms,
+        }
+    }
+
+    /// The cluster that the directory is of, if any; `told` at this start, perhaps.
+    pub fn cluster(&self, told: Option<&Cluster>) -> Option<Cluster> {
+        if !self.is_grouped() {
+            return None;
+        }
+        let known = self.addresses.iter().map(|(node, address)| (NodeId(*node), *address));
+        let nodes = match told {
+            None => known.collect(),
+            Some(told) => {
+                let nameless = |(id, _): &(NodeId, _)| told.nameless().any(|(node, _)| node == *id);
+                told.nodes.iter().copied().chain(known.filter(nameless)).collect()
+            }
+        };
+        Some(Cluster {
+            keys: self.keys,
+            told: told.map(|cluster| cluster.told.clone()).unwrap_or_default(),
+            names: told.map(|cluster| cluster.names.clone()).unwrap_or_default(),
+            founders: self.voters.iter().copied().map(NodeId).collect(),
+            founded: self.founded,
+            epoch: self.epoch,
+            lost: self.lost.iter().copied().map(NodeId).collect(),
+            detached: self.origin.detached,
+            grown: self.grown,
+            ..Cluster::of(self.cluster, NodeId(self.node), nodes)
+        })
+    }
+
+    /// An operator who changes these may think that it is done.
+    pub fn warn_of_flags(&self, config: &Config) {
+        if !self.is_grouped() || self.origin.detached {
+            return;
+        }
+        self.warn_of_token(config.token_told);
+        let known = self.addresses.get(&self.node).copied();
+        // One that is alone is looked for by nobody.
+        let is_sought =
+            self.addresses.keys().any(|node| *node != self.node && !self.lost.contains(node));
+        let moved = known.filter(|known| is_sought && known.port() != config.peer_port);
+        if let Some((known, mut cluster)) = moved.zip(config.cluster.clone())
+            && cluster.told.is_empty()
+        {
+            let own = cluster.nodes.iter_mut().filter(|(_, address)| *address == known);
+            own.for_each(|(_, address)| address.set_port(config.peer_port));
+            tracing::warn!(
+                "the other nodes look for this one at another port than it listens on. Start it \
+                 with --peer-port {}; or restart all nodes at once with \
+                 --cluster-token, the node's number as --node, and --nodes {}",
+                known.port(),
+                cluster.nodes_text()
+            );
+        }
+    }
+
+    fn warn_of_token(&self, told: Option<Token>) {
+        if self.keys.is_none() {
+            tracing::warn!(
+                "an older program formed this cluster, and made its id of the --cluster-token: \
+                 who can read a data directory or a checkpoint of it, or listens between its \
+                 nodes, finds out a token that can be guessed. Once all nodes have this program, \
+                 give them another token: {REPLACE}"
+            );
+        }
+        if self.keys.is_some_and(|keys| keys.is_being_replaced()) {
+            tracing::info!(
+                "the cluster's token is being replaced: until all nodes have shown that they have \
+                 the new one, the one before holds too"
+            );
+        }
+        if told.is_some_and(|told| !told.is_of(self.cluster, self.keys)) {
+            tracing::error!(
+                "--cluster-token is not the token that the data directory has. That one holds: the \
+                 start goes on with it. To replace it, {REPLACE}; otherwise start with the \
+                 cluster's own, which machines that join need too"
+            );
+        }
+    }
+
+    /// Reads the identity of a directory that has one.
+    pub fn load(directory: &Path) -> Result<Identity, String> {
+        let path = directory.join(FILE);
+        let shown = path.display();
+        let text =
+            std::fs::read_to_string(&path).map_err(|e| format!("cannot read {shown}: {e}"))?;
+        Identity::parse(&text).map_err(|e| format!("{shown}: {e}"))
+    }
+
+    /// Whether a directory of this identity is that of this node of this cluster.
+    fn check_cluster(&self, cluster: Option<&Cluster>) -> Result<(), String> {
+        match cluster {
+            Some(_) if self.origin.detached => Err("the directory was detached from its cluster: \
+                                                    leave out --node and --nodes"
+                .into()),
+            None if self.is_grouped() && self.addresses.is_empty() => Err(format!(
+                "the directory is that of node {} of a cluster: name --cluster-token, --node and \
+                 --nodes",
+                self.node
+            )),
+            None => Ok(()),
+            Some(_) if !self.is_grouped() => {
+                Err("the directory is that of a node without peers; it cannot join a cluster"
+                    .into())
+            }
+            Some(cluster) if cluster.node.0 != self.node => Err(format!(
+                "the directory is that of node {}, not {}: leave out --node and --nodes, the \
+                     directory knows who it is",
+                self.node, cluster.node.0
+            )),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+pub fn random() -> Result<u128, String> {
+    let seeds = random_seeds().map_err(|e| e.to_string())?;
+    Ok(u128::from(seeds[0]) << 64 | u128::from(seeds[1]))
+}
+
+pub fn new_directory() -> Result<DirectoryId, String> {
+    random().map(|number| DirectoryId(number.to_be_bytes()))
+}
+
+/// Keys of the hash function and of chance: clients must not be able to guess them.
+pub fn random_seeds() -> Result<[u64; 4], StartError> {
+    use std::io::Read;
+    let mut bytes = [0u8; 32];
+    std::fs::File::open("/dev/urandom")
+        .and_then(|mut file| file.read_exact(&mut bytes))
+        .map_err(|e| format!("cannot read /dev/urandom: {e}"))?;
+    let mut seeds = [0u64; 4];
+    for (seed, chunk) in seeds.iter_mut().zip(bytes.chunks_exact(8)) {
+        *seed = chunk.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
+    }
+    Ok(seeds)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,260 @@
+//! The text of `node.toml`. With encryption at rest the cluster's keys are never written plain.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use replication::cipher::Keyring;
+use replication::link::hello::DirectoryId;
+use replication::link::proof::{Key, Keys};
+use replication::version::{NotApplied, Version, Versions};
+use serde::{Deserialize, Serialize};
+
+use super::{FILE, Identity, SPLIT_MARK};
+use crate::directory::origin::{OriginFile, write_whole};
+use crate::machine::split::SplitPlan;
+use crate::machine::toml_fault::toml_fault;
+
+/// 1 had neither the directory's own identity nor those of others, 2 no addresses, 3 no election
+/// timeout, 4 no version of the cluster, 5 no key. 4 is written still where the version would be 1,
+/// and 5 where the cluster has no key: the program before may then be started again.
+/// 7 is written only by a node that began as a lone server, 8 only with encrypted keys, and 9 only
+/// during a split.
+const FORMAT: u32 = 9;
+const FORMAT_WITHOUT_SPLIT: u32 = 8;
+const FORMAT_WITHOUT_ENCRYPTION: u32 = 7;
+const FORMAT_WITHOUT_GROWTH: u32 = 6;
+const FORMAT_WITHOUT_KEY: u32 = 5;
+const FORMAT_WITHOUT_VERSION: u32 = 4;
+
+const PURPOSE: &[u8] = b"cluster";
+
+#[derive(Serialize, Deserialize)]
+struct File {
+    /// Version of the directory's layout.
+    format: u32,
+    cluster: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// Of the tokens before, until all nodes have the newest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    keys_before: Vec<String>,
+    /// In place of both, with encryption at rest; Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    encrypted_keys: Option<String>,
+    node: u64,
+    shards: usize,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    voters: Vec<u64>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    grown: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    directory: Option<String>,
+    /// CRC32C of the others. What lies beside this file says something else with other shards, so
+    /// no damage here may pass; directories made before it was written have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    check: Option<String>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    epoch: u8,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<u64>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    election_timeout_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<u16>,
+    /// Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    split: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    met: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    addresses: BTreeMap<String, SocketAddr>,
+    /// Older programs pass over it, and leave it out when they write the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<OriginFile>,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+impl File {
+    fn check(&self) -> String {
+        let File { format, cluster, node, shards, voters, directory, check: _, .. } = self;
+        let File { epoch, lost, met, addresses, election_timeout_ms, version, .. } = self;
+        let mut said = format!("{format} {cluster} {node} {shards}");
+        self.key.iter().for_each(|key| said += &format!(" key {key}"));
+        self.keys_before.iter().for_each(|key| said += &format!(" before {key}"));
+        self.encrypted_keys.iter().for_each(|keys| said += &format!(" encrypted {keys}"));
+        voters.iter().for_each(|voter| said += &format!(" {voter}"));
+        directory.iter().for_each(|directory| said += &format!(" directory {directory}"));
+        met.iter().for_each(|(node, directory)| said += &format!(" met {node} {directory}"));
+        addresses.iter().for_each(|(node, address)| said += &format!(" at {node} {address}"));
+        if self.grown {
+            said += " grown";
+        }
+        if *epoch > 0 {
+            said += &format!(" epoch {epoch} lost {lost:?}");
+        }
+        if *election_timeout_ms > 0 {
+            said += &format!(" election timeout {election_timeout_ms}");
+        }
+        version.iter().for_each(|version| said += &format!(" version {version}"));
+        self.split.iter().for_each(|split| said += &format!(" split {split}"));
+        format!("{:08x}", crc32c::crc32c(said.as_bytes()))
+    }
+}
+
+impl Identity {
+    pub(super) fn parse(text: &str) -> Result<Identity, String> {
+        if text == SPLIT_MARK {
+            let why = "a split of the shards was interrupted. Start its server to complete it";
+            return Err(why.into());
+        }
+        let file: File = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
+        if file.format > FORMAT {
+            return Err(format!(
+                "the directory has format {}, this program knows up to {FORMAT}; start a newer one",
+                file.format
+            ));
+        }
+        let unchecked = file.check.is_none() && file.format > 1;
+        if unchecked || file.check.as_ref().is_some_and(|check| *check != file.check()) {
+            return Err("it is corrupt: what it says is not what was written (see its line \
+                        `check`). Nothing was changed. Restore it from a backup"
+                .into());
+        }
+        let cluster = u128::from_str_radix(&file.cluster, 16)
+            .map_err(|_| "the cluster id is not a hexadecimal number".to_owned())?;
+        if file.shards == 0 {
+            return Err("a directory has at least one shard".into());
+        }
+        let keys = file.key.iter().chain(&file.keys_before).map(|text| key_of(text));
+        let keys = Keys::of(keys.collect::<Result<Vec<Key>, String>>()?);
+        let encrypted_keys = file.encrypted_keys.map(|text| STANDARD.decode(text)).transpose();
+        let encrypted_keys = encrypted_keys.map_err(|_| "encrypted_keys is not Base64")?;
+        let plan_of = |text| SplitPlan::decode(&STANDARD.decode(text).ok()?);
+        let split = file.split.map(|text| plan_of(text).ok_or("split is no plan")).transpose()?;
+        let File { node, shards, voters, directory, met, addresses, epoch, lost, .. } = file;
+        let election_timeout_ms = file.election_timeout_ms;
+        let origin = file.origin.map(|origin| origin.read(&file.cluster)).transpose()?;
+        let founded = Version(file.version.unwrap_or(1).max(1));
+        NotApplied::check(Versions::OWN, founded)
+            .map_err(|error| format!("it is of {error}. Nothing was changed"))?;
+        let addresses = addresses.into_iter().map(|(node, address)| {
+            let wrong = |_| "a node that has an address has no number".to_owned();
+            Ok((node.parse().map_err(wrong)?, address))
+        });
+        let addresses = addresses.collect::<Result<_, String>>()?;
+        let directory = directory.map(|text| directory_of(&text)).transpose()?.unwrap_or_default();
+        let met = met.into_iter().map(|(node, text)| {
+            let node = node.parse().map_err(|_| "a node that was met has no number".to_owned())?;
+            Ok((node, directory_of(&text)?))
+        });
+        let met = met.collect::<Result<_, String>>()?;
+        Ok(Identity {
+            cluster,
+            keys,
+            encrypted_keys,
+            node,
+            shards,
+            founded,
+            voters,
+            grown: file.grown,
+            directory,
+            met,
+            addresses,
+            epoch,
+            lost,
+            election_timeout_ms,
+            split,
+            origin: origin.unwrap_or_default(),
+            keyring: Keyring::default(),
+        })
+    }
+
+    /// Written under another name first, so that it is whole or absent.
+    pub fn create(&self, directory: &Path) -> std::io::Result<()> {
+        let version = Some(self.founded.0).filter(|version| *version > 1);
+        let encrypted_keys = self.encrypt_keys().or_else(|| self.encrypted_keys.clone());
+        let plain = self.keys.filter(|_| encrypted_keys.is_none());
+        let format = match (plain, version) {
+            _ if self.split.is_some() => FORMAT,
+            _ if encrypted_keys.is_some() => FORMAT_WITHOUT_SPLIT,
+            _ if self.grown => FORMAT_WITHOUT_ENCRYPTION,
+            (Some(_), _) => FORMAT_WITHOUT_GROWTH,
+            (None, Some(_)) => FORMAT_WITHOUT_KEY,
+            (None, None) => FORMAT_WITHOUT_VERSION,
+        };
+        let mut file = File {
+            format,
+            cluster: format!("{:032x}", self.cluster),
+            key: plain.map(|keys| text_of(keys.newest)),
+            keys_before: plain.iter().flat_map(|keys| keys.all().skip(1)).map(text_of).collect(),
+            encrypted_keys: encrypted_keys.map(|bytes| STANDARD.encode(bytes)),
+            node: self.node,
+            shards: self.shards,
+            voters: self.voters.clone(),
+            grown: self.grown,
+            directory: (self.directory != DirectoryId::default()).then(|| hex(self.directory)),
+            check: None,
+            epoch: self.epoch,
+            lost: self.lost.clone(),
+            election_timeout_ms: self.election_timeout_ms,
+            version,
+            split: self.split.as_ref().map(|plan| STANDARD.encode(plan.encode())),
+            met: self.met.iter().map(|(node, id)| (node.to_string(), hex(*id))).collect(),
+            addresses: self.addresses.iter().map(|(node, at)| (node.to_string(), *at)).collect(),
+            origin: None,
+        };
+        file.check = Some(file.check());
+        write_whole(directory, FILE, |born_ns| {
+            // A server without peers may be started from any copy.
+            let origin = || self.origin.to_file(born_ns, &file.cluster);
+            file.origin = self.is_grouped().then(origin);
+            toml::to_string(&file).map_err(std::io::Error::other)
+        })
+    }
+
+    /// Takes the directory's data keys, and decrypts the cluster's keys with them.
+    pub fn unlock(&mut self, keyring: Keyring) -> Result<(), String> {
+        if let Some(stored) = &self.encrypted_keys {
+            let plain = keyring.decrypt_once(&[PURPOSE, &self.cluster.to_le_bytes()], stored);
+            let plain = plain.map_err(|error| format!("the cluster's key in {FILE}: {error}"))?;
+            let keys = Keys::of(plain.as_chunks().0.iter().copied().map(Key));
+            self.keys = Some(keys.ok_or(format!("{FILE} has no key of the cluster"))?);
+        }
+        (self.keyring, self.encrypted_keys) = (keyring, None);
+        Ok(())
+    }
+
+    fn encrypt_keys(&self) -> Option<Vec<u8>> {
+        let plain: Vec<u8> = self.keys?.all().flat_map(|Key(bytes)| bytes).collect();
+        Some(self.keyring.begin(&[PURPOSE, &self.cluster.to_le_bytes()])?.encrypt_once(&plain))
+    }
+}
+
+pub(super) fn hex(DirectoryId(bytes): DirectoryId) -> String {
+    format!("{:032x}", u128::from_be_bytes(bytes))
+}
+
+fn text_of(Key(bytes): Key) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn key_of(text: &str) -> Result<Key, String> {
+    let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
+    let mut key = Key([0; 32]);
+    for (at, place) in key.0.iter_mut().enumerate() {
+        *place = byte(at).ok_or("the key is not 64 hexadecimal digits")?;
+    }
+    Ok(key)
+}
+
+pub(super) fn directory_of(text: &str) -> Result<DirectoryId, String> {
+    let number = u128::from_str_radix(text, 16);
+    let wrong = |_| "the identity of a directory is not a hexadecimal number".to_owned();
+    number.map(|number| DirectoryId(number.to_be_bytes())).map_err(wrong)
+}

@@ -1,0 +1,210 @@
+//! A core's orders to its files and to jobs beside it, and their results. Plain data.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use archive::archiver::{Archiver, Need, check_access};
+use archive::node::{NodeFiles, Owner, Situation};
+use archive::store::ObjectStore;
+use engine::hash::Hasher64;
+use engine::keyspace::Shard;
+use engine::settings::Settings;
+use replication::checkpoint::catalogue::{check_identity, file_name, temporary_name};
+use replication::checkpoint::encrypted::PlainFile;
+use replication::checkpoint::file::STAMP_AT;
+use replication::checkpoint::{CheckpointReader, CheckpointSource, FileError, FileOperation};
+use replication::cipher::Keyring;
+use replication::group::NodeId;
+use replication::ids::{Index, ShardId};
+use replication::log::LogOperation;
+use replication::version::Versions;
+
+use super::identity::Identity;
+use crate::config::archive::Archive;
+use crate::config::encryption::Encryption;
+use crate::machine::exchange::Exchange;
+use crate::machine::founding::Preparation;
+use crate::machine::large::LargeWork;
+
+#[derive(Debug)]
+pub enum StorageOperation {
+    Log(LogOperation),
+    /// In the node's directory of checkpoints; one at a time.
+    Checkpoint(FileOperation),
+    /// Read a shard's memory again; one at a time for each shard.
+    Rebuild(Box<RebuildOrder>),
+    /// Read a piece of a checkpoint's file.
+    ReadPiece(Box<PieceOrder>),
+    /// Read all of a checkpoint.
+    VerifyCheckpoint(Box<VerifyOrder>),
+    /// Read a piece of the log; one at a time.
+    ReadLog(Box<LogPieceOrder>),
+    /// Look up names; one at a time.
+    LookUp(Box<LookUpOrder>),
+    /// Talk to the target of a MIGRATE.
+    Exchange(Box<Exchange>),
+    /// One at a time.
+    Archive(Box<ArchiveStep>),
+    /// Compare the archive with checkpoints that reach these indexes.
+    Rehearse(Vec<u64>, Box<Archive>),
+    PrepareGrowth(Box<Preparation>),
+    Keys(Box<KeysOrder>),
+    /// One at a time for each shard.
+    RunLarge(LargeWork),
+}
+
+/// Which shard, and up to where. All of that is on stable storage and decided; what is in the logs
+/// behind it does not count.
+#[derive(Clone)]
+pub struct RebuildOrder {
+    pub shard: ShardId,
+    pub through: Index,
+    /// The node's data directory.
+    pub directory: PathBuf,
+    pub identity: Identity,
+    pub settings: Settings,
+    pub hasher: Hasher64,
+    /// What this program can take.
+    pub applied: Versions,
+}
+
+impl std::fmt::Debug for RebuildOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "shard {} through entry {}", self.shard.0, self.through.0)
+    }
+}
+
+/// A shard as of [`RebuildOrder::through`].
+pub struct Rebuilt {
+    pub shard: Box<Shard>,
+    /// See [`replication::release::Release::note_ended`].
+    pub ended: Option<Index>,
+}
+
+/// A piece of a checkpoint's file, to be read beside the core.
+#[derive(Clone, Debug)]
+pub struct PieceOrder {
+    pub shard: ShardId,
+    pub index: Index,
+    pub to: NodeId,
+    pub offset: u64,
+    pub name: String,
+    pub directory: std::path::PathBuf,
+    pub keyring: Keyring,
+}
+
+impl PieceOrder {
+    /// Of the plain file, since the other node has other keys.
+    pub fn read(&self, file: impl CheckpointSource, bytes_max: usize) -> Result<Piece, FileError> {
+        let mut file = PlainFile::open(file, &self.keyring)?;
+        let (size, offset) = (file.size_bytes(), self.offset);
+        let shorter = FileError::Damaged { offset, what: "the file is shorter than it was" };
+        let left = size.checked_sub(offset).ok_or(shorter)?;
+        let (mut bytes, mut stamp) = (vec![0; left.min(bytes_max as u64) as usize], [0; 8]);
+        file.read(offset, &mut bytes)?;
+        file.read(STAMP_AT, &mut stamp)?;
+        Ok(Piece { size, stamp: u64::from_le_bytes(stamp), bytes })
+    }
+}
+
+/// What was read: a piece, and of which file. Two of one index are not the same.
+#[derive(Debug)]
+pub struct Piece {
+    pub size: u64,
+    pub stamp: u64,
+    pub bytes: Vec<u8>,
+}
+
+/// A checkpoint to be read beside the core, all of it.
+#[derive(Clone, Debug)]
+pub struct VerifyOrder {
+    pub shard: ShardId,
+    pub index: Index,
+    /// It came from another node and has yet to get its name.
+    pub is_received: bool,
+    pub cluster: u128,
+    pub keyring: Keyring,
+    /// The node's data directory.
+    pub directory: PathBuf,
+}
+
+impl VerifyOrder {
+    pub fn file_name(&self) -> String {
+        match self.is_received {
+            true => temporary_name(self.shard, self.index),
+            false => file_name(self.shard, self.index),
+        }
+    }
+
+    /// Whether it is the one that it should be, and as it was written.
+    pub fn verify(&self, file: impl CheckpointSource) -> Result<(), FileError> {
+        let mut reader = CheckpointReader::open(file, &self.keyring)?;
+        let found = &reader.summary().identity;
+        check_identity(&file_name(self.shard, self.index), found, self.cluster, found.node)?;
+        while reader.next_payload()?.is_some() {}
+        Ok(())
+    }
+}
+
+/// A piece of a core's log, to be read beside the core.
+#[derive(Clone, Debug)]
+pub struct LogPieceOrder {
+    pub core: u16,
+    pub segment: u64,
+    pub offset: u64,
+    pub len: usize,
+    /// Until where the segment's records go on, at least.
+    pub end: u64,
+    /// The node's data directory.
+    pub directory: std::path::PathBuf,
+}
+
+/// Names to look up, as HOST:PORT.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LookUpOrder {
+    pub names: Vec<String>,
+    /// Where this node listens for others: it does not look for itself.
+    pub own: Vec<SocketAddr>,
+}
+
+/// ENCRYPTION ROTATE or REWRAP.
+#[derive(Debug)]
+pub struct KeysOrder {
+    pub rotates: bool,
+    pub directory: PathBuf,
+    pub encryption: Encryption,
+    pub archive: Archive,
+    /// An error if the archive is known to have another history.
+    pub owner: archive::Result<Owner>,
+    /// The core and the ticket of the client's question.
+    pub asker: (u16, u64),
+}
+
+/// The archiver on its way to a step, and back.
+pub struct ArchiveStep {
+    pub archiver: Archiver,
+    /// Opened by the first step.
+    pub store: Option<Arc<dyn ObjectStore>>,
+    pub settings: Archive,
+    pub encryption: Encryption,
+    pub directory: PathBuf,
+    pub situation: Situation,
+    pub result: archive::Result<(Need, bool)>,
+    /// By the same test at leaders and followers. An error that only a writer meets, such as a full
+    /// store, would otherwise pass the lead around for ever.
+    pub has_access: bool,
+}
+
+impl ArchiveStep {
+    pub fn run(&mut self, store: &dyn ObjectStore, files: &mut dyn NodeFiles) {
+        self.result = self.archiver.step(store, files, &self.situation);
+        self.has_access = self.result.is_ok() || check_access(store, &self.situation).is_ok();
+    }
+}
+
+impl std::fmt::Debug for ArchiveStep {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.situation.fmt(f)
+    }
+}

@@ -1,0 +1,17 @@
+//! Settings, limits and plain types that the other crates of the server share.
+//!
+//! # Layout
+//! - [`machine`]: the interface between a core and the runtime. Read first.
+//! - [`config`]: flags, files and settings. [`limits`]: bounds, with their reasons.
+//! - [`resp`]: the parser of client requests. [`acl`]: users and their rights.
+//! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
+
+#![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
+
+pub mod acl;
+pub mod config;
+pub mod directory;
+pub mod limits;
+pub mod machine;
+pub mod placement;
+pub mod resp;

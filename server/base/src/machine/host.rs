@@ -1,0 +1,108 @@
+//! A core's questions to its machine in the middle of a turn: the few things that cannot wait for
+//! the turn's outputs. The runtime answers with the real machine, a simulator with its own.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use replication::link::channel::Credential;
+
+use super::acquaintances::Acquaintances;
+use super::audit::AuditQueue;
+use super::keyring::Keyring;
+use super::tls::{TlsFigures, TlsSettings};
+
+pub trait Host: Send {
+    /// The monotonic clock now; `Now` has what it was when the turn began. Some 25 ns: not for
+    /// every command.
+    fn monotonic_ns(&self) -> u64;
+
+    /// What the calling thread has used of a processor, in user and system time. A system call, a
+    /// fraction of a microsecond: not for every turn.
+    fn thread_cpu_ns(&self) -> u64;
+
+    /// The resident memory of the process, and the memory of its machine or container.
+    fn memory_bytes(&self) -> (u64, u64) {
+        (0, 0)
+    }
+
+    /// The user and system time of the process.
+    fn cpu_seconds(&self) -> (f64, f64) {
+        (0.0, 0.0)
+    }
+
+    fn allocator_report(&self) -> String {
+        String::new()
+    }
+
+    /// Returns the calling thread's free memory to the system.
+    fn purge_memory(&self) {}
+
+    /// Does nothing for so long, and lets this core do nothing (DEBUG SLEEP).
+    fn sleep_ns(&self, ns: u64);
+
+    /// Whom this node knows.
+    fn acquaintances(&self) -> Arc<dyn Acquaintances>;
+
+    /// What the volume of a directory has left for this process. A system call that asks no disk:
+    /// not for every turn.
+    fn available_bytes(&self, directory: &Path) -> io::Result<u64>;
+
+    /// What tells the file at this path from others of its volume; `None`: there is none. A system
+    /// call: not for every turn.
+    fn file_number(&self, path: &Path) -> io::Result<Option<u64>>;
+
+    /// The log of a core has this record on stable storage: a later start misses it where it is
+    /// gone. Changes a name in the data directory: not for every write.
+    fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()>;
+
+    /// The log's files of one core more are not where they were, or of one less.
+    fn note_removed(&self, is_removed: bool);
+
+    /// SIGTERM or SHUTDOWN has come: the process does not start again for a split.
+    fn note_stop_asked(&self) {}
+
+    /// CONFIG SET has changed this: it holds after such a start too.
+    fn note_setting(&self, _name: &str, _value: &[u8]) {}
+
+    /// Whether such a start would find its settings, files and keys. `None`: ask again with the
+    /// same number.
+    fn probe_start(&self, _number: u64) -> Option<Result<(), String>> {
+        Some(Ok(()))
+    }
+
+    /// Changes the settings of TLS for all cores, and reads their files again. `false`: the result
+    /// is unusable, nothing has changed, and the log says why.
+    fn change_tls(&self, _edit: &dyn Fn(&mut TlsSettings)) -> bool {
+        true
+    }
+
+    /// `None` without a certificate.
+    fn tls_figures(&self) -> Option<TlsFigures> {
+        None
+    }
+
+    /// `None` without a `token-issuers-file`.
+    fn keyring(&self) -> Option<&Keyring> {
+        None
+    }
+
+    /// `None` without an `audit-log`.
+    fn audit_queue(&self) -> Option<&AuditQueue> {
+        None
+    }
+
+    /// What this node shows to other nodes. `None`: it cannot encrypt. The first call may make its
+    /// key, which takes as long as a small file is written: not for a server that stays alone.
+    fn link_credential(&self) -> Result<Option<Credential>, String> {
+        Ok(None)
+    }
+
+    /// Random bytes that nobody can foresee, unlike those of a core's own generator.
+    fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()>;
+
+    fn read_text(&self, path: &Path) -> io::Result<String>;
+
+    /// Replaces a file by one with this text: durable and whole, or as it was.
+    fn replace_text(&self, path: &Path, text: &str) -> io::Result<()>;
+}

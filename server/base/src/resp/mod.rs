@@ -1,0 +1,21 @@
+//! RESP as clients send it: arrays of bulk strings, and inline commands.
+//! Replies are written by `engine::reply`.
+
+pub use engine::words as inline;
+pub mod parser;
+
+use engine::reply::{Protocol, Reply};
+
+/// What a browser says first, which a web page can make it send to any address with commands behind
+/// it. As in Redis its connection ends there.
+#[cold]
+pub fn is_of_a_browser(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+}
+
+/// A reply in a buffer of its own, as forwarded commands need it.
+pub fn write_reply(protocol: Protocol, write: impl FnOnce(&mut Reply<'_>)) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write(&mut Reply::new(&mut bytes, protocol));
+    bytes
+}

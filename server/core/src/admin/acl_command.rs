@@ -1,0 +1,247 @@
+//! ACL and its subcommands.
+
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+
+use engine::args::Args;
+use engine::command::parse::integer;
+use engine::command::table::{self, find_command, unknown_or_arity};
+use engine::error::{CommandError, CommandResult, wrong_arity};
+use engine::reply::Reply;
+
+use super::audit::audit_order;
+use super::command_command::shown_subcommands;
+use super::tokens::warn_of_issuer;
+use crate::connection::Connection;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::{Answer, Question};
+use crate::metrics::stats::CoreStats;
+use base::acl::changes::{Changes, Present};
+use base::acl::check::{Reason, Request};
+use base::acl::commands::{CATEGORIES, categories};
+use base::acl::error::quoting;
+use base::acl::file;
+use base::acl::method::Method;
+use base::acl::selector::Selector;
+use base::acl::table::Users;
+use base::acl::user::User;
+
+/// The subcommands that change no user.
+pub(crate) fn acl_command(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    sub: &str,
+    args: Args<'_>,
+) {
+    let (own, db) = (connection.login.user().clone(), connection.db);
+    // A transaction sees its own changes.
+    let drafted = context.system.draft.as_ref().map(|records| {
+        let mut users = context.users.clone();
+        users.set_records(records);
+        users
+    });
+    let users = drafted.as_ref().unwrap_or(&context.users);
+    if sub == "save" || sub == "log" && args.len() == 3 && args.is(2, "reset") {
+        audit_order(context, connection, args.iter_from(0).take(3));
+    }
+    connection.reply(|reply| {
+        let result = match sub {
+            "cat" | "genpass" | "log" if args.len() > 3 => Err(unknown_or_arity(args)),
+            "cat" => cat(reply, args.get(2)),
+            "dryrun" => dry_run(users, reply, args, db),
+            "genpass" => generate_password(context, reply, args.get(2)),
+            "log" => log(inquiries, args.get(2)),
+            "save" => save(context, users).map(|()| reply.ok()),
+            "getuser" => match users.get(args.at(2)) {
+                Some(user) => return write_user(reply, user),
+                None => return reply.null(),
+            },
+            "list" => return write_all(reply, users.all().iter().map(|user| user.line())),
+            "users" => return write_all(reply, users.all().iter().map(|user| &user.name)),
+            _ => return reply.bulk(&own.name),
+        };
+        if let Err(CommandError(text)) = result {
+            reply.error(text);
+        }
+    });
+}
+
+/// The records that SETUSER, DELUSER or LOAD has to write.
+pub fn changes_of(context: &Context, sub: &str, args: Args<'_>) -> Result<Changes, CommandError> {
+    let present = Present { users: &context.users, records: context.system.records() };
+    match sub {
+        "setuser" => {
+            let (name, rules) = (args.at(2), args.tail(3));
+            let changes = present.set_user(name, rules, context.config.access.reading)?;
+            let method = rules.iter_from(0).filter_map(method_of).last();
+            method.iter().for_each(|method| warn_of_issuer(context, name, method));
+            Ok(changes)
+        }
+        "deluser" => present.delete_users(args.iter_from(2)),
+        _ => {
+            let users = read_file(context)?;
+            users.iter().for_each(|user| warn_of_issuer(context, &user.name, &user.method));
+            present.load(users)
+        }
+    }
+}
+
+/// Of a rule `login=`.
+fn method_of(rule: &[u8]) -> Option<Method> {
+    let (word, method) = rule.split_at_checked("login=".len())?;
+    word.eq_ignore_ascii_case(b"login=").then(|| Method::parse(method).ok())?
+}
+
+pub(crate) fn write_log(context: &Context, reply: &mut Reply<'_>, answers: &[Answer]) {
+    let entries = answers.iter().flat_map(|answer| match answer {
+        Answer::AclLog(entries) => entries.as_slice(),
+        _ => &[],
+    });
+    reply.array(entries.clone().count());
+    entries.for_each(|entry| entry.write(reply, context.now.unix_us / 1000));
+}
+
+/// Lines of INFO stats.
+pub(crate) fn info_denials(context: &Context, stats: &CoreStats) -> String {
+    let line = |((_, name), count)| format!("acl_access_denied_{name}:{count}\r\n");
+    let denied: String = Reason::NAMES.into_iter().zip(stats.denied).map(line).collect();
+    let audit = context.host.audit_queue().map(|queue| {
+        let [written, dropped] = [&queue.written, &queue.dropped].map(|it| it.load(Relaxed));
+        format!("quoring_audit_lines:{written}\r\nquoring_audit_dropped_lines:{dropped}\r\n")
+    });
+    let (delayed, audit) = (stats.logins_delayed, audit.unwrap_or_default());
+    format!("{denied}quoring_delayed_logins:{delayed}\r\n{audit}")
+}
+
+fn cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
+    let mut names: Vec<_> = CATEGORIES.iter().map(|(name, ..)| *name).collect();
+    if let Some(name) = name {
+        let category = names.iter().find(|it| it.as_bytes().eq_ignore_ascii_case(name));
+        let category = category.ok_or_else(|| quoting("ERR Unknown category '", name, "'"))?;
+        let rows = table::all().flat_map(|top| [top].into_iter().chain(shown_subcommands(top)));
+        names = rows
+            .filter(|row| categories(row).contains(category))
+            .map(|row| row.full_name)
+            .collect();
+    }
+    write_all(reply, names.iter());
+    Ok(())
+}
+
+fn dry_run(users: &Users, reply: &mut Reply<'_>, args: Args<'_>, db: u16) -> CommandResult {
+    let (name, args) = (args.at(2), args.tail(3));
+    let user = users.get(name).ok_or_else(|| quoting("ERR User '", name, "' not found"))?;
+    let spec =
+        find_command(args).map_err(|_| quoting("ERR Command '", args.at(0), "' not found"))?;
+    if !spec.arity_fits(args.len()) {
+        return Err(wrong_arity(spec.full_name));
+    }
+    let request = Request { spec, args, db };
+    match request.check(user) {
+        Ok(()) => reply.ok(),
+        Err(denial) => reply.bulk(&request.explain_fully(user, denial)),
+    }
+    Ok(())
+}
+
+fn generate_password(
+    context: &Context,
+    reply: &mut Reply<'_>,
+    bits: Option<&[u8]>,
+) -> CommandResult {
+    let bits @ 1..=4096 = bits.map_or(Ok(256), integer)? else {
+        return Err(CommandError::new(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a \
+             positive number up to 4096",
+        ));
+    };
+    let mut digits = vec![0; (bits as usize).div_ceil(4)];
+    let drawn = context.host.fill_secret(&mut digits);
+    drawn.map_err(|error| CommandError::from_text(format!("ERR No random bytes: {error}")))?;
+    digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit & 15)]);
+    reply.bulk(&digits);
+    Ok(())
+}
+
+fn log(inquiries: &mut Inquiries, word: Option<&[u8]>) -> CommandResult {
+    if word.is_some_and(|word| word.eq_ignore_ascii_case(b"reset")) {
+        inquiries.ask(Question::ResetAclLog, Purpose::Ok);
+    } else {
+        let count = word.map_or(Ok(10), integer)?.max(0) as usize;
+        inquiries.ask(Question::AclLog { count }, Purpose::AclLog);
+    }
+    Ok(())
+}
+
+fn file_of(context: &Context) -> Result<&Path, CommandError> {
+    context.config.access.file.as_deref().ok_or(CommandError::new(
+        "ERR This Redis instance is not configured to use an ACL file. It needs none: ACL SETUSER \
+         stores users with the data.",
+    ))
+}
+
+fn read_file(context: &Context) -> Result<Vec<User>, CommandError> {
+    let path = file_of(context)?;
+    let source = path.display().to_string();
+    let text = context.host.read_text(path).map_err(|error| {
+        CommandError::from_text(format!("ERR Error loading ACLs, opening file '{source}': {error}"))
+    })?;
+    file::parse(&source, &text, context.config.access.reading).map_err(|why| {
+        CommandError::from_text(format!(
+            "ERR {why}. WARNING: ACL errors detected, no change to the previously active ACL \
+             rules was performed"
+        ))
+    })
+}
+
+fn save(context: &Context, users: &Users) -> CommandResult {
+    const FAILED: &str = "ERR There was an error trying to save the ACLs: ";
+    let (path, mut text) = (file_of(context)?, String::new());
+    for user in users.all() {
+        let line = String::from_utf8(user.line());
+        text += &line.map_err(|_| quoting(FAILED, &user.name, " has a rule that is not UTF-8"))?;
+        text.push('\n');
+    }
+    let saved = context.host.replace_text(path, &text);
+    saved.map_err(|error| CommandError::from_text(format!("{FAILED}{error}")))
+}
+
+fn write_all(reply: &mut Reply<'_>, texts: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) {
+    reply.array(texts.len());
+    texts.for_each(|text| reply.bulk(text.as_ref()));
+}
+
+fn write_user(reply: &mut Reply<'_>, user: &User) {
+    let (flags, root) = (user.flags(), fields_of(&user.root));
+    let method = user.method.describe();
+    reply.map(3 + root.len() + usize::from(method.is_some()));
+    reply.bulk(b"flags");
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    reply.bulk(b"passwords");
+    write_all(reply, user.passwords.hashes().iter().map(ToString::to_string));
+    root.iter().flatten().for_each(|text| reply.bulk(text));
+    reply.bulk(b"selectors");
+    reply.array(user.selectors.len());
+    for fields in user.selectors.iter().map(fields_of) {
+        reply.map(fields.len());
+        fields.iter().flatten().for_each(|text| reply.bulk(text));
+    }
+    if let Some(method) = method {
+        reply.bulk(b"login");
+        reply.bulk(&method);
+    }
+}
+
+/// Redis's clients do not expect `databases`, so only a selector with such a rule has it.
+fn fields_of(selector: &Selector) -> Vec<[Vec<u8>; 2]> {
+    let mut fields = vec![
+        ["commands".into(), selector.commands.describe()],
+        ["keys".into(), selector.describe_keys()],
+        ["channels".into(), selector.describe_channels()],
+    ];
+    fields.extend(selector.describe_databases().map(|text| ["databases".into(), text]));
+    fields
+}

@@ -1,0 +1,64 @@
+//! The audit log's lines for commands that change users, settings and members, and for flushes.
+//!
+//! Invariant: a line has no password, no hash of one, and no value of a setting.
+
+use engine::args::Args;
+
+use crate::connection::Connection;
+use crate::context::Context;
+use base::acl::changes::Changes;
+use base::acl::record::Record;
+use base::acl::user::sets_passwords;
+
+/// ACL SETUSER, DELUSER or LOAD has made these records. SETUSER shows its own rules, and LOAD the
+/// whole user.
+pub(crate) fn audit_users(
+    context: &Context,
+    connection: &Connection,
+    sub: &str,
+    args: Args<'_>,
+    changes: &Changes,
+) {
+    for (name, bytes) in changes.iter().filter_map(|(name, it)| Some((name, it.as_ref()?))) {
+        let is_deleted = Record::deletion_in(bytes).is_some();
+        let event = if is_deleted { "user-deleted" } else { "user-changed" };
+        context.audit_client(event, connection, |line| {
+            let line = line.text("command", format!("acl|{sub}")).text("name", name);
+            match sub {
+                _ if is_deleted => line,
+                "setuser" => line.text("rules", masked(args.iter_from(3))),
+                _ => line.text("rules", masked(bytes.split(|byte| *byte == b' ').skip(3))),
+            }
+        });
+    }
+}
+
+/// A client has asked for a change. None of `words` may be a secret.
+pub(crate) fn audit_order<'a>(
+    context: &Context,
+    connection: &Connection,
+    words: impl Iterator<Item = &'a [u8]>,
+) {
+    context.audit_client("order", connection, |line| {
+        line.text("command", words.collect::<Vec<_>>().join(&b' '))
+    });
+}
+
+/// FLUSHALL or FLUSHDB has removed so many keys. The server's log gets a line too.
+pub(crate) fn audit_flush(context: &Context, connection: &Connection, command: &str, keys: u64) {
+    let db = u64::from(connection.db);
+    tracing::info!(command, db, keys, client = %connection.peer, "keys are flushed");
+    context.audit_client("flush", connection, |line| {
+        line.text("command", command).number("db", db).number("keys", keys)
+    });
+}
+
+fn masked<'a>(rules: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mask = |rule: &[u8]| match rule.first() {
+        Some(sign) if sets_passwords(rule) && !sign.is_ascii_alphabetic() => {
+            [&[*sign][..], b"(redacted)"].concat()
+        }
+        _ => rule.to_vec(),
+    };
+    rules.map(mask).collect::<Vec<_>>().join(&b' ')
+}

@@ -1,0 +1,164 @@
+//! CONFIG GET, SET, RESET, RESETSTAT and REWRITE.
+
+use std::sync::Arc;
+
+use engine::args::Args;
+use engine::command::glob;
+use engine::reply::Reply;
+
+use super::audit::audit_order;
+use crate::connection::Connection;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::Question;
+use crate::mesh::system::SettingsChange;
+use crate::replica::Replication;
+use base::config::rewrite::rewrite;
+use base::config::{Config, settings};
+
+pub(crate) fn config_command(
+    context: &Context,
+    replication: &Replication,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    sub: &str,
+    args: Args<'_>,
+    in_exec: bool,
+) {
+    let is_shared = replication.shares_settings(context);
+    match sub {
+        "get" => config_get(context, connection, args),
+        "set" => config_set(context, inquiries, connection, args, (is_shared, in_exec)),
+        "reset" => match config_reset(args, is_shared) {
+            Ok(change) => {
+                audit_order(context, connection, args.iter_from(0));
+                inquiries.ask(Question::ClusterSettings(Arc::new(change)), Purpose::Members);
+            }
+            Err(why) => connection.reply(|reply| reply.error(why)),
+        },
+        "rewrite" => {
+            audit_order(context, connection, args.iter_from(0));
+            match config_rewrite(context) {
+                Ok(()) => inquiries.ask(Question::Rewritten, Purpose::Ok),
+                failure => connection.reply_result(failure),
+            }
+        }
+        _ => inquiries.ask(Question::ResetStats, Purpose::Ok),
+    }
+}
+
+fn config_get(context: &Context, connection: &mut Connection, args: Args<'_>) {
+    let patterns: Vec<Vec<u8>> = args.iter_from(2).map(<[u8]>::to_ascii_lowercase).collect();
+    let mut found: Vec<(&str, Vec<u8>)> = settings::all(&context.config)
+        .filter(|(name, _)| patterns.iter().any(|p| glob::matches(p, name.as_bytes())))
+        .collect();
+    found.sort_unstable();
+    connection.reply(|reply| {
+        reply.map(found.len());
+        for (name, value) in &found {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value);
+        }
+    });
+}
+
+/// All settings are taken, or none.
+fn config_set(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+    (is_shared, in_exec): (bool, bool),
+) {
+    if !args.len().is_multiple_of(2) {
+        let error = engine::error::wrong_arity("config|set");
+        return connection.reply(|reply| reply.error(&error.0));
+    }
+    let mut tried = context.config.clone();
+    let mut changes = Vec::new();
+    for at in (2..args.len()).step_by(2) {
+        let name = String::from_utf8_lossy(args.at(at)).to_lowercase();
+        let value = args.at(at + 1).to_owned();
+        if changes.iter().any(|(n, _)| *n == name) {
+            return refuse_set(connection, &name, "duplicate parameter");
+        }
+        if !settings::is_known(&name) {
+            let error =
+                format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
+            return connection.reply(|reply| reply.error(&error));
+        }
+        if let Err(reason) = tried.set_bytes(&name, &value) {
+            return refuse_set(connection, &name, &reason);
+        }
+        changes.push((name, value));
+    }
+    if let Some((name, _)) = changes.iter().find(|(name, _)| settings::is_of_tls(name))
+        && !change_tls(context, &changes)
+    {
+        let reason = "Unable to update TLS configuration. Check server logs.";
+        return refuse_set(connection, name, reason);
+    }
+    let mut change = SettingsChange::default();
+    for (name, value) in changes {
+        context.audit_client("setting-changed", connection, |line| line.text("name", &name));
+        let row = settings::find_cluster_row(&name)
+            .filter(|row| is_shared && row.is_changeable() && !tried.is_local(row.name));
+        change.order.extend(row.map(|row| (row.name.into(), Some(row.shared_value(&tried)))));
+        // The cluster gets only the hash of a password. This node keeps it for CONFIG REWRITE.
+        if row.is_none() || name == settings::PASSWORD {
+            change.local.push((name, value));
+        } else if in_exec {
+            change.previewed.push((name, value));
+        }
+    }
+    if !change.order.is_empty() {
+        return inquiries.ask(Question::ClusterSettings(Arc::new(change)), Purpose::Members);
+    }
+    change.local.iter().for_each(|(name, value)| context.host.note_setting(name, value));
+    inquiries.ask(Question::Settings(change.local), Purpose::Ok);
+}
+
+fn config_reset(args: Args<'_>, is_shared: bool) -> Result<SettingsChange, String> {
+    if !is_shared {
+        return Err("ERR CONFIG RESET needs a cluster of version 8. Elsewhere a restart resets \
+                    all settings"
+            .into());
+    }
+    let reset = |word: &[u8]| match settings::find_cluster_row(&String::from_utf8_lossy(word)) {
+        Some(row) => Ok((row.name.into(), None)),
+        None => {
+            Err(format!("ERR '{:.128}' is not a cluster setting", word.escape_ascii().to_string()))
+        }
+    };
+    let order = args.iter_from(2).map(reset).collect::<Result<_, _>>()?;
+    Ok(SettingsChange { order, ..SettingsChange::default() })
+}
+
+/// The changes go onto the runtime's settings, which another core may have just changed.
+fn change_tls(context: &Context, changes: &[(String, Vec<u8>)]) -> bool {
+    context.host.change_tls(&|present| {
+        let mut config = Config::default();
+        config.tls.settings = present.clone();
+        for (name, value) in changes.iter().filter(|(name, _)| settings::is_of_tls(name)) {
+            // The caller has checked it.
+            let _ = config.set_bytes(name, value);
+        }
+        *present = config.tls.settings;
+    })
+}
+
+/// Writes what holds now into the configuration file.
+fn config_rewrite(context: &Context) -> Result<(), String> {
+    let Some(path) = &context.config.file else {
+        return Err("ERR The server is running without a config file".into());
+    };
+    let failed = |why: String| format!("ERR Rewriting config file: {why}");
+    let text = context.host.read_text(path).map_err(|e| failed(e.to_string()))?;
+    let new = rewrite(&text, &context.config).map_err(failed)?;
+    context.host.replace_text(path, &new).map_err(|e| failed(e.to_string()))
+}
+
+fn refuse_set(connection: &mut Connection, name: &str, reason: &str) {
+    let error = format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}");
+    connection.reply(|reply: &mut Reply<'_>| reply.error(&error));
+}

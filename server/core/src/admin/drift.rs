@@ -1,0 +1,60 @@
+//! The nodes' settings as an operator sees them, in NODES and INFO.
+
+use crate::context::Context;
+use base::config::shared::{ARCHIVE, MAXMEMORY, shown};
+
+/// Further fields for a node's line in NODES. None before it has reported.
+pub(super) fn node_fields(context: &Context, node: u64) -> String {
+    let shared = &context.system.settings.cluster;
+    let Some(report) = shared.nodes.get(&node) else { return String::new() };
+    let local: Vec<&str> = report.local.keys().map(String::as_str).collect();
+    let [zone, drift, local, unmet] = [
+        report.zone.clone(),
+        shared.drift(report).join(","),
+        local.join(","),
+        report.unmet.join(","),
+    ]
+    .map(|text| if text.is_empty() { "none".into() } else { text });
+    let encrypted = if report.encrypts { "yes" } else { "no" };
+    format!(" zone={zone} encrypted={encrypted} drift={drift} local={local} unmet={unmet}")
+}
+
+/// NODES SETTINGS: a line for each setting in which a node differs from the cluster.
+pub(super) fn describe(context: &Context) -> String {
+    let (shared, mut text) = (&context.system.settings.cluster, String::new());
+    if !shared.is_complete() {
+        return "no cluster settings: they need version 8, and a report of every voter\r\n".into();
+    }
+    let of_cluster = |name: &str| shown(name, shared.value(name).unwrap_or_default());
+    for (node, report) in &shared.nodes {
+        let drift = shared.drift(report).into_iter().map(|it| ("drift", it, report.file_value(it)));
+        let local = report.local.iter().map(|(name, value)| ("local", &**name, &**value));
+        for (kind, name, value) in drift.chain(local) {
+            let (own, cluster) = (shown(name, value), of_cluster(name));
+            text += &format!(
+                "{kind}: node {node} names {name} {own:?}; the cluster has {cluster:?}\r\n"
+            );
+        }
+        for name in &report.unmet {
+            let why = match name.as_str() {
+                ARCHIVE => "cannot use the archive; its own status has the error",
+                MAXMEMORY => "has too little memory for maxmemory; lower that, or add memory",
+                _ => "stores data in the clear; restart it with --encryption-key",
+            };
+            text += &format!("unmet: node {node} {why}\r\n");
+        }
+    }
+    text
+}
+
+/// Fields of INFO about this node.
+pub(super) fn info(context: &Context) -> String {
+    let shared = &context.system.settings.cluster;
+    let own = shared.nodes.get(&context.node.node);
+    let (drift, unmet) = own.map_or((0, 0), |own| (shared.drift(own).len(), own.unmet.len()));
+    format!(
+        "quoring_settings_shared:{}\r\nquoring_settings_drift:{drift}\r\n\
+         quoring_settings_unmet:{unmet}\r\n",
+        u8::from(shared.is_complete())
+    )
+}

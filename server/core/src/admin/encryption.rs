@@ -1,0 +1,48 @@
+//! ENCRYPTION and its subcommands. They name no key: a client must not choose one.
+
+use engine::args::Args;
+
+use super::audit::audit_order;
+use crate::checkpoint::archiving::Archiving;
+use crate::connection::Connection;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::{Answer, Asker, Question};
+use base::directory::orders::{KeysOrder, StorageOperation};
+use base::machine::io::Output;
+
+pub(crate) fn encryption_command(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    if !context.config.encryption.keyring.is_on() {
+        return connection
+            .reply(|reply| reply.error("ERR This node encrypts no files: see --encryption-key"));
+    }
+    audit_order(context, connection, args.iter_from(0));
+    inquiries.ask(Question::Encryption { rotates: args.is(1, "rotate") }, Purpose::Members);
+}
+
+/// The first core has the keys changed beside it.
+pub(crate) fn answer_encryption(
+    context: &mut Context,
+    archiving: &Archiving,
+    rotates: bool,
+    asker: Asker,
+) -> Answer {
+    if !context.is_coordinator() {
+        return Answer::Done;
+    }
+    let order = KeysOrder {
+        rotates,
+        directory: context.config.dir.clone(),
+        encryption: context.config.encryption.clone(),
+        archive: context.config.archive.clone(),
+        owner: archiving.owner(context),
+        asker: (asker.core, asker.ticket),
+    };
+    context.outputs.push(Output::Log(StorageOperation::Keys(Box::new(order))));
+    Answer::Later
+}

@@ -1,0 +1,283 @@
+//! INFO: the server in Redis's sections and field names, and our own fields beside them.
+//! The metrics port shows every number of this text; `metrics::prometheus` has their names.
+
+use std::path::Path;
+
+use engine::args::Args;
+
+use super::replication::info_replication;
+use super::save::info_checkpoints;
+use super::session::REDIS_VERSION;
+use crate::connection::subscriptions::Kind;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::question::Question;
+use crate::metrics::calls::info_commandstats;
+use crate::metrics::histogram::info_latencystats;
+use crate::metrics::memory_figures::Figures;
+use crate::metrics::rates::PerSecond;
+use crate::metrics::snapshot::Snapshot;
+use crate::pubsub::Pubsub;
+use crate::pubsub::directory::Directory;
+use crate::replica::Replication;
+use crate::store::Store;
+
+/// In the order in which they are shown.
+const SECTIONS: &[&str] = &[
+    "server",
+    "tls",
+    "clients",
+    "memory",
+    "persistence",
+    "archive",
+    "stats",
+    "turns",
+    "stages",
+    "replication",
+    "cpu",
+    "modules",
+    "commandstats",
+    "errorstats",
+    "latencystats",
+    "cluster",
+    "keyspace",
+];
+
+/// Shown only where they are asked for, or all are.
+const ON_REQUEST: &[&str] = &["stages", "commandstats", "latencystats"];
+
+/// The clock of Redis's LRU has seconds in 24 bits.
+const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
+
+/// Fields that monitoring reads, of what there is none of here.
+const OF_NOTHING: &str = "\
+    expire_cycle_cpu_milliseconds:0\r\ndump_payload_sanitizations:0\r\n\
+    io_threaded_reads_processed:0\r\nio_threaded_writes_processed:0\r\n\
+    reply_buffer_shrinks:0\r\nreply_buffer_expands:0\r\n\
+    expired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
+    total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
+    slave_expires_tracked_keys:0\r\nactive_defrag_hits:0\r\n\
+    active_defrag_misses:0\r\nactive_defrag_key_hits:0\r\nactive_defrag_key_misses:0\r\n\
+    total_active_defrag_time:0\r\ncurrent_active_defrag_time:0\r\n\
+    unexpected_error_replies:0\r\n";
+
+pub(crate) fn info(inquiries: &mut Inquiries, is_at_core_port: bool, args: Args<'_>) {
+    let asked: Vec<String> =
+        args.iter_from(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
+    let named = |names: &[&str]| asked.iter().any(|name| names.contains(&name.as_str()));
+    let all = named(&["all", "everything"]);
+    let default = asked.is_empty() || named(&["default"]);
+    let sections = SECTIONS
+        .iter()
+        .filter(|section| all || default && !ON_REQUEST.contains(section) || named(&[**section]))
+        .map(|section| (*section).to_owned())
+        .collect();
+    inquiries.ask(Question::Snapshot, Purpose::Info { sections, is_at_core_port });
+}
+
+pub(crate) fn all_sections() -> Vec<String> {
+    SECTIONS.iter().map(|section| (*section).to_owned()).collect()
+}
+
+pub(crate) fn info_text(
+    context: &Context,
+    store: &Store,
+    replication: &Replication,
+    pubsub: &Pubsub,
+    sum: &Snapshot,
+    sections: &[String],
+    is_at_core_port: bool,
+) -> String {
+    let texts: Vec<String> = sections
+        .iter()
+        .filter(|section| *section != "tls" || context.host.tls_figures().is_some())
+        .map(|section| match section.as_str() {
+            "server" => info_server(context, store, replication),
+            "clients" => info_clients(context, sum) + &pubsub.info_clients(),
+            "memory" => {
+                Figures::of(sum, &context.config, &*context.host).info()
+                    + &sum.scripts.info_memory()
+            }
+            "persistence" => {
+                info_persistence(context, store, sum)
+                    + &context.config.encryption.info(context.now.unix_ms)
+            }
+            "stats" => {
+                info_stats(context, sum, &pubsub.directory)
+                    + &pubsub.info_stats(sum.tracked)
+                    + &sum.scripts.info_stats()
+                    + OF_NOTHING
+            }
+            "tls" => info_tls(context),
+            "archive" => match &sum.archive {
+                Some(figures) => figures.info(context.now.unix_ms),
+                None => "# Archive\r\narchive_enabled:0\r\n".into(),
+            },
+            "turns" => sum.turns.info(),
+            "stages" => sum.stages.info(),
+            "replication" => info_replication(context, replication, &sum.groups),
+            "cpu" => info_cpu(context),
+            "modules" => "# Modules\r\n".into(),
+            "cluster" => format!(
+                "# Cluster\r\ncluster_enabled:{}\r\n{}",
+                u8::from(context.config.discovery.cluster_enabled),
+                if is_at_core_port { "quoring_at_core_port:1\r\n" } else { "" }
+            ),
+            "commandstats" => info_commandstats(&sum.calls),
+            "errorstats" => sum.stats.errors.info(),
+            "latencystats" => {
+                info_latencystats(&sum.histograms, &context.config.latency_percentiles)
+            }
+            _ => info_keyspace(sum),
+        })
+        .collect();
+    texts.join("\r\n")
+}
+
+fn info_server(context: &Context, store: &Store, replication: &Replication) -> String {
+    let uptime_s =
+        context.now.mono_ns.saturating_sub(context.config.started.mono_ns) / 1_000_000_000;
+    format!(
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\n\
+         redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
+         redis_mode:{}\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
+         redis_build_id:0\r\nmonotonic_clock:POSIX clock_gettime\r\ngcc_version:0.0.0\r\n\
+         process_id:{}\r\ntcp_port:{}\r\n\
+         server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
+         uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
+         configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
+         executable:{}\r\nconfig_file:{}\r\n{}",
+        env!("CARGO_PKG_VERSION"),
+        context.config.discovery.mode(),
+        context.config.io.unwrap_or_default().name(),
+        std::process::id(),
+        context.config.client_port(),
+        context.now.unix_us,
+        (context.now.unix_ms / 1000) & LRU_CLOCK_MAX,
+        uptime_s / 86_400,
+        context.config.cores,
+        store.shards.count(),
+        context.config.run_id,
+        std::env::current_exe().unwrap_or_default().display(),
+        context.config.file.as_deref().unwrap_or(Path::new("")).display(),
+        match replication.why_not_ready(context,) {
+            None => "quoring_ready:1\r\n".into(),
+            Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
+        },
+    )
+}
+
+fn info_tls(context: &Context) -> String {
+    let lines = context.host.tls_figures().map(|tls| tls.info(context.now.unix_ms / 1000));
+    format!("# TLS\r\n{}", lines.unwrap_or_default())
+}
+
+fn info_clients(context: &Context, sum: &Snapshot) -> String {
+    format!(
+        "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
+         total_blocking_keys:{}\r\ntotal_blocking_keys_on_nokey:{}\r\n\
+         pubsub_clients:{}\r\ncluster_connections:0\r\n\
+         client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
+         clients_in_timeout_table:{}\r\n",
+        sum.clients,
+        context.config.maxclients,
+        sum.blocked,
+        sum.blocking_keys[0],
+        sum.blocking_keys[1],
+        sum.pubsub_clients,
+        sum.blocked_with_timeout
+    )
+}
+
+fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String {
+    format!(
+        "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
+         aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n\
+         aof_last_bgrewrite_status:ok\r\naof_last_rewrite_time_sec:-1\r\n\
+         aof_current_rewrite_time_sec:-1\r\naof_last_cow_size:0\r\n\
+         rdb_changes_since_last_save:{}\r\nlog_records:{}\r\nlog_records_durable:{}\r\n\
+         log_bytes_written:{}\r\nlog_payload_bytes:{}\r\nrdb_last_load_keys_loaded:{}\r\n\
+         rdb_last_load_keys_expired:0\r\naof_rewrites:0\r\naof_rewrites_consecutive_failures:0\r\n\
+         current_cow_peak:0\r\ncurrent_cow_size:0\r\ncurrent_cow_size_age:0\r\n\
+         current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
+        u8::from(store.log.is_some()),
+        context.config.durability.name(),
+        sum.shards.changes.saturating_sub(sum.shards.changes_saved),
+        sum.log_records,
+        sum.log_durable,
+        sum.log_written_bytes,
+        sum.log_payload_bytes,
+        context.config.keys_loaded,
+    ) + &info_checkpoints(context, sum)
+}
+
+fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> String {
+    let (stats, shards) = (&sum.stats, &sum.shards);
+    let PerSecond([commands, bytes_in, bytes_out, links_in, links_out]) = sum.per_second;
+    format!(
+        "# Stats\r\ntotal_connections_received:{}\r\ntotal_commands_processed:{}\r\n\
+         total_net_repl_input_bytes:{}\r\ntotal_net_repl_output_bytes:{}\r\n\
+         instantaneous_input_repl_kbps:{:.2}\r\ninstantaneous_output_repl_kbps:{:.2}\r\n\
+         total_net_input_bytes:{}\r\ntotal_net_output_bytes:{}\r\nrejected_connections:{}\r\n\
+         instantaneous_ops_per_sec:{:.0}\r\ninstantaneous_input_kbps:{:.2}\r\n\
+         instantaneous_output_kbps:{:.2}\r\ntotal_forks:0\r\nlatest_fork_usec:0\r\n\
+         sync_full:0\r\nsync_partial_ok:0\r\nsync_partial_err:0\r\nlazyfreed_objects:{}\r\n\
+         expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
+         pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
+         total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
+         quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\nmigrate_cached_sockets:{}\r\n\
+         total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
+         client_query_buffer_limit_disconnections:{}\r\n\
+         client_output_buffer_limit_disconnections:{}\r\n",
+        stats.connections_received,
+        stats.commands,
+        stats.link_bytes_in,
+        stats.link_bytes_out,
+        links_in / 1024.0,
+        links_out / 1024.0,
+        stats.bytes_in,
+        stats.bytes_out,
+        stats.connections_refused,
+        commands,
+        bytes_in / 1024.0,
+        bytes_out / 1024.0,
+        stats.freed,
+        shards.expired,
+        shards.evicted,
+        shards.hits,
+        shards.misses,
+        directory.channel_count(Kind::Channel),
+        directory.pattern_count(),
+        directory.channel_count(Kind::Shard),
+        stats.errors.total(),
+        stats.turns,
+        stats.forwarded,
+        stats.gathered,
+        stats.tunnelled_commands,
+        stats.clients_evicted,
+        sum.migrate_sockets,
+        stats.reads,
+        stats.writes,
+        stats.query_limits_hit,
+        stats.output_limits_hit,
+    ) + &super::acl_command::info_denials(context, stats)
+}
+
+fn info_cpu(context: &Context) -> String {
+    let (user, system) = context.host.cpu_seconds();
+    format!(
+        "# CPU\r\nused_cpu_sys:{system:.6}\r\nused_cpu_user:{user:.6}\r\n\
+         used_cpu_sys_children:0.000000\r\nused_cpu_user_children:0.000000\r\n\
+         used_cpu_sys_main_thread:0.000000\r\nused_cpu_user_main_thread:0.000000\r\n"
+    )
+}
+
+fn info_keyspace(sum: &Snapshot) -> String {
+    let mut text = String::from("# Keyspace\r\n");
+    for (db, (keys, expires)) in sum.databases.iter().enumerate() {
+        if *keys > 0 {
+            text += &format!("db{db}:keys={keys},expires={expires},avg_ttl=0\r\n");
+        }
+    }
+    text
+}

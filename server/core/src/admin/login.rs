@@ -1,0 +1,170 @@
+//! Logins by password, token and certificate, and their delay after failures.
+
+use std::sync::Arc;
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
+use engine::command::spec::CommandSpec;
+
+use super::rights::report;
+use super::tokens::{self, Pass};
+use crate::connection::Connection;
+use crate::connection::login::Login;
+use crate::connection::tunnel::Until;
+use crate::connection::waiting::Waiting;
+use crate::context::Context;
+use base::acl::check::Reason;
+use base::acl::password::Passwords;
+use base::acl::table::WRONG_PASSWORD;
+use base::acl::token::{Rejection, is_like_token, reject};
+use base::acl::user::{DEFAULT, User};
+
+const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the \
+    default user. Are you sure your configuration is correct?";
+const CANNOT_WAIT: &str = "ERR Too many logins from this address have failed. Log in outside MULTI";
+
+pub(crate) fn auth(
+    context: &mut Context,
+    connection: &mut Connection,
+    args: Args<'_>,
+    in_exec: bool,
+) {
+    let result = match args.len() {
+        2 if context.users.default_user().passwords == Passwords::Any => Err(NO_PASSWORD_SET),
+        2 => log_in(context, connection, args.at(0), (DEFAULT, args.at(1)), in_exec),
+        3 => log_in(context, connection, args.at(0), (args.at(1), args.at(2)), in_exec),
+        _ => Err("ERR syntax error"),
+    };
+    connection.reply_result(result.map_err(str::to_owned));
+}
+
+/// A failure leaves the connection's user as it was, and the end of its token too.
+pub(crate) fn log_in(
+    context: &mut Context,
+    connection: &mut Connection,
+    command: &[u8],
+    (name, password): (&[u8], &[u8]),
+    in_exec: bool,
+) -> Result<(), &'static str> {
+    connection.login.awaits_keys_until_ns = None;
+    if !std::mem::take(&mut connection.login.has_waited) && delay_ms(context, connection) > 0 {
+        return Err(CANNOT_WAIT);
+    }
+    match authenticate(context, name, password, in_exec) {
+        Ok((user, pass)) => {
+            connection.login = Login::new(&user, true);
+            pass.iter().for_each(|pass| tokens::plan_expiry(context, connection, pass));
+            context.audit_client("login", connection, |line| {
+                let line = line.text("method", user.method.name());
+                let Some(Pass { subject, lasts_ms }) = pass else { return line };
+                line.text("subject", subject).number("seconds", lasts_ms / 1000)
+            });
+            Ok(())
+        }
+        Err(rejection) => {
+            let name = if is_like_token(name) { b"(redacted)" } else { name };
+            if context.users.get(name).is_some_and(|user| !user.method.takes_password()) {
+                let Rejection { reason, detail } = &rejection;
+                tokens::tell_refusal(context, connection, name, reason, detail);
+            }
+            refuse(context, connection, Reason::Password, (command, name), &rejection);
+            Err(WRONG_PASSWORD)
+        }
+    }
+}
+
+/// Logs a new connection in as the first of a verified certificate's names that is an enabled
+/// user. A user with `nopass` does not count: the certificate would only seem to protect it.
+pub fn log_in_by_certificate(
+    context: &mut Context,
+    connection: &mut Connection,
+    names: &[impl AsRef<[u8]>],
+) {
+    let mut named = names.iter().filter_map(|name| context.users.get(name.as_ref()));
+    let fits = |user: &User| user.is_enabled && !user.is_open() && user.method.takes_certificate();
+    if let Some(user) = named.find(|user| fits(user)) {
+        connection.login = Login::new(user, true);
+        return context.audit_client("login", connection, |it| it.text("method", "certificate"));
+    }
+    let name = names.first().map_or(&[][..], AsRef::as_ref);
+    let detail = "it names no enabled user who logs in by certificate".into();
+    let rejection = Rejection { reason: "certificate", detail };
+    refuse(context, connection, Reason::Certificate, (b"", name), &rejection);
+}
+
+/// The wait before a command, if it is a login that has to wait. A right password waits as long as
+/// a wrong one. Otherwise a guesser would take the lack of a quick reply for the answer.
+pub(crate) fn wait_before(
+    context: &mut Context,
+    connection: &mut Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> Option<Waiting> {
+    let login = login_in(spec, args).filter(|_| connection.transaction.is_none())?;
+    let delay_ms = if connection.login.has_waited { 0 } else { delay_ms(context, connection) };
+    let until_ns = context.deadline_after(delay_ms);
+    let until_ns = until_ns.or_else(|| tokens::delay_until_ns(context, connection, login))?;
+    if connection.is_tunnel_busy() {
+        return Some(Waiting::for_tunnel(args, Until::Empty));
+    }
+    context.stats.logins_delayed += u64::from(delay_ms > 0);
+    Some(Waiting::Login { command: OwnedArgs::copy_of(args), until_ns })
+}
+
+/// The user and the password of AUTH or HELLO. Of several in a HELLO the last counts.
+fn login_in<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match spec.run {
+        Run::Server(ServerCommand::Auth) if args.len() == 2 => Some((DEFAULT, args.at(1))),
+        Run::Server(ServerCommand::Auth) => Some((args.get(1)?, args.get(2)?)),
+        Run::Server(ServerCommand::Hello) => {
+            let (mut at, mut login) = (2, None);
+            while at + 2 < args.len() {
+                let is_login = args.is(at, "auth");
+                login = is_login.then(|| (args.at(at + 1), args.at(at + 2))).or(login);
+                at += if is_login { 3 } else { 2 };
+            }
+            login
+        }
+        _ => None,
+    }
+}
+
+fn authenticate(
+    context: &Context,
+    name: &[u8],
+    password: &[u8],
+    in_exec: bool,
+) -> Result<(Arc<User>, Option<Pass>), Rejection> {
+    if let Some(user) = context.users.authenticate(name, password) {
+        return Ok((Arc::clone(user), None));
+    }
+    match context.users.get(name) {
+        None => reject("unknown-user", "there is no such user"),
+        Some(user) if !user.is_enabled => reject("user-off", "the user is off"),
+        Some(user) if user.method.takes_password() => reject("wrong-password", "it does not fit"),
+        Some(user) if !user.method.takes_token() => {
+            reject("wrong-method", "the user logs in by certificate")
+        }
+        // EXEC can wait neither for keys nor for a turn with room, and may run at another node.
+        Some(_) if in_exec => reject("in-transaction", "a token is not taken inside MULTI"),
+        Some(user) => Ok((Arc::clone(user), Some(tokens::check(context, user, password)?))),
+    }
+}
+
+fn refuse(
+    context: &mut Context,
+    connection: &Connection,
+    kind: Reason,
+    (command, name): (&[u8], &[u8]),
+    Rejection { reason, detail }: &Rejection,
+) {
+    context.audit_client("login-refused", connection, |line| {
+        line.text("name", name).text("reason", reason).text("detail", detail)
+    });
+    report(context, connection, (kind, "toplevel"), command, name);
+}
+
+fn delay_ms(context: &Context, connection: &Connection) -> u64 {
+    let delay_ms = context.failed_logins.delay_ms(connection.peer.ip(), context.now.mono_ns);
+    delay_ms.min(context.config.access.delay_ms_max)
+}

@@ -1,0 +1,247 @@
+//! NODES: who is in the cluster, and changes of that. What is asked for is only begun here; NODES
+//! says how far it is.
+
+use std::net::SocketAddr;
+
+use engine::args::Args;
+use engine::number::parse_i64;
+use replication::group::NodeId;
+use replication::group::roster::{Duty, Split};
+use replication::link::channel::Credential;
+use replication::version::Version;
+
+use super::audit::audit_order;
+use super::drift;
+use super::replication::text_of_range;
+use crate::connection::Connection;
+use crate::context::Context;
+use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::mesh::members::MembersOrder;
+use crate::mesh::question::{Answer, Question};
+use crate::metrics::groups::GroupsSeen;
+use crate::replica::Replication;
+use crate::store::Store;
+use base::config::cluster::id_of_token;
+use base::machine::founding::GrowthOrder;
+
+/// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
+/// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
+/// | LEAD shard node | SPLIT [shards] | SETTINGS]
+pub(crate) fn nodes_command(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    if args.len() == 1 {
+        return inquiries.ask(Question::Snapshot, Purpose::Nodes);
+    }
+    let is_plan = args.len() == 3 && args.is(1, "balance") && args.is(2, "plan");
+    if is_plan || args.len() == 2 && args.is(1, "shards") {
+        return inquiries.ask(Question::Shards { is_plan }, Purpose::Text);
+    }
+    if args.len() == 2 && args.is(1, "split") {
+        return inquiries.ask(Question::Split, Purpose::Text);
+    }
+    if args.len() == 2 && args.is(1, "settings") {
+        return connection.reply(|reply| reply.bulk(drift::describe(context).as_bytes()));
+    }
+    if args.is(1, "grow") {
+        audit_order(context, connection, args.iter_from(0).take(2));
+        return match growth_order_of(args) {
+            Ok(order) => inquiries.ask(Question::Grow(Box::new(order)), Purpose::Members),
+            Err(why) => connection.reply(|reply| reply.error(format!("ERR {why}"))),
+        };
+    }
+    if let Some(order) = order_of(args).or_else(|| layout_order_of(args)) {
+        audit_order(context, connection, args.iter_from(0));
+        return inquiries.ask(Question::Members(order), Purpose::Members);
+    }
+    let why = match args.is(1, "init") {
+        true => "ERR this node is of a cluster, or alone",
+        false => {
+            "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
+             RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
+             TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards], \
+             SETTINGS"
+        }
+    };
+    connection.reply(|reply| reply.error(why));
+}
+
+/// A line a node, and one of the cluster.
+pub(crate) fn describe_nodes(
+    context: &Context,
+    replication: &Replication,
+    groups: &GroupsSeen,
+) -> String {
+    let (own, leader) = (NodeId(context.node.node), replication.leader(context));
+    let mut text = String::new();
+    for known in &replication.roster().nodes {
+        let node = known.node;
+        let role = if groups.votes_in_all(node) { "voter" } else { "learner" };
+        let duty = match known.duty {
+            Duty::Full => "full",
+            Duty::Drained => "drained",
+            Duty::Leaving => "leaving",
+        };
+        let link = match () {
+            () if node == own || is_heard(replication, groups, node) => "up",
+            () if replication.links.is_linked(node) => "silent",
+            () => "down",
+        };
+        let leads = if leader == Some(node) { "yes" } else { "no" };
+        let lag = groups.lag_of(node).filter(|_| leader == Some(own));
+        let lag = lag.map_or("unknown".into(), |lag| lag.to_string());
+        let applies = text_of_range(replication.links.applied_by(node));
+        let (number, address) = (node.0, known.address);
+        let clients = match node == own {
+            true => Some((own_host(context, address), context.config.client_port())),
+            false => replication.entrance_of(node).filter(|_| replication.has_told_entrance(node)),
+        };
+        let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));
+        let pinned = if known.key.is_some() { "yes" } else { "no" };
+        let protection = match node == own {
+            true => own_protection(context),
+            false => replication.links.protection_of(node),
+        };
+        text += &format!(
+            "node={number} address={address} role={role} duty={duty} leads={leads} \
+             link={link} lag={lag} applies={applies} protection={protection} \
+             pinned={pinned} clients={clients}{}\r\n",
+            drift::node_fields(context, number)
+        );
+    }
+    if text.is_empty() {
+        return "no cluster: this server stands alone\r\n".into();
+    }
+    text += &format!("cluster version={}\r\n", groups.version());
+    if leader.is_none() {
+        text += &describe_lack(context, replication, groups);
+    }
+    text
+}
+
+/// The first core answers NODES SPLIT.
+pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answer {
+    if !context.is_coordinator() {
+        return Answer::Done;
+    }
+    let state = match (replication.roster().layout.split, &replication.membership.split.failure) {
+        (Split::None, None) => "none".into(),
+        (Split::None, Some(why)) => format!("given-up why={why}"),
+        (Split::Asked(count), _) => format!("asked into={count}"),
+        (Split::Decided(count), _) => format!("decided into={count}"),
+    };
+    Answer::Text(format!("shards={} split={state}\r\n", context.homes.len()))
+}
+
+/// Only the first core can tell silence.
+fn is_heard(replication: &Replication, groups: &GroupsSeen, node: NodeId) -> bool {
+    replication.links.is_linked(node) && !groups.silent.contains(&node.0)
+}
+
+/// How this node protects its links with programs that can encrypt.
+pub(crate) fn own_protection(context: &Context) -> &'static str {
+    match context.config.has_port_for_nodes() {
+        true => Credential::name(context.host.link_credential().ok().flatten()),
+        false => "none",
+    }
+}
+
+fn own_host(context: &Context, address: SocketAddr) -> String {
+    let name = context.config.advertised_name();
+    name.map_or_else(|| address.ip().to_string(), str::to_owned)
+}
+
+/// How many voters there are, where nobody leads.
+fn describe_lack(context: &Context, replication: &Replication, groups: &GroupsSeen) -> String {
+    let voters = replication.roster().nodes.iter().map(|known| known.node);
+    let voters: Vec<_> = voters.filter(|node| groups.votes_in_all(*node)).collect();
+    let is_there =
+        |node: &&NodeId| node.0 == context.node.node || is_heard(replication, groups, **node);
+    let reached = voters.iter().filter(is_there).count();
+    let needed = voters.len() / 2 + 1;
+    format!("no leader: {reached} of {} voters reached, {needed} needed\r\n", voters.len())
+}
+
+/// The first core has the word, the others have none.
+pub(crate) fn answer_members(
+    context: &Context,
+    store: &mut Store,
+    replication: &mut Replication,
+    order: MembersOrder,
+) -> Answer {
+    match context.is_coordinator() {
+        true => Answer::Members(replication.obey_members(context, store, order).map(drop)),
+        false => Answer::Done,
+    }
+}
+
+fn order_of(args: Args<'_>) -> Option<MembersOrder> {
+    if args.len() == 2 && args.is(1, "raise-version") {
+        return Some(MembersOrder::Raise(None));
+    }
+    if args.len() != 3 {
+        return None;
+    }
+    let number = parse_i64(args.at(2));
+    if args.is(1, "raise-version") {
+        let version = number.and_then(|number| u16::try_from(number).ok())?;
+        return Some(MembersOrder::Raise(Some(Version(version))));
+    }
+    let node = number.and_then(|number| u64::try_from(number).ok())?;
+    let order = [
+        ("remove", MembersOrder::Remove as fn(NodeId) -> MembersOrder),
+        ("drain", MembersOrder::Drain),
+        ("undrain", MembersOrder::Undrain),
+    ];
+    order.iter().find(|(name, _)| args.is(1, name)).map(|(_, make)| make(NodeId(node)))
+}
+
+fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
+    let number = |at| parse_i64(args.at(at));
+    let node = |at| number(at).and_then(|number| u64::try_from(number).ok()).map(NodeId);
+    let shard = || u16::try_from(number(2)?).ok();
+    Some(match (&args.at(1).to_ascii_lowercase()[..], args.len()) {
+        (b"spread", 2) => MembersOrder::Spread(0),
+        (b"spread", 3) => {
+            // The leader refuses what is out of range, and names the range.
+            MembersOrder::Spread(
+                u8::try_from(number(2)?).ok().filter(|it| *it > 0).unwrap_or(u8::MAX),
+            )
+        }
+        (b"split", 3) => MembersOrder::Split(u16::try_from(number(2)?).unwrap_or(u16::MAX)),
+        (b"together", 2) => MembersOrder::Together,
+        (b"balance", 3) if args.is(2, "on") || args.is(2, "off") => {
+            MembersOrder::Balance(args.is(2, "on"))
+        }
+        (b"move", 5) => {
+            MembersOrder::MoveShard { shard: shard()?, from: Some(node(3)?), to: node(4)? }
+        }
+        (b"lead", 4) => MembersOrder::MoveShard { shard: shard()?, from: None, to: node(3)? },
+        _ => return None,
+    })
+}
+
+/// No error repeats a word: any may be the token.
+fn growth_order_of(args: Args<'_>) -> Result<GrowthOrder, String> {
+    const SYNTAX: &str = "NODES GROW takes the token, then ADVERTISE host and PEER-PORT port";
+    if args.len().is_multiple_of(2) {
+        return Err(SYNTAX.into());
+    }
+    let text = |at| std::str::from_utf8(args.at(at)).map_err(|_| SYNTAX);
+    let mut order = GrowthOrder { token: text(2)?.into(), advertise: None, peer_port: None };
+    id_of_token(&order.token)?;
+    for at in (3..args.len()).step_by(2) {
+        let value = text(at + 1)?;
+        if args.is(at, "advertise") {
+            order.advertise = Some(value.into());
+        } else if args.is(at, "peer-port") {
+            order.peer_port = Some(value.parse().map_err(|_| SYNTAX)?);
+        } else {
+            return Err(SYNTAX.into());
+        }
+    }
+    Ok(order)
+}

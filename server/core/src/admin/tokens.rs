@@ -1,0 +1,123 @@
+//! Logins by token: their wait for keys, their check, and their end (ADR 49).
+
+use replication::fault::{Fault, is_planted};
+
+use crate::clients::Clients;
+use crate::connection::Connection;
+use crate::context::Context;
+use base::acl::method::Method;
+use base::acl::token::jwt::{Jwt, Verified};
+use base::acl::token::{Rejection, iam, reject};
+use base::acl::user::User;
+use base::limits::{KEYS_POLL_NS, KEYS_WAIT_NS, LOGIN_EXPIRY_STEP_NS};
+use base::machine::io::ConnId;
+
+/// A token that has passed.
+pub(super) struct Pass {
+    /// The claim of a JWT, or the access key.
+    pub subject: String,
+    pub lasts_ms: u64,
+}
+
+/// The time until which a login by token waits before its check: for room in a turn, or for keys.
+pub(super) fn delay_until_ns(
+    context: &mut Context,
+    connection: &mut Connection,
+    (name, token): (&[u8], &[u8]),
+) -> Option<u64> {
+    let user = context.users.get(name).filter(|it| it.is_enabled && it.method.takes_token())?;
+    let (login, now_ns) = (&mut connection.login, context.now.mono_ns);
+    // The waiting room bounds those that it wakes in a turn.
+    if !login.has_waited && !context.tokens.admit_check(context.stats.turns) {
+        return Some(now_ns);
+    }
+    let Method::Jwt { issuer, .. } = &user.method else { return None };
+    let trust = context.host.keyring()?.trust();
+    let cache = trust.jwt.get(issuer)?;
+    let is_known = cache.keys().find(Jwt::parse(token).ok()?.key_id()).is_some();
+    let until_ns = *login.awaits_keys_until_ns.get_or_insert(now_ns + KEYS_WAIT_NS);
+    (!is_known && now_ns < until_ns && cache.want_fetch(now_ns)).then_some(now_ns + KEYS_POLL_NS)
+}
+
+/// Checks the token of a user who logs in by one.
+pub(super) fn check(context: &Context, user: &User, token: &[u8]) -> Result<Pass, Rejection> {
+    let trust = context.host.keyring().map(|keyring| keyring.trust()).unwrap_or_default();
+    let now_ms = context.now.unix_us / 1000;
+    let Method::Jwt { issuer, .. } = &user.method else {
+        let Some(settings) = &trust.iam else {
+            return reject("unknown-issuer", "this node's token-issuers-file has no [iam]");
+        };
+        let subject = iam::verify(settings, &user.name, token, now_ms)?;
+        return Ok(Pass { subject, lasts_ms: u64::from(settings.session_s) * 1000 });
+    };
+    let Some(cache) = trust.jwt.get(issuer) else {
+        let detail = format!("this node's token-issuers-file has no [jwt.{issuer}]");
+        return reject("unknown-issuer", detail);
+    };
+    let verified = Jwt::parse(token)?.verify(&cache.issuer, &cache.keys(), now_ms);
+    let Verified { subject, until_ms } = verified.map_err(|mut rejection| {
+        if let Some(failure) = cache.failure().filter(|_| rejection.reason == "unknown-key") {
+            rejection.detail += &format!("; the last fetch has failed: {failure}");
+        }
+        rejection
+    })?;
+    if !user.method.admits(&user.name, subject.as_bytes()) {
+        return reject("wrong-subject", format!("its {} is '{subject}'", cache.issuer.claim));
+    }
+    Ok(Pass { subject, lasts_ms: until_ms.abs_diff(now_ms) })
+}
+
+/// A rule `login=` may name an issuer that this node lacks: its file may be changed next.
+pub(super) fn warn_of_issuer(context: &Context, name: &[u8], method: &Method) {
+    let trust = context.host.keyring().map(|keyring| keyring.trust()).unwrap_or_default();
+    let table = match method {
+        Method::Jwt { issuer, .. } if !trust.jwt.contains_key(issuer) => format!("jwt.{issuer}"),
+        Method::Iam if trust.iam.is_none() => "iam".into(),
+        _ => return,
+    };
+    let user = name.escape_ascii();
+    tracing::warn!(%user, "token-issuers-file has no [{table}]: the user cannot log in here");
+}
+
+/// The monotonic clock counts from here on: a step of the wall clock prolongs no login.
+pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pass: &Pass) {
+    let at_ns = context.now.mono_ns.saturating_add(pass.lasts_ms.saturating_mul(1_000_000));
+    connection.login.expires_ns = at_ns - at_ns % LOGIN_EXPIRY_STEP_NS;
+    context.tokens.next_expiry_ns = context.tokens.next_expiry_ns.min(connection.login.expires_ns);
+}
+
+/// The connections whose token has ended. The caller disconnects them.
+#[cold]
+pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64) -> Vec<ConnId> {
+    let (mut expired, mut next_ns) = (Vec::new(), u64::MAX);
+    for connection in clients.connections.iter() {
+        if connection.login.expires_ns > now_ns {
+            next_ns = next_ns.min(connection.login.expires_ns);
+        } else if !is_planted(Fault::TokenOutlivesExpiry) {
+            context.audit_client("token-expired", connection, |line| line);
+            tell_refusal(context, connection, &connection.login.user().name, "not-renewed", "");
+            expired.push(connection.id);
+        }
+    }
+    context.tokens.next_expiry_ns = next_ns;
+    expired
+}
+
+/// A line in the server's log, unless there were too many.
+pub(super) fn tell_refusal(
+    context: &mut Context,
+    connection: &Connection,
+    user: &[u8],
+    reason: &'static str,
+    detail: &str,
+) {
+    let lines = &mut context.tokens.refusal_lines;
+    if lines.admits((user.to_vec(), reason), context.now.mono_ns) {
+        let (client, user, left_out) =
+            (connection.peer, user.escape_ascii(), lines.take_left_out());
+        match detail {
+            "" => tracing::warn!(%client, %user, left_out, "disconnected: the token has expired"),
+            _ => tracing::warn!(%client, %user, reason, left_out, "a login is refused: {detail}"),
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! The turn of the checkpoints: one begins, advances by a slice, ends or is removed.
+
+use replication::buggify::{Point, is_taken};
+use replication::checkpoint::{FileOperation, OfGroup, Outcome};
+use replication::fault::{Fault, is_planted};
+use replication::group::{Base, Group};
+use replication::ids::{Index, ShardId, Term};
+use replication::log::LogWriter;
+
+use super::Checkpoints;
+use super::round::{MEMORY_GONE, Round};
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::mesh::question::Asker;
+use crate::metrics::stats::CheckpointStats;
+use crate::store::Store;
+use base::directory::catalogue::Files;
+use base::directory::orders::StorageOperation;
+use base::limits::{CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOOK_NS, CHECKPOINT_RETRY_NS};
+use base::machine::io::{OsError, Output};
+
+impl Checkpoints {
+    /// Goes on with the checkpoint under way, or begins one. Returns a finished one of a group.
+    pub(crate) fn drive_checkpoints(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        groups: GroupsView<'_>,
+    ) -> Option<(u16, Base)> {
+        self.note_own_start(context, store);
+        if self.space.is_short && self.round.is_none() {
+            // The next one needs the place of those that may go.
+            self.remove_old_checkpoint(context, groups);
+        }
+        if self.round.is_none() && !self.begin_checkpoint(context, store, groups) {
+            self.remove_old_checkpoint(context, groups);
+            return None;
+        }
+        self.advance_checkpoint(context, store, groups)
+    }
+
+    /// Every core says once that its log holds what its start had to say.
+    fn note_own_start(&mut self, context: &mut Context, store: &Store) {
+        let Some(log) = &store.log else { return };
+        if self.own_started || log.durable() < store.start_lsn {
+            return;
+        }
+        self.own_started = true;
+        self.on_core_started();
+        let own = context.id;
+        for core in (0..context.config.cores as u16).filter(|core| *core != own) {
+            context.outbox.send(core, Message::Started);
+        }
+    }
+
+    pub(crate) fn on_core_started(&mut self) {
+        self.starting -= 1;
+        self.may_release = true;
+    }
+
+    /// Every core's log has what its start had to say, of shards that were elsewhere before too.
+    pub(crate) fn all_started(&self) -> bool {
+        self.starting == 0
+    }
+
+    /// Notes that what a start found in the log is to be covered by checkpoints.
+    pub(crate) fn note_logged_before(&mut self, context: &Context, store: &Store) {
+        for shard in 0..store.shards.count() as u16 {
+            if context.is_home(usize::from(shard)) {
+                self.look_at_logged(shard, context.config.checkpoint_log_bytes);
+            }
+        }
+    }
+
+    /// Whether a checkpoint has to wait for something that brings a turn of its own.
+    fn awaits_turn_for_checkpoint(&self, receives: bool) -> bool {
+        let checkpoints = &self;
+        checkpoints.starting > 0 && !is_planted(Fault::StartUnawaited)
+            || checkpoints.removing
+            || checkpoints.space.is_reading()
+            || receives
+    }
+
+    fn begin_checkpoint(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        groups: GroupsView<'_>,
+    ) -> bool {
+        let Some(shard) = self.next_shard() else { return false };
+        if self.awaits_turn_for_checkpoint(groups.receives)
+            || context.now.mono_ns < self.not_before_ns
+        {
+            return false;
+        }
+        let began = self.begin_checkpoint_of(context, store, shard, groups.group);
+        if !began {
+            // Nothing tells when it can.
+            self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;
+        }
+        began
+    }
+
+    fn begin_checkpoint_of(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        shard: u16,
+        group: Option<&Group>,
+    ) -> bool {
+        let Some(held) = store.shards.get_mut(usize::from(shard)) else { return false };
+        if self.stopping || self.space.is_short {
+            held.end_export(&context.settings.encoding);
+        }
+        held.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
+        if held.has_export() {
+            return false;
+        }
+        if !held.effects.is_empty() {
+            // Who waited for a release has gone on behind the turn's entries.
+            return false;
+        }
+        let index = Index(held.open_index() - 1);
+        let term = match group {
+            None => Term(1),
+            Some(group) => match group.term_of(index) {
+                Some(term) => term,
+                None => return false,
+            },
+        };
+        let ended = store.release.ended(ShardId(shard));
+        let ended = ended.filter(|_| !is_planted(Fault::EndUnsaid));
+        let group = group.map(|group| OfGroup { members: group.members().clone(), ended });
+        self.changes_taken = held.stats.changes;
+        let (began_at, contents) = held.begin_checkpoint();
+        debug_assert_eq!(began_at, index.0);
+        self.due.retain(|due| *due != shard);
+        self.begun += 1;
+        // No two cores of a start give the same.
+        let number = self.begun * context.config.cores as u64 + u64::from(context.id);
+        let stamp = self.incarnation.0 << 32 | number;
+        let (at, now_ns) = ((term, index), context.now.mono_ns);
+        let owner = (context.node, &context.config.encryption.keyring);
+        let round = Round::new(owner, shard, at, stamp, group, &contents, now_ns);
+        self.round = Some(round);
+        let logged_bytes = &mut self.logged_bytes[usize::from(shard)];
+        self.logged_taken_bytes = std::mem::take(logged_bytes);
+        let written_bytes = store.log.as_ref().map_or(0, LogWriter::written_bytes);
+        self.growth.note_begun(shard, written_bytes);
+        let stats = &mut self.stats;
+        stats.in_progress = 1;
+        (stats.keys_taken, stats.keys_total) = (0, contents.keys.iter().sum());
+        true
+    }
+
+    fn advance_checkpoint(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        groups: GroupsView<'_>,
+    ) -> Option<(u16, Base)> {
+        let mut round = self.round.take()?;
+        if let Some(held) = store.shards.get_mut(usize::from(round.shard())) {
+            let rate = self.pace(round.shard(), context.config.checkpoint_bytes_per_second);
+            round.walk(held, &context.settings.encoding, context.now.mono_ns, rate);
+            // After the walk only the file is awaited.
+            let taken = held.checkpoint_keys_taken();
+            self.stats.keys_taken = taken.unwrap_or(self.stats.keys_total);
+        }
+        let released = store.release.point(ShardId(round.shard())) >= round.index();
+        let members = groups.group.map(Group::members);
+        if released && round.group.as_ref().is_some_and(|group| members != Some(&group.members)) {
+            round.writer.abandon(MEMBERS_CHANGED);
+        } else if is_taken(Point::CheckpointGivenUp) {
+            round.writer.abandon("the simulation wants it so");
+        } else if released || is_planted(Fault::CheckpointUnreleased) {
+            round.writer.on_released();
+        } else if groups.commits_no_more {
+            round.writer.abandon("the node stops, and what it would hold is not committed");
+        }
+        if let Some(operation) = round.writer.poll_operation() {
+            context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
+        }
+        // A failure ends it before its time: then the walk ends once the shard is here.
+        let held = store.shards.get_mut(usize::from(round.shard()));
+        let outcome = round.writer.outcome().cloned();
+        let Some(outcome) = outcome.filter(|_| round.end(held, &context.settings.encoding)) else {
+            self.round = Some(round);
+            return None;
+        };
+        let is_there = matches!(outcome, Outcome::Catalogued { .. });
+        self.end_checkpoint(context, store, round.shard(), round.index(), outcome);
+        let OfGroup { members, ended } = round.group.take().filter(|_| is_there)?;
+        let identity = round.writer.identity();
+        let (index, term) = (identity.index.0, identity.term.0);
+        Some((round.shard(), Base { index, term, members, ended }))
+    }
+
+    fn end_checkpoint(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        shard: u16,
+        index: Index,
+        outcome: Outcome,
+    ) {
+        let place = usize::from(shard);
+        let stats = &mut self.stats;
+        (stats.in_progress, stats.keys_taken, stats.keys_total) = (0, 0, 0);
+        let taken_bytes = std::mem::take(&mut self.logged_taken_bytes);
+        match outcome {
+            Outcome::Catalogued { file_bytes, .. } => {
+                stats.done += 1;
+                stats.bytes += file_bytes;
+                stats.last_failed = false;
+                stats.last_unix_s = context.now.unix_us / 1_000_000;
+                self.files_mut(shard).add(index, file_bytes);
+                if let Some(held) = store.shards.get_mut(place) {
+                    held.stats.changes_saved = self.changes_taken;
+                }
+                self.may_release = true;
+                self.look_at_space(context, store);
+            }
+            Outcome::Abandoned(why) => {
+                self.asked_since = false;
+                // What was logged until then still is to be covered.
+                self.logged_bytes[place] += taken_bytes;
+                self.make_due(shard);
+                let is_no_fault = [MEMBERS_CHANGED, MEMORY_GONE].contains(&why.what);
+                if is_no_fault && !self.stopping {
+                    // Nothing has failed, and whoever has asked for it goes on waiting.
+                    self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;
+                    let core = context.id;
+                    return tracing::info!(core, shard, "a checkpoint restarts: {why}");
+                }
+                self.stats.failed += 1;
+                self.stats.last_failed = true;
+                self.asked_failed |= self.asked.contains(&shard);
+                self.not_before_ns = context.now.mono_ns + CHECKPOINT_RETRY_NS;
+                self.space.lacked_ns = why.lacks_space().then_some(context.now.mono_ns);
+                if self.stopping {
+                    // The log has everything: a stop does not wait for a disk that may never heal.
+                    self.asked.clear();
+                }
+                let next = match self.stopping {
+                    true => "",
+                    false => ", another one is tried in some seconds",
+                };
+                match is_no_fault {
+                    true => tracing::info!(core = context.id, shard, "no checkpoint ({why}){next}"),
+                    false => tracing::error!(
+                        core = context.id,
+                        shard,
+                        "a checkpoint failed ({why}); the log stays as long as it is{next}"
+                    ),
+                }
+            }
+        }
+        if !std::mem::take(&mut self.asked_since) {
+            self.asked.retain(|asked| *asked != shard);
+        }
+        if self.asked.is_empty() {
+            let failed = std::mem::take(&mut self.asked_failed);
+            self.answered.extend(self.waiting.drain(..).map(|asker| (asker, failed)));
+        }
+    }
+
+    fn remove_old_checkpoint(&mut self, context: &mut Context, groups: GroupsView<'_>) {
+        if self.removing || groups.reads || groups.receives {
+            return;
+        }
+        let mut cursor = 0;
+        while let Some(shard) = self.untidy.next(&mut cursor) {
+            let files = &mut self.files[usize::from(shard)];
+            if let Some(name) = files.take_outdated(ShardId(shard), self.space.is_short) {
+                self.removing = true;
+                let operation = FileOperation::Remove { name };
+                return context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
+            }
+            self.untidy.set(shard, false);
+        }
+    }
+
+    pub(super) fn files_mut(&mut self, shard: u16) -> &mut Files {
+        self.untidy.set(shard, true);
+        &mut self.files[usize::from(shard)]
+    }
+
+    /// The file operation of a checkpoint ended.
+    pub(crate) fn on_checkpoint_done(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        result: Result<(), OsError>,
+    ) {
+        match &mut self.round {
+            Some(round) if !self.removing => {
+                round.writer.on_done(result.map_err(|e| e.0));
+            }
+            _ => {
+                self.removing = false;
+                self.look_at_space(context, store);
+                if let Err(error) = result {
+                    let core = context.id;
+                    tracing::warn!(core, "cannot remove an old checkpoint: {error:?}");
+                }
+            }
+        }
+    }
+
+    /// A checkpoint of one shard, for another node.
+    pub(crate) fn ask_checkpoint_of(&mut self, shard: u16) {
+        let round = self.round.as_ref().map(Round::shard);
+        if round != Some(shard) && !self.asked.contains(&shard) {
+            self.asked.push_back(shard);
+        }
+    }
+
+    /// BGSAVE and SAVE: all shards of this core. `asker` is told when they are done.
+    pub(crate) fn ask_checkpoints(
+        &mut self,
+        context: &Context,
+        store: &Store,
+        asker: Option<Asker>,
+    ) -> bool {
+        if store.log.is_none() {
+            return false;
+        }
+        for shard in 0..store.shards.count() as u16 {
+            if context.is_home(usize::from(shard)) && !self.asked.contains(&shard) {
+                self.asked.push_back(shard);
+            }
+        }
+        if let Some(round) = &self.round {
+            let held = store.shards.get(usize::from(round.shard()));
+            let same = held.is_some_and(|held| held.open_index() == round.index().0 + 1);
+            self.asked_since |= !same;
+        }
+        self.waiting.extend(asker);
+        !self.asked.is_empty()
+    }
+
+    pub(crate) fn checkpoint_stats(&self, store: &Store) -> CheckpointStats {
+        let log_bytes = store.log.as_ref().map_or(0, LogWriter::segments_bytes);
+
+        let stats = self.stats;
+        // Whoever asked for one looks here until it is done.
+        let asked = u64::from(!self.asked.is_empty());
+        let in_progress = stats.in_progress.max(asked);
+
+        CheckpointStats { log_bytes, in_progress, ..stats }
+    }
+
+    /// An orderly stop makes checkpoints where reading the log again would take long. Whether
+    /// everything there is to make is made.
+    pub(crate) fn finish_checkpoints(&mut self, context: &Context, store: &Store) -> bool {
+        if store.log.is_none() {
+            return true;
+        }
+        // A split writes all data anyway.
+        let splits = || context.host.acquaintances().split().is_some_and(|plan| plan.is_decided);
+        if !std::mem::replace(&mut self.stopping, true) && !splits() {
+            for shard in 0..store.shards.count() as u16 {
+                let logged = self.logged_bytes[usize::from(shard)];
+                let asked = self.asked.contains(&shard);
+                let own = context.is_home(usize::from(shard));
+                if own && logged >= CHECKPOINT_AT_STOP_BYTES_MIN && !asked {
+                    self.asked.push_back(shard);
+                }
+            }
+        }
+        self.asked.is_empty() && self.round.is_none()
+    }
+
+    /// When the checkpoint under way wants a turn although nothing may happen.
+    pub(crate) fn checkpoint_wake_ns(
+        &self,
+        context: &Context,
+        store: &Store,
+        receives: bool,
+    ) -> Option<u64> {
+        let checkpoints = &self;
+        match &checkpoints.round {
+            Some(round) => {
+                let here = store.shards.holds(usize::from(round.shard()));
+                round.wake_ns(context.now.mono_ns).filter(|_| here)
+            }
+            None if self.awaits_turn_for_checkpoint(receives) => None,
+            None => {
+                let next = checkpoints.next_shard()?;
+                let here = store.shards.holds(usize::from(next));
+                here.then(|| checkpoints.not_before_ns.max(context.now.mono_ns))
+            }
+        }
+    }
+}
+
+/// Why a checkpoint is given up that was right.
+const MEMBERS_CHANGED: &str = "the members of the group changed meanwhile";
+
+/// The state of replication, as far as checkpoints depend on it.
+#[derive(Clone, Copy, Default)]
+pub struct GroupsView<'a> {
+    /// The group of [`Checkpoints::current_shard`].
+    pub group: Option<&'a Group>,
+    /// A checkpoint comes from another node.
+    pub receives: bool,
+    /// Checkpoints are read, for another node or for memory.
+    pub reads: bool,
+    /// The node stops, and nothing more is committed.
+    pub commits_no_more: bool,
+}

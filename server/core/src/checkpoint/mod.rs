@@ -1,0 +1,260 @@
+//! Checkpoints of a core's shards: when one is due, one shard at a time, a slice a turn; and the
+//! log's segments that are not needed once they are there. Lives on the core; no I/O of its own.
+//!
+//! - [`round`]: one checkpoint under way. [`drive`]: their turn.
+//!   [`pinned`]: what keeps the log long. [`space`]: what the volume bears. [`presence`]: whether
+//!   the log's files are still there. [`archiving`]: the schedule of the archive.
+
+pub mod archiving;
+pub mod cutting;
+pub mod departures;
+pub mod drive;
+pub mod pinned;
+pub mod presence;
+pub mod round;
+pub mod space;
+
+use std::collections::VecDeque;
+
+use engine::keyspace::ShardBits;
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+use replication::ids::{Incarnation, Index, ShardId};
+
+use crate::mesh::question::Asker;
+use crate::metrics::stats::CheckpointStats;
+use archiving::Archiving;
+use base::directory::catalogue::Files;
+use base::limits::CHECKPOINT_HURRY;
+use round::Round;
+use space::Space;
+
+/// A core's share of the node's checkpoints.
+pub struct Checkpoints {
+    pub(crate) round: Option<Round>,
+    /// By shard of this core.
+    files: Vec<Files>,
+    /// Shards that may have a file too many.
+    untidy: ShardBits,
+    /// By shard: bytes of its entries since its last checkpoint began.
+    logged_bytes: Vec<u64>,
+    growth: Growth,
+    pub(crate) space: Space,
+    presence: Presence,
+    /// Shards whose checkpoint was asked for.
+    asked: VecDeque<u16>,
+    /// One of those failed.
+    asked_failed: bool,
+    /// The round under way began before its shard was asked for, and the shard has changed between:
+    /// another one is to follow.
+    asked_since: bool,
+    /// Changes of the shard that the round under way has, and bytes of entries.
+    changes_taken: u64,
+    logged_taken_bytes: u64,
+    /// Who is told when those are done.
+    waiting: Vec<Asker>,
+    /// Shards whose log has grown enough, or whose last checkpoint failed.
+    due: VecDeque<u16>,
+    /// A file that is not needed any more is being removed.
+    removing: bool,
+    /// Cores on whose disk is not yet what their start had to say: until there is none, a shard's
+    /// log may still hold what another start would have to cut.
+    starting: usize,
+    own_started: bool,
+    incarnation: Incarnation,
+    begun: u64,
+    not_before_ns: u64,
+    /// Segments of the log may have become needless in this turn.
+    pub may_release: bool,
+    /// Askers whose checkpoints are over, and whether one failed.
+    pub answered: Vec<(Asker, bool)>,
+    /// The core drains.
+    stopping: bool,
+    pub stats: CheckpointStats,
+    pub archiving: Archiving,
+}
+
+impl Checkpoints {
+    /// `files` by shard, those of other cores' shards too; `log_bytes` of segments that the start
+    /// has found.
+    pub fn new(
+        cores: usize,
+        incarnation: Incarnation,
+        files: Vec<Files>,
+        mut logged_bytes: Vec<u64>,
+        log_bytes: u64,
+    ) -> Checkpoints {
+        logged_bytes.resize(files.len(), 0);
+        Checkpoints {
+            round: None,
+            growth: Growth::new(files.len(), log_bytes),
+            space: Space::default(),
+            presence: Presence::default(),
+            logged_bytes,
+            untidy: ShardBits::full(files.len()),
+            files,
+            asked: VecDeque::new(),
+            asked_failed: false,
+            asked_since: false,
+            changes_taken: 0,
+            logged_taken_bytes: 0,
+            waiting: Vec::new(),
+            due: VecDeque::new(),
+            removing: false,
+            starting: cores,
+            own_started: false,
+            incarnation,
+            begun: 0,
+            not_before_ns: 0,
+            may_release: false,
+            answered: Vec::new(),
+            stopping: false,
+            stats: CheckpointStats::default(),
+            archiving: Archiving::default(),
+        }
+    }
+
+    /// An entry of so many bytes was logged. A checkpoint is due once there are more than
+    /// `least_bytes`, and than the last one had.
+    #[inline]
+    pub fn note_logged(&mut self, shard: u16, bytes: usize, least_bytes: u64) {
+        // One without effects is there too.
+        self.logged_bytes[usize::from(shard)] += bytes.max(1) as u64;
+        self.look_at_logged(shard, least_bytes);
+    }
+
+    fn look_at_logged(&mut self, shard: u16, least_bytes: u64) {
+        let logged = self.logged_bytes[usize::from(shard)];
+        if logged > self.wanted_bytes(shard, least_bytes) || is_taken(Point::CheckpointSoon) {
+            self.make_due(shard);
+        }
+    }
+
+    fn make_due(&mut self, shard: u16) {
+        if !self.due.contains(&shard) {
+            self.due.push_back(shard);
+        }
+    }
+
+    /// Bytes of work a second for a shard's checkpoint, 0 for no limit. It follows need: one that
+    /// the log outgrows is hurried, and a stop has nothing else to do.
+    fn pace(&self, shard: u16, bytes_per_second: u64) -> u64 {
+        if self.stopping || self.space.is_short {
+            0
+        } else if self.due.contains(&shard) {
+            bytes_per_second.saturating_mul(CHECKPOINT_HURRY)
+        } else {
+            bytes_per_second
+        }
+    }
+
+    /// The shard whose checkpoint is next.
+    fn next_shard(&self) -> Option<u16> {
+        self.asked.front().or(self.due.front()).copied()
+    }
+
+    /// The log up to here is not needed to bring the shard back, even if its newest checkpoint
+    /// should turn out to be damaged.
+    pub(crate) fn covered(&self, shard: ShardId) -> Index {
+        if is_planted(Fault::SegmentsReleasedEarly) {
+            return Index(u64::MAX);
+        }
+        let is_short = self.space.is_short;
+        self.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(is_short))
+    }
+}
+
+impl Checkpoints {
+    /// Whether a checkpoint of this index is there.
+    pub fn has(&self, shard: u16, index: Index) -> bool {
+        self.files.get(usize::from(shard)).is_some_and(|files| files.has(index))
+    }
+
+    /// Whether a checkpoint of a later index is there.
+    pub fn has_behind(&self, shard: u16, index: Index) -> bool {
+        self.files[usize::from(shard)].newest() > index
+    }
+
+    /// Whether one of a shard is under way that counts: it is as of what is released.
+    pub(crate) fn will_have(&self, shard: ShardId, released: Index) -> bool {
+        let of_shard = |round: &&Round| round.shard() == shard.0 && round.index() <= released;
+        self.round.as_ref().filter(of_shard).is_some()
+    }
+
+    /// Whether an operation on a file of checkpoints may be under way.
+    pub fn uses_directory(&self) -> bool {
+        self.round.is_some() || self.removing
+    }
+
+    /// A checkpoint may be damaged: nothing rests on it any more, and another one is due.
+    pub fn distrust(&mut self, shard: ShardId, index: Index) {
+        self.files_mut(shard.0).distrust(index);
+        self.make_due(shard.0);
+    }
+
+    /// A checkpoint of another node is there.
+    pub fn add_received(&mut self, shard: u16, index: Index, bytes: u64) {
+        self.stats.received += 1;
+        self.files_mut(shard).add(index, bytes);
+    }
+
+    /// The shard whose checkpoint is under way, or next.
+    pub fn current_shard(&self) -> Option<u16> {
+        self.round.as_ref().map(Round::shard).or_else(|| self.next_shard())
+    }
+}
+
+/// What a core's log has grown by, a shard each, in bytes as they stand on the disk.
+#[derive(Default)]
+pub struct Growth {
+    /// The segments that the start had found.
+    found_bytes: u64,
+    /// By shard: how long the log was when its last checkpoint began.
+    begun_at_bytes: Vec<u64>,
+    /// It is looked at again once the log is so long.
+    look_at_bytes: u64,
+    /// Shards that get an entry in this turn although nothing has changed.
+    advancing: Vec<u16>,
+}
+
+impl Growth {
+    pub fn new(shards: usize, found_bytes: u64) -> Growth {
+        Growth { found_bytes, begun_at_bytes: vec![0; shards], ..Growth::default() }
+    }
+
+    pub fn note_begun(&mut self, shard: u16, written_bytes: u64) {
+        self.begun_at_bytes[usize::from(shard)] = self.found_bytes + written_bytes;
+    }
+}
+
+/// What a core has seen of its files.
+#[derive(Default)]
+pub struct Presence {
+    /// The segment being written and the file's number, as of the first look.
+    seen: Option<(u64, u64)>,
+    written_bytes: u64,
+    next_look_ns: u64,
+    /// The data directory says that the log has gone on in this start.
+    reach_told: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_that_the_log_outgrows_is_hurried() {
+        let files = vec![Files::found(vec![(Index(1), 5_000)]), Files::default()];
+        let mut checkpoints = Checkpoints::new(1, Incarnation(1), files, Vec::new(), 0);
+        // As much as the last one had, or as the setting says.
+        for (shard, most) in [(0, 5_000), (1, 1_000)] {
+            checkpoints.note_logged(shard, most, 1_000);
+            assert_eq!(checkpoints.pace(shard, 100), 100);
+            checkpoints.note_logged(shard, 1, 1_000);
+            assert_eq!(checkpoints.pace(shard, 100), 100 * CHECKPOINT_HURRY);
+        }
+        assert_eq!(checkpoints.next_shard(), Some(0));
+        checkpoints.stopping = true;
+        assert_eq!(checkpoints.pace(0, 100), 0, "a stop knows no limit");
+    }
+}

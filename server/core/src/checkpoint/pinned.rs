@@ -1,0 +1,101 @@
+//! The log lets go of a segment once two checkpoints of every shard with entries in it have these.
+//! A shard that is hardly written to would keep all that comes behind its last entry, and where
+//! few entries share a write, the log takes many times what they hold. So a checkpoint is due too
+//! once much was written to the log since the one before, to whichever shards.
+//!
+//! A shard's older checkpoint never has its last entry: one that nobody writes to gets an entry
+//! that changes nothing, so that a second checkpoint can stand behind its last change.
+
+use super::Checkpoints;
+use crate::context::Context;
+use crate::store::Store;
+use base::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
+
+impl Checkpoints {
+    /// How much of a shard's entries brings the next checkpoint.
+    pub(super) fn wanted_bytes(&self, shard: u16, least_bytes: u64) -> u64 {
+        let wanted = least_bytes.max(self.files[usize::from(shard)].newest_bytes());
+        self.space.limit_wanted(wanted)
+    }
+
+    /// Whether this shard is to have an entry without effects: it is asked for once.
+    pub(crate) fn takes_advance(&mut self, shard: u16) -> bool {
+        let place = self.growth.advancing.iter().position(|advancing| *advancing == shard);
+        place.map(|place| self.growth.advancing.swap_remove(place)).is_some()
+    }
+}
+
+impl Checkpoints {
+    /// Sees to it that no shard keeps much more of the log than checkpoints make up for. Before the
+    /// turn's entries are closed.
+    pub(crate) fn keep_log_short(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        decides: impl Fn(u16) -> bool,
+    ) {
+        // What the last turn had no place for, as the lead was lost, is not this one's to do.
+        self.growth.advancing.clear();
+        let Some(log) = &store.log else { return };
+        let written_bytes = log.written_bytes();
+        let long_bytes = self.growth.found_bytes + written_bytes;
+        let segment_bytes = log.segment_bytes();
+        self.look_at_space_if_due(context, store, long_bytes);
+        if long_bytes < self.growth.look_at_bytes {
+            return;
+        }
+        let least_bytes = context.config.checkpoint_log_bytes;
+        let own: Vec<u16> = (0..store.shards.count() as u16)
+            .filter(|shard| context.is_home(usize::from(*shard)))
+            .collect();
+        let wanted = own.iter().map(|shard| self.wanted_bytes(*shard, least_bytes));
+        // Less than a segment can not be let go.
+        let whole_bytes = wanted.sum::<u64>().max(segment_bytes);
+        for shard in own {
+            let begun_at = self.growth.begun_at_bytes[usize::from(shard)];
+            if long_bytes.saturating_sub(begun_at) <= LOG_PER_CHECKPOINT * whole_bytes {
+                continue;
+            }
+            if self.logged_bytes[usize::from(shard)] > 0 {
+                self.make_due(shard);
+            } else if decides(shard) {
+                self.advance(store, shard);
+            }
+        }
+        // Who gets an entry has a checkpoint due the next time.
+        if self.growth.advancing.is_empty() {
+            self.growth.look_at_bytes = long_bytes + whole_bytes / LOG_LOOKS;
+        }
+    }
+
+    /// A shard that rests gets an entry, where this node decides about such things. If something
+    /// changes in this turn, it has one anyway.
+    fn advance(&mut self, store: &mut Store, shard: u16) {
+        let rests = store.shards.get(usize::from(shard)).is_some_and(|held| held.open_index() > 1);
+        if rests && store.refuse_entries().is_none() {
+            self.add_empty_entry(store, shard);
+        }
+    }
+
+    /// The shard gets an entry when entries are closed next, even without effects.
+    pub(crate) fn add_empty_entry(&mut self, store: &mut Store, shard: u16) {
+        self.growth.advancing.push(shard);
+        store.touch(shard);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::ids::{Incarnation, Index};
+
+    use super::*;
+    use base::directory::catalogue::Files;
+
+    #[test]
+    fn a_checkpoint_is_worth_its_size_or_what_the_setting_says() {
+        let files = vec![Files::found(vec![(Index(1), 5_000)]), Files::default()];
+        let checkpoints = Checkpoints::new(1, Incarnation(1), files, Vec::new(), 0);
+        assert_eq!(checkpoints.wanted_bytes(0, 1_000), 5_000);
+        assert_eq!(checkpoints.wanted_bytes(1, 1_000), 1_000);
+    }
+}

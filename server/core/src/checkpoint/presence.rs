@@ -1,0 +1,94 @@
+//! The log's files while the server runs: writes go on into one that somebody has removed or put
+//! elsewhere, and no start would find them. Lives on each core.
+
+use replication::ids::Lsn;
+
+use super::Checkpoints;
+use crate::context::Context;
+use crate::store::Store;
+use base::config::Durability;
+use base::directory::segment_path;
+use base::limits::SEGMENT_RETRY_NS;
+
+impl Checkpoints {
+    /// At most once a second, before a write and while there are some, or none is taken: whether
+    /// the segment being written is where it was. What is in memory goes into checkpoints where it
+    /// is not.
+    #[inline]
+    pub(crate) fn look_for_log(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
+        if context.now.mono_ns >= self.presence.next_look_ns {
+            self.look_for_log_now(context, store, writes);
+        }
+    }
+
+    /// After each write of the log.
+    #[inline]
+    pub(crate) fn tell_first_reach(&mut self, context: &Context, durable: Lsn) {
+        if !self.presence.reach_told {
+            self.tell_reach(context, durable);
+        }
+    }
+
+    /// Says outside the log how far it goes: with the first write of a start, and at its end. What
+    /// a server that is killed has written since is missed only where another record names it, or
+    /// the next segment.
+    pub(crate) fn tell_reach(&mut self, context: &Context, durable: Lsn) {
+        self.presence.reach_told = true;
+        // Otherwise a power cut may take what was written.
+        if context.config.durability != Durability::Sync {
+            return;
+        }
+        if let Err(error) = context.host.note_reach(&context.config.dir, context.id, durable.0) {
+            tracing::debug!(core = context.id, "newest-*: {error}");
+        }
+    }
+
+    fn look_for_log_now(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
+        let presence = &mut self.presence;
+        let Some(log) = &mut store.log else {
+            // There never is one.
+            presence.next_look_ns = u64::MAX;
+            return;
+        };
+        let is_news = writes || log.written_bytes() != presence.written_bytes || log.is_gone();
+        let Some(segment) = log.current_segment().filter(|_| is_news) else { return };
+        presence.next_look_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
+        presence.written_bytes = log.written_bytes();
+        let directory = context.config.dir.join(format!("core-{}", context.id));
+        let Ok(found) = context.host.file_number(&segment_path(&directory, segment)) else {
+            return;
+        };
+        let seen = presence.seen.filter(|(number, _)| *number == segment);
+        let is_there = found.is_some() && seen.is_none_or(|(_, file)| Some(file) == found);
+        if seen.is_none() {
+            presence.seen = found.map(|file| (segment, file));
+        }
+        if is_there != log.is_gone() {
+            return;
+        }
+        log.note_gone(!is_there);
+        context.host.note_removed(!is_there);
+        let (core, directory) = (context.id, directory.display());
+        if is_there {
+            tracing::info!(core, %directory, "the log's files are back: writes are taken again");
+            return;
+        }
+        let remedy = match context.config.cluster.is_some() {
+            true => {
+                "replace this node (`quoring-ctl remove-node`) once another one leads; until \
+                     then keep it running, and save its data with `quoring-ctl export FILE.rdb`"
+            }
+            false => {
+                "DO NOT STOP the server: its memory may be the only copy. Save it with \
+                      `quoring-ctl export FILE.rdb`, and import that into a new directory"
+            }
+        };
+        tracing::error!(
+            core,
+            %directory,
+            "the log's files were removed or moved away while the server runs: writes are refused. \
+             Bring them back. If they are lost, {remedy}"
+        );
+        self.ask_checkpoints(context, store, None);
+    }
+}

@@ -1,0 +1,19 @@
+//! CLIENT LIST of a crowd, made over several turns.
+//!
+//! Invariant: a client that stays connected meanwhile has exactly one line.
+
+use crate::connection::filter::ClientFilter;
+use crate::mesh::question::Asker;
+use base::machine::io::ConnId;
+
+/// One core's part of a CLIENT LIST.
+pub struct Listing {
+    pub asker: Asker,
+    pub filter: ClientFilter,
+    /// The asking client, if it is of this core. Its line was made while its command ran.
+    pub asking: Option<ConnId>,
+    /// The place in the table of connections at which the next piece begins.
+    pub next_place: usize,
+    /// By client id.
+    pub lines: Vec<(u64, String)>,
+}

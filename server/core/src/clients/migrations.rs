@@ -1,0 +1,91 @@
+//! The MIGRATE commands that are under way on a core, and its idle connections to their targets.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use engine::args::OwnedArgs;
+
+use crate::connection::watched::WatchedKey;
+use crate::context::Context;
+use crate::mesh::lead::Period;
+use base::directory::orders::StorageOperation;
+use base::limits::{MIGRATE_IDLE_NS_MAX, MIGRATE_SOCKETS_MAX};
+use base::machine::exchange::{Exchange, Outcome, Socket, Target};
+use base::machine::io::{ConnId, Output};
+
+#[derive(Default)]
+pub struct Migrations {
+    pub by_client: BTreeMap<ConnId, Migration>,
+    /// Exchanges that wait for a socket, and the number of those that have one.
+    queued: VecDeque<Box<Exchange>>,
+    running: usize,
+    /// Oldest first, each with the time at which it is closed.
+    idle: VecDeque<(u64, Target, Socket)>,
+}
+
+pub struct Migration {
+    /// The client's count of commands, and the period of the lead. If either moves on, the command
+    /// has gone to another leader.
+    pub begun_at: (u64, Period),
+    /// In the order of their RESTORE commands.
+    pub keys: Vec<SentKey>,
+    pub stage: Stage,
+}
+
+pub struct SentKey {
+    pub watched: WatchedKey,
+    pub expires_at_ms: Option<i64>,
+    /// The checksum of a stream's payload: a watch does not see its groups change.
+    pub stream_checksum: Option<[u8; 8]>,
+}
+
+pub enum Stage {
+    /// The values are read. They may leave once they are released.
+    Packed(Box<Exchange>),
+    /// The command runs again when the exchange is over.
+    Sent(OwnedArgs),
+    Answered(Outcome),
+}
+
+impl Migrations {
+    pub fn send(&mut self, context: &mut Context, mut exchange: Box<Exchange>) {
+        if self.running == MIGRATE_SOCKETS_MAX {
+            return self.queued.push_back(exchange);
+        }
+        let kept = self.idle.iter().rposition(|(_, target, _)| *target == exchange.target);
+        exchange.socket = kept.and_then(|at| self.idle.remove(at)).map(|(.., socket)| socket);
+        self.running += 1;
+        if self.socket_count() > MIGRATE_SOCKETS_MAX {
+            self.idle.pop_front();
+        }
+        context.outputs.push(Output::Log(StorageOperation::Exchange(exchange)));
+    }
+
+    /// Returns the command that goes on, if its client is still there.
+    pub fn on_exchanged(&mut self, context: &mut Context, done: Exchange) -> Option<OwnedArgs> {
+        self.running -= 1;
+        let closes_ns = context.now.mono_ns + MIGRATE_IDLE_NS_MAX;
+        self.idle.extend(done.socket.map(|socket| (closes_ns, done.target, socket)));
+        if let Some(next) = self.queued.pop_front() {
+            self.send(context, next);
+        }
+        let stage = &mut self.by_client.get_mut(&done.client)?.stage;
+        match std::mem::replace(stage, Stage::Answered(done.outcome)) {
+            Stage::Sent(command) => Some(command),
+            _ => unreachable!("a client runs nothing during its exchange"),
+        }
+    }
+
+    /// Gives up a client's migration. Returns the watches that are to end.
+    pub fn forget(&mut self, client: ConnId) -> impl Iterator<Item = WatchedKey> + use<> {
+        self.queued.retain(|exchange| exchange.client != client);
+        self.by_client.remove(&client).into_iter().flat_map(|it| it.keys).map(|key| key.watched)
+    }
+
+    pub fn socket_count(&self) -> usize {
+        self.running + self.idle.len()
+    }
+
+    pub fn close_idle(&mut self, now_ns: u64) {
+        self.idle.retain(|(closes_ns, ..)| *closes_ns > now_ns);
+    }
+}

@@ -1,0 +1,243 @@
+//! The clients of a core. Nothing here runs a command.
+//!
+//! - [`table`]: their connections. [`ahead`]: a pipeline, read ahead. [`unread`]: output limits.
+//! - [`waiting_room`]: those that cannot go on. [`blocking`]: those of them that wait for keys.
+//! - [`migrations`]: those that wait for another server. [`listings`]: CLIENT LIST under way.
+
+pub mod ahead;
+pub mod blocking;
+pub mod forwards;
+pub mod listings;
+pub mod migrations;
+pub mod table;
+pub mod unread;
+pub mod waiting_room;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use crate::connection::Connection;
+use crate::connection::query::Query;
+use crate::connection::watched::Watched;
+use crate::context::Context;
+use crate::metrics::slowlog::SlowCommand;
+use ahead::Ahead;
+use base::limits::SENDS_PER_TURN_MAX;
+use base::machine::io::ConnId;
+use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
+use base::placement::shards_of;
+use table::Connections;
+
+#[derive(Default)]
+pub struct Clients {
+    pub connections: Connections,
+    /// Connections with something to send, and with commands to run.
+    pub dirty: Vec<ConnId>,
+    pub runnable: VecDeque<ConnId>,
+    /// So many at the front of `dirty` were left by earlier turns.
+    pub backlog: usize,
+    /// Watches that have ended, and that their shards still count.
+    pub ended_watches: Vec<Watched>,
+    /// The first one gets a piece a turn.
+    pub listings: VecDeque<listings::Listing>,
+    /// The commands of the client that is served now.
+    pub ahead: Ahead,
+    pub migrations: migrations::Migrations,
+    last_client: u64,
+}
+
+impl Clients {
+    /// Another core ran a command of our client, and it was slow.
+    pub(crate) fn on_slow(&mut self, context: &mut Context, conn: ConnId, slow: SlowCommand) {
+        let (id, cores) = (context.id, context.config.cores);
+        if let Some(connection) = self.connections.get_mut(conn) {
+            context.measures.slowlog.push(slow, connection, id, cores);
+        }
+    }
+
+    /// A client is closed for what it does.
+    pub(crate) fn tell_of_closed(
+        &mut self,
+        context: &Context,
+        client: SocketAddr,
+        why: &'static str,
+    ) {
+        if self.connections.told_of.admits((client, why), context.now.mono_ns) {
+            let left_out = self.connections.told_of.take_left_out();
+            tracing::warn!(%client, left_out, "closed: {why}");
+        }
+    }
+
+    /// A TLS client at a plain port would wait for its handshake. `bytes` are a client's first.
+    #[cold]
+    pub(crate) fn refuse_tls_hello(
+        &mut self,
+        context: &Context,
+        connection: &mut Connection,
+        bytes: &[u8],
+    ) {
+        if bytes.starts_with(&HELLO_BEGIN) && !connection.is_tunnelled() {
+            self.tell_of_closed(context, connection.peer, TLS_AT_PLAIN_PORT);
+            connection.reply(|reply| reply.error(format!("ERR {TLS_AT_PLAIN_PORT}")));
+            (connection.closing, connection.dirty) = (true, true);
+            self.dirty.push(connection.id);
+        }
+    }
+
+    /// CLIENT ID: unique over all cores, as each counts on its own residue, and over all nodes,
+    /// which begin a million million apart: a client keeps it wherever its commands run.
+    pub(crate) fn next_client_id(&mut self, context: &Context) -> u64 {
+        self.last_client += 1;
+        let node =
+            if context.config.cluster.is_some() { context.node.node & NODES_MASK } else { 0 };
+        (node << NODE_SHIFT)
+            + (self.last_client - 1) * context.config.cores as u64
+            + u64::from(context.id)
+            + 1
+    }
+
+    pub(crate) fn on_accepted(
+        &mut self,
+        context: &mut Context,
+        conn: ConnId,
+        peer: SocketAddr,
+        local: SocketAddr,
+    ) {
+        context.stats.connections_received += 1;
+        let client_id = self.next_client_id(context);
+        let login = context.first_login();
+        let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
+        connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
+        if context.config.all_ports_of_cores().any(|own| own == (context.id, local.port())) {
+            let own = shards_of(context.id, context.homes.len(), context.config.cores);
+            connection.scope = Some((own.start, own.end));
+        }
+        connection.login.is_proven |=
+            connection.is_sentinel && !context.config.discovery.sentinel_auth;
+        // The first cores take the remainder: the runtime prefers them too.
+        let clients_max = context
+            .config
+            .maxclients
+            .saturating_sub(context.id.into())
+            .div_ceil(context.config.cores);
+        let full = self.connections.served() >= clients_max;
+        let closed = context.config.is_closed_to(&context.users, peer.ip());
+        let refused = full || closed || context.draining;
+        if refused {
+            context.stats.connections_refused += 1;
+            connection.closing = true;
+        }
+        // A server that stops closes without a word, as one that does not listen any more: to say
+        // that there are too many clients would send an operator the wrong way.
+        if full && !context.draining {
+            let (out, _) = connection.replies.begin();
+            out.extend_from_slice(b"-ERR max number of clients reached\r\n");
+        } else if closed && !context.draining {
+            context.audit("connection-refused", |line| {
+                line.text("client", peer.to_string()).text("reason", "protected-mode")
+            });
+            connection.replies.begin().0.extend_from_slice(PROTECTED);
+        }
+        self.connections.insert(connection);
+        if refused {
+            self.mark_dirty(conn);
+        }
+    }
+
+    pub(crate) fn mark_dirty(&mut self, id: ConnId) {
+        if let Some(connection) = self.connections.get_mut(id)
+            && !connection.dirty
+        {
+            connection.dirty = true;
+            self.dirty.push(id);
+        }
+    }
+
+    pub(crate) fn mark_runnable(&mut self, id: ConnId) {
+        if let Some(connection) = self.connections.get_mut(id)
+            && !connection.runnable
+        {
+            connection.runnable = true;
+            self.runnable.push_back(id);
+        }
+    }
+
+    /// The client reads. Links and connections to the primary are not looked at for that.
+    pub(crate) fn on_sent_part(&mut self, context: &Context, conn: ConnId) {
+        if let Some(connection) = self.connections.get_mut(conn) {
+            connection.taken_ns = context.now.mono_ns;
+        }
+    }
+
+    /// Takes the connections that this turn sends to. A crowd that one command has served leaves
+    /// over several turns, and whoever comes meanwhile does not wait for all of it.
+    #[inline]
+    pub(crate) fn take_dirty(&mut self) -> Vec<ConnId> {
+        let backlog = std::mem::take(&mut self.backlog).min(self.dirty.len());
+        if self.dirty.len() <= SENDS_PER_TURN_MAX {
+            return std::mem::take(&mut self.dirty);
+        }
+        let (connections, mut sends) = (&mut self.connections, 0);
+        let new = self.dirty.extract_if(backlog.., |conn| {
+            // One whose send has only ended needs none.
+            let is_done = connections.get_mut(*conn).is_none_or(|it| it.replies.is_empty());
+            sends += usize::from(!is_done);
+            is_done || sends <= SENDS_PER_TURN_MAX
+        });
+        let mut taken: Vec<ConnId> = new.collect();
+        taken.extend(self.dirty.drain(..backlog.min(SENDS_PER_TURN_MAX)));
+        self.backlog = self.dirty.len();
+        taken
+    }
+
+    /// `client-query-buffer-limit`.
+    #[inline]
+    pub(crate) fn bound_query(&mut self, context: &mut Context, connection: &mut Connection) {
+        if connection.query_bytes() > context.config.query_bytes_max() {
+            context.stats.query_limits_hit += 1;
+            self.tell_of_closed(context, connection.peer, "client-query-buffer-limit reached");
+            connection.closing = true;
+            connection.query = Query::default();
+        }
+    }
+
+    pub(crate) fn awaits_answers(&mut self, conn: ConnId) -> bool {
+        self.connections.get_mut(conn).is_some_and(|c| c.replies.expected_answers() > 0)
+    }
+}
+
+/// So many bytes of a client have come.
+#[inline]
+pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: usize) {
+    context.stats.bytes_in += bytes as u64;
+    context.stats.reads += 1;
+    connection.bytes_in += bytes as u64;
+    connection.last_active_ns = context.now.mono_ns;
+    connection.needs_bytes = false;
+}
+
+/// So many bytes leave for a client. Returns whether the core must hear when they are out: it has
+/// more to say or to run.
+#[inline]
+pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: usize) -> bool {
+    connection.bytes_out += bytes as u64;
+    connection.taken_ns = context.now.mono_ns;
+    context.stats.bytes_out += bytes as u64;
+    context.stats.writes += 1;
+    connection.closing
+        || connection.ended
+        || context.draining
+        || connection.replies.has_held()
+        || !connection.query.is_empty()
+}
+
+/// 2^53 is the first whole number that a double cannot tell from the next.
+const NODE_SHIFT: u32 = 40;
+
+const NODES_MASK: u64 = (1 << 13) - 1;
+
+/// What Redis says begins with the same word.
+const PROTECTED: &[u8] =
+    b"-DENIED No password is set, and protected-mode is on: clients are taken \
+    from this machine only. From there say CONFIG SET requirepass, or start the server again with \
+    --protected-mode no if the network itself is closed.\r\n";

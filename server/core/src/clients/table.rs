@@ -1,0 +1,153 @@
+//! The connections of one core, found by index and generation.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use crate::connection::Connection;
+use base::limits::DEEP_ANSWERS_MAX;
+use base::machine::io::ConnId;
+use base::machine::line_rate::LineRate;
+
+/// A connection is taken out while its commands run, so that they can reach everything else.
+#[derive(Default)]
+pub struct Connections {
+    places: Vec<Option<Box<Connection>>>,
+    count: usize,
+    /// Of them those that speak for clients of other nodes.
+    tunnelled: usize,
+    /// Sum of what the connections took when they were last noted.
+    bytes: usize,
+    /// The same for the answers of unknown size that they await of other cores.
+    unsized_answers: usize,
+    /// Closed ones that sent other cores commands, and how many have not been answered. Those are
+    /// run, so that what is done of a pipeline is always its beginning; and so long their client
+    /// counts as one: whoever comes, asks for much and goes, over and over, gets no further.
+    departed: HashMap<ConnId, usize>,
+    /// What the log said of those that were closed for what they did.
+    pub told_of: LineRate<(SocketAddr, &'static str)>,
+}
+
+impl Connections {
+    /// Open connections, one that is taken out included.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Clients of this node: open ones, and closed ones for which other cores have yet to do
+    /// something. Each node counts its own.
+    pub fn served(&self) -> usize {
+        self.count - self.tunnelled + self.departed.len()
+    }
+
+    /// Open connections that speak for clients of other nodes.
+    pub fn tunnelled(&self) -> usize {
+        self.tunnelled
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// What all of them take, as it was when each was last used.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the pipeline of a connection that is taken out may grow.
+    pub fn has_room_for_pipelines(&self) -> bool {
+        self.unsized_answers < DEEP_ANSWERS_MAX
+    }
+
+    /// Notes what a connection takes now.
+    #[inline]
+    pub fn note(&mut self, id: ConnId) {
+        let place = self.places.get_mut(id.index as usize).and_then(Option::as_deref_mut);
+        if let Some(connection) = place {
+            note(&mut self.bytes, connection);
+        }
+    }
+
+    pub fn insert(&mut self, connection: Connection) {
+        let mut connection = connection;
+        note(&mut self.bytes, &mut connection);
+        self.tunnelled += usize::from(connection.is_tunnelled());
+        let index = connection.id.index as usize;
+        if self.places.len() <= index {
+            self.places.resize_with(index + 1, || None);
+        }
+        assert!(self.places[index].is_none(), "a connection's index is free when it is given");
+        self.places[index] = Some(Box::new(connection));
+        self.count += 1;
+    }
+
+    pub fn take(&mut self, id: ConnId) -> Option<Box<Connection>> {
+        let place = self.places.get_mut(id.index as usize)?;
+        if place.as_ref().is_some_and(|connection| connection.id == id) {
+            return place.take();
+        }
+        None
+    }
+
+    /// Puts back what [`Connections::take`] gave.
+    pub fn put_back(&mut self, mut connection: Box<Connection>) {
+        let index = connection.id.index as usize;
+        note(&mut self.bytes, &mut connection);
+        let answers = connection.replies.unsized_answers();
+        self.unsized_answers += answers;
+        self.unsized_answers -= std::mem::replace(&mut connection.noted_answers, answers);
+        debug_assert!(self.places[index].is_none());
+        self.places[index] = Some(connection);
+    }
+
+    /// A connection that was taken out is not put back: it is closed.
+    pub fn on_closed(&mut self, connection: &Connection) {
+        self.count -= 1;
+        self.tunnelled -= usize::from(connection.is_tunnelled());
+        self.bytes -= connection.noted_bytes;
+        self.unsized_answers -= connection.noted_answers;
+        let awaited = connection.replies.awaited_of_cores();
+        if awaited > 0 {
+            self.departed.insert(connection.id, awaited);
+        }
+    }
+
+    /// Another core has answered a connection that is not here any more.
+    pub fn on_late_answer(&mut self, id: ConnId) {
+        if let Some(awaited) = self.departed.get_mut(&id) {
+            *awaited -= 1;
+            if *awaited == 0 {
+                self.departed.remove(&id);
+            }
+        }
+    }
+
+    /// What closed connections wait for does not come any more.
+    pub fn forget_departed(&mut self) {
+        self.departed.clear();
+    }
+
+    pub fn get_mut(&mut self, id: ConnId) -> Option<&mut Connection> {
+        let connection = self.places.get_mut(id.index as usize)?.as_deref_mut()?;
+        (connection.id == id).then_some(connection)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.places.iter().flatten().map(|connection| &**connection)
+    }
+
+    /// The connections at so many places from `first` on, and whether there are further places.
+    pub fn piece(&self, first: usize, count: usize) -> (impl Iterator<Item = &Connection>, bool) {
+        let rest = self.places.get(first..).unwrap_or_default();
+        (rest.iter().take(count).flatten().map(|connection| &**connection), rest.len() > count)
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.places.iter_mut().flatten().map(|connection| &mut **connection)
+    }
+}
+
+#[inline]
+fn note(sum: &mut usize, connection: &mut Connection) {
+    let now = connection.memory_bytes();
+    *sum = *sum + now - std::mem::replace(&mut connection.noted_bytes, now);
+}

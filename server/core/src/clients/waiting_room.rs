@@ -1,0 +1,297 @@
+//! The waiting room: every client whose command cannot go on, by reason and deadline.
+//!
+//! A change of state only wakes: it puts a client, a line or a shard's keys into the way out. The
+//! loop that runs commands empties that after each command and each input. So no change of state
+//! runs a command, and a woken client runs before the next command of any other.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use engine::args::{Args, OwnedArgs};
+use engine::keyspace::waiters::Waiter;
+use engine::keyspace::{Shard, Shards};
+
+use super::forwards::Forwards;
+use super::table::Connections;
+use crate::connection::Connection;
+use crate::connection::tunnel::Until;
+use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
+use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
+use base::limits::TOKEN_CHECKS_PER_TURN_MAX;
+use base::machine::io::ConnId;
+use base::placement::{ShardSet, add_shard};
+
+/// A place in the line for a shard of this core that is away.
+pub enum Parked {
+    /// A client of this core; its command is in its connection.
+    Client(ConnId),
+    /// A client of another core.
+    Forwarded {
+        from: u16,
+        head: ForwardedHead,
+        command: OwnedArgs,
+    },
+    /// A gathering passing through, holding the shards it has collected.
+    Gather(Box<Gather>),
+    /// Clients that gave up waiting, or watching.
+    Forget {
+        db: u16,
+        keys: OwnedArgs,
+        waiter: Waiter,
+    },
+    Unwatch(Vec<UnwatchedKey>),
+}
+
+impl Parked {
+    pub fn forwarded(from: u16, head: ForwardedHead, args: Args<'_>) -> Parked {
+        Parked::Forwarded { from, head, command: OwnedArgs::copy_of(args) }
+    }
+}
+
+/// Something that may go on.
+pub enum Woken {
+    /// A client whose reason to wait may be gone.
+    Client(ConnId),
+    /// The line of a shard that is back.
+    Line(u16),
+    /// A trip that has come back to its origin.
+    Trip(Box<Gather>),
+}
+
+#[derive(Default)]
+pub struct WaitingRoom {
+    /// Clients that wait for a key or for nodes, by ticket.
+    tickets: HashMap<u64, ConnId>,
+    /// Of those with a timeout, soonest first: monotonic nanoseconds and ticket.
+    deadlines: BTreeSet<(u64, u64)>,
+    paused: Vec<ConnId>,
+    for_leads: Vec<ConnId>,
+    /// Delayed logins, by the end of the delay and the client's id.
+    logins: BTreeMap<(u64, u64), ConnId>,
+    /// Clients whose reason is looked at in each turn.
+    polled: Vec<ConnId>,
+    /// Clients that wait for the next trip, with the shards that they need.
+    pub for_trip: VecDeque<(ConnId, ShardSet)>,
+    /// Those of them that need a shard of a long script.
+    pub for_script: Vec<(ConnId, ShardSet)>,
+    pub forwards: Forwards,
+    /// Shards that have more waiting clients to serve than a turn does.
+    pub resting: Vec<Box<Shard>>,
+    by_shard: Vec<VecDeque<Parked>>,
+    /// Shards with keys whose next client cannot be served until the running trip is over.
+    deferred_keys: ShardSet,
+    /// The way out. Shards with keys that serve blocked clients come first.
+    woken_keys: VecDeque<u16>,
+    woken: VecDeque<Woken>,
+}
+
+impl WaitingRoom {
+    pub fn new(shard_count: usize) -> WaitingRoom {
+        let by_shard = (0..shard_count).map(|_| VecDeque::new()).collect();
+        WaitingRoom { by_shard, ..WaitingRoom::default() }
+    }
+
+    /// A client waits. The reason decides what wakes it.
+    pub fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
+        let conn = connection.id;
+        match &reason {
+            Waiting::Shard { shard, .. } => self.park(*shard, Parked::Client(conn)),
+            Waiting::Trip { needed, .. } => self.for_trip.push_back((conn, needed.clone())),
+            Waiting::Key(BlockedCommand { ticket, deadline_ns, .. })
+            | Waiting::Nodes(NodeWait { ticket, deadline_ns, .. }) => {
+                self.tickets.insert(*ticket, conn);
+                self.deadlines.extend(deadline_ns.map(|at_ns| (at_ns, *ticket)));
+            }
+            Waiting::Pause { .. } => self.paused.push(conn),
+            Waiting::Lead { .. } => self.for_leads.push(conn),
+            Waiting::Login { until_ns, .. } => {
+                self.logins.insert((*until_ns, connection.client_id), conn);
+            }
+            Waiting::Release { .. }
+            | Waiting::Publishing(_)
+            | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
+            // Its job names the client.
+            Waiting::Script => {}
+            // The answers that it waits for name the client.
+            Waiting::Tunnel { .. } | Waiting::Answer | Waiting::Nothing => {}
+        }
+        connection.waiting = reason;
+    }
+
+    /// A client waits no more. Its place in a line is skipped when the line moves.
+    pub fn leave(&mut self, connection: &mut Connection) -> Waiting {
+        let reason = std::mem::take(&mut connection.waiting);
+        match &reason {
+            Waiting::Key(BlockedCommand { ticket, deadline_ns, .. })
+            | Waiting::Nodes(NodeWait { ticket, deadline_ns, .. }) => {
+                self.tickets.remove(ticket);
+                if let Some(at_ns) = deadline_ns {
+                    self.deadlines.remove(&(*at_ns, *ticket));
+                }
+            }
+            Waiting::Login { until_ns, .. } => {
+                self.logins.remove(&(*until_ns, connection.client_id));
+            }
+            Waiting::Pause { .. } => self.paused.retain(|conn| *conn != connection.id),
+            _ => {}
+        }
+        reason
+    }
+
+    /// The client's reason is looked at again at the end of a turn.
+    pub fn poll(&mut self, connection: &mut Connection) {
+        if !std::mem::replace(&mut connection.polled, true) {
+            self.polled.push(connection.id);
+        }
+    }
+
+    pub fn park(&mut self, shard: u16, parked: Parked) {
+        self.line(shard).push_back(parked);
+    }
+
+    pub fn line(&mut self, shard: u16) -> &mut VecDeque<Parked> {
+        &mut self.by_shard[usize::from(shard)]
+    }
+
+    /// Whether something stands in line for a shard: what comes later stands behind it.
+    pub fn has_line(&self, shard: u16) -> bool {
+        !self.by_shard[usize::from(shard)].is_empty()
+    }
+
+    pub fn has_gathering(&self, shard: u16) -> bool {
+        self.by_shard[usize::from(shard)].iter().any(|parked| matches!(parked, Parked::Gather(_)))
+    }
+
+    /// Keeps the clients out of trips that would wait for a long script, and lets the others in.
+    pub fn set_aside(&mut self, is_occupied: impl Fn(&[u16]) -> bool) {
+        self.for_trip.extend(self.for_script.extract_if(.., |(_, needed)| !is_occupied(needed)));
+        self.for_trip.retain(|client| {
+            self.for_script.extend(is_occupied(&client.1).then(|| client.clone()));
+            !is_occupied(&client.1)
+        });
+    }
+
+    /// Whether anything waits for a shard, or is about to go on.
+    pub fn awaits_shards(&self) -> bool {
+        self.has_woken()
+            || !self.for_trip.is_empty()
+            || !self.for_script.is_empty()
+            || !self.resting.is_empty()
+            || self.by_shard.iter().any(|line| !line.is_empty())
+    }
+
+    pub fn holder_of(&self, ticket: u64) -> Option<ConnId> {
+        self.tickets.get(&ticket).copied()
+    }
+
+    /// Clients that INFO calls blocked.
+    pub fn blocked_count(&self) -> usize {
+        self.tickets.len() + self.paused.len()
+    }
+
+    pub fn deadline_count(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    pub fn next_deadline_ns(&self) -> Option<u64> {
+        let login = self.logins.first_key_value().map(|(key, _)| key);
+        self.deadlines.first().into_iter().chain(login).map(|(at_ns, _)| *at_ns).min()
+    }
+
+    /// Wakes logins whose delay is over. Only a few a turn: each may check a signature.
+    #[inline]
+    pub fn wake_logins(&mut self, now_ns: u64) {
+        for _ in 0..TOKEN_CHECKS_PER_TURN_MAX {
+            let due = self.logins.first_entry().filter(|it| it.key().0 <= now_ns);
+            let Some(first) = due else { break };
+            self.woken.push_back(Woken::Client(first.remove()));
+        }
+    }
+
+    /// Takes a ticket whose time is over.
+    pub fn take_overdue(&mut self, now_ns: u64) -> Option<u64> {
+        self.deadlines.first().filter(|(at_ns, _)| *at_ns <= now_ns)?;
+        self.deadlines.pop_first().map(|(_, ticket)| ticket)
+    }
+
+    /// A ticket whose time is over is looked at again later.
+    pub fn defer(&mut self, ticket: u64, until_ns: u64) {
+        self.deadlines.insert((until_ns, ticket));
+    }
+
+    pub fn wake(&mut self, conn: ConnId) {
+        self.woken.push_back(Woken::Client(conn));
+    }
+
+    pub fn wake_paused(&mut self) {
+        self.woken.extend(self.paused.drain(..).map(Woken::Client));
+    }
+
+    /// The lead of some shard has changed, or time has passed.
+    pub fn wake_for_leads(&mut self) {
+        // One that was woken otherwise, and waits again, stands there twice.
+        self.for_leads.sort_unstable_by_key(|conn| (conn.index, conn.generation));
+        self.for_leads.dedup();
+        self.woken.extend(self.for_leads.drain(..).map(Woken::Client));
+        (0..self.by_shard.len() as u16).for_each(|shard| self.wake_line(shard));
+    }
+
+    #[inline]
+    pub fn wake_polled(&mut self, connections: &mut Connections) {
+        for conn in self.polled.drain(..) {
+            if let Some(connection) = connections.get_mut(conn) {
+                connection.polled = false;
+                self.woken.push_back(Woken::Client(conn));
+            }
+        }
+    }
+
+    pub fn wake_line(&mut self, shard: u16) {
+        if self.has_line(shard) {
+            self.woken.push_back(Woken::Line(shard));
+        }
+    }
+
+    /// A trip goes first: the others may wait for the shards that it holds.
+    pub fn wake_trip(&mut self, gather: Box<Gather>) {
+        self.woken.push_front(Woken::Trip(gather));
+    }
+
+    /// Notes those of these shards in which a key has something for a blocked client.
+    #[inline(always)]
+    pub fn wake_keys(&mut self, shards: &Shards, among: &[u16]) {
+        for &shard in among {
+            if shards.get(usize::from(shard)).is_some_and(|held| held.waiters.has_ready()) {
+                self.wake_shard(shard);
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn wake_shard(&mut self, shard: u16) {
+        if !self.woken_keys.contains(&shard) {
+            self.woken_keys.push_back(shard);
+        }
+    }
+
+    pub fn defer_keys(&mut self, shard: u16) {
+        add_shard(&mut self.deferred_keys, shard);
+    }
+
+    pub fn wake_deferred_keys(&mut self, shards: &Shards) {
+        let deferred = std::mem::take(&mut self.deferred_keys);
+        self.wake_keys(shards, &deferred);
+    }
+
+    #[inline]
+    pub fn has_woken(&self) -> bool {
+        self.woken_keys.len() | self.woken.len() != 0
+    }
+
+    pub fn next_woken_keys(&mut self) -> Option<u16> {
+        self.woken_keys.pop_front()
+    }
+
+    pub fn next_woken(&mut self) -> Option<Woken> {
+        self.woken.pop_front()
+    }
+}

@@ -1,0 +1,73 @@
+//! The results of a core's disk operations and background tasks.
+
+use std::net::SocketAddr;
+
+use base::directory::orders::{
+    ArchiveStep, LogPieceOrder, Piece, PieceOrder, Rebuilt, VerifyOrder,
+};
+use base::machine::exchange::Exchange;
+use base::machine::founding::Prepared;
+use base::machine::io::OsError;
+use base::machine::large::LargeWork;
+use replication::ids::Index;
+use replication::log::BlockBuffer;
+
+use crate::metrics::probe::Probe;
+
+/// The result of a [`StorageOperation`](base::directory::orders::StorageOperation).
+pub enum LogDone {
+    Written {
+        id: u64,
+        buffer: BlockBuffer,
+        result: Result<(), OsError>,
+    },
+    SegmentReady {
+        number: u64,
+        result: Result<(), OsError>,
+    },
+    SegmentRemoved {
+        number: u64,
+        result: Result<(), OsError>,
+    },
+    /// A shard's memory was read again.
+    Rebuilt {
+        shard: u16,
+        through: Index,
+        result: Result<Rebuilt, String>,
+    },
+    /// A piece of a checkpoint's file was read.
+    Piece {
+        order: Box<PieceOrder>,
+        piece: Result<Piece, String>,
+    },
+    /// A checkpoint was read, all of it.
+    Verified {
+        order: Box<VerifyOrder>,
+        result: Result<(), String>,
+    },
+    /// A piece of the log was read, all of it.
+    LogPiece {
+        order: Box<LogPieceOrder>,
+        bytes: Result<Vec<u8>, String>,
+    },
+    /// No result of an order: the thread of the metrics port asks.
+    Probed(Box<Probe>),
+    Exchanged(Box<Exchange>),
+    RanLarge(LargeWork),
+    Archived(Box<ArchiveStep>),
+    Rehearsed(Result<(), String>),
+    GrowthPrepared(Box<Result<Prepared, String>>),
+    Keys {
+        asker: (u16, u64),
+        result: Result<(), String>,
+    },
+    /// Names were looked up: where they lead, and those that have no address.
+    LookedUp {
+        found: Vec<SocketAddr>,
+        unknown: Vec<String>,
+    },
+    /// The operation on a checkpoint's file.
+    Checkpoint {
+        result: Result<(), OsError>,
+    },
+}

@@ -1,0 +1,97 @@
+//! A client's wish to hear of keys or commands: CLIENT TRACKING and MONITOR.
+
+use std::sync::Arc;
+
+use engine::classes::Classes;
+use engine::keyspace::notices::Client;
+
+use super::subscriptions::Name;
+use base::machine::io::ConnId;
+
+/// The part that every core knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listener {
+    pub tracking: Option<Tracking>,
+    pub monitors: bool,
+    /// Of a follower's subscriber: `notify-keyspace-events` of that node.
+    pub classes: Classes,
+}
+
+/// The options of CLIENT TRACKING ON.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tracking {
+    pub mode: Mode,
+    pub no_loop: bool,
+    /// CLIENT ID and address of the client that gets the invalidations.
+    pub redirect: Option<(u64, Client)>,
+    /// Sorted. Empty except with BCAST.
+    pub prefixes: Vec<Name>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    #[default]
+    Default,
+    OptIn,
+    OptOut,
+    Broadcast,
+}
+
+/// The part that lies in the connection.
+#[derive(Debug, Default)]
+pub struct Listening {
+    pub listener: Option<Arc<Listener>>,
+    /// The keys that the current command reads are tracked.
+    pub tracks_reads: bool,
+    /// CLIENT CACHING holds for the current command, and for the next.
+    pub is_caching_given: bool,
+    pub keeps_caching: bool,
+    /// It gets messages without end, so it has the output limit of a subscriber.
+    pub is_streamed: bool,
+    /// The cores are looking for the target of its REDIRECT.
+    pub awaits_target: bool,
+    pub is_redirect_broken: bool,
+    /// Another client has redirected its invalidations here.
+    pub is_target: bool,
+    /// `notify-keyspace-events` of a follower, as of its client's last subscription.
+    pub classes: Classes,
+}
+
+impl Listening {
+    pub fn tracking(&self) -> Option<&Tracking> {
+        self.listener.as_ref()?.tracking.as_ref()
+    }
+
+    pub fn monitors(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.monitors)
+    }
+
+    /// Whether it would miss something under another leader.
+    pub fn is_bound_to_leader(&self) -> bool {
+        self.listener.is_some() || self.is_target || self.awaits_target
+    }
+
+    /// As CLIENT GETREDIR answers.
+    pub fn redirect_id(&self) -> i64 {
+        self.tracking().map_or(-1, |tracking| tracking.redirect.map_or(0, |(id, _)| id as i64))
+    }
+
+    pub fn set_caching(&mut self, is_given: bool) {
+        self.is_caching_given = is_given;
+        self.tracks_reads = match self.tracking().map(|tracking| tracking.mode) {
+            Some(Mode::Default) => true,
+            Some(Mode::OptIn) => is_given,
+            Some(Mode::OptOut) => !is_given,
+            Some(Mode::Broadcast) | None => false,
+        };
+    }
+}
+
+/// The address of a core's connection on the whole node.
+pub fn client_at(core: u16, ConnId { index, generation }: ConnId) -> Client {
+    Client { core, index, generation }
+}
+
+pub fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
+    ConnId { index, generation }
+}

@@ -1,0 +1,47 @@
+//! The user that a connection acts as.
+
+use std::sync::Arc;
+
+use base::acl::user::User;
+
+#[derive(Debug)]
+pub struct Login {
+    /// Replaced whenever the core's users change.
+    user: Arc<User>,
+    is_limited: bool,
+    /// False: the user is `default`, and its password has not been given.
+    pub is_proven: bool,
+    /// The delay of its next login is over.
+    pub has_waited: bool,
+    /// Its next login waits for an issuer's keys, at most until then.
+    pub awaits_keys_until_ns: Option<u64>,
+    /// The end of its token, by the monotonic clock. `u64::MAX` without one.
+    pub expires_ns: u64,
+}
+
+impl Login {
+    pub fn new(user: &Arc<User>, is_proven: bool) -> Login {
+        Login {
+            user: Arc::clone(user),
+            is_limited: user.is_limited(),
+            is_proven,
+            has_waited: false,
+            awaits_keys_until_ns: None,
+            expires_ns: u64::MAX,
+        }
+    }
+
+    pub fn user(&self) -> &Arc<User> {
+        &self.user
+    }
+
+    /// Whether its commands need a check.
+    #[inline]
+    pub fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
+    pub fn set_user(&mut self, user: &Arc<User>) {
+        (self.user, self.is_limited) = (Arc::clone(user), user.is_limited());
+    }
+}

@@ -1,0 +1,419 @@
+//! A client's connection: what it said that has not run yet, what it is to be told, and its state.
+//! Lives on one core.
+
+pub mod filter;
+pub mod listener;
+pub mod login;
+pub mod patience;
+pub mod pieces;
+pub mod publication;
+pub mod query;
+pub mod replies;
+pub mod subscriptions;
+mod transaction;
+pub mod tunnel;
+pub mod waiting;
+pub mod watched;
+
+use std::net::SocketAddr;
+
+use engine::command::spec::CommandSpec;
+use engine::reply::{Protocol, Reply};
+use engine::table::alloc_size;
+use replication::group::NodeId;
+
+use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX};
+use base::machine::io::{ConnId, Now};
+use base::resp::parser::Parser;
+use listener::Listening;
+use login::Login;
+use pieces::Pieces;
+use query::Query;
+use replies::Replies;
+use subscriptions::{Kind, Subscriptions};
+pub use transaction::{Extent, Transaction};
+use tunnel::{Tunnel, Until};
+use waiting::Waiting;
+use watched::Watched;
+
+/// What CLIENT REPLY asked for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// Off for the next command only.
+    SkipNext,
+    /// Off for the command that runs now.
+    Skipping,
+}
+
+#[derive(Debug)]
+pub struct Connection {
+    pub id: ConnId,
+    /// As CLIENT ID gives it: unique in the process, never used again.
+    pub client_id: u64,
+    pub peer: SocketAddr,
+    pub local: SocketAddr,
+    /// Bytes received but not run.
+    pub query: Query,
+    pub parser: Parser,
+    pub replies: Replies,
+    pub waiting: Waiting,
+    pub pieces: Option<Box<Pieces>>,
+    pub db: u16,
+    pub protocol: Protocol,
+    pub login: Login,
+    pub transaction: Option<Transaction>,
+    pub watched: Watched,
+    /// What it listens to; `None` for nothing.
+    pub subscriptions: Option<Box<Subscriptions>>,
+    /// It listens to something at the primary, on a node that follows.
+    pub subscribed_upstream: bool,
+    pub listening: Listening,
+    pub reply_mode: ReplyMode,
+    /// Entries of own shards that commands without a reply rest on, the last of each shard, unless
+    /// it is known that they are released.
+    pub unreleased: Vec<(u16, u64)>,
+    pub name: Vec<u8>,
+    pub library_name: Vec<u8>,
+    pub library_version: Vec<u8>,
+    pub no_evict: bool,
+    pub no_touch: bool,
+    /// CLIENT MAINT_NOTIFICATIONS.
+    pub hears_moves: bool,
+    /// READONLY: reads are answered here where another node leads.
+    pub reads_replica: bool,
+    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
+    /// which some clients send to leaders too.
+    pub expects_leader: bool,
+    /// It came by the Sentinel port.
+    pub is_sentinel: bool,
+    /// The first shard and the end of those of the core by whose own port it came, at this node or
+    /// at a follower. Commands on the whole keyspace keep to them.
+    pub scope: Option<(u16, u16)>,
+    /// What it has with the primary, on a node that follows.
+    pub tunnel: Option<Box<Tunnel>>,
+    /// Another node's client: that node speaks for it.
+    pub speaker: Option<NodeId>,
+    /// What that node is told at the end.
+    pub farewell: Option<&'static [u8]>,
+    /// `query` begins with what this node has noted of it, once for each: up to its end that is run
+    /// beside the transaction that the client has open, which waits here.
+    pub replays: Vec<Option<Transaction>>,
+    /// The node where it watched keys leads no more: they count as changed.
+    pub watch_lost: bool,
+    /// Send what is there, then close.
+    pub closing: bool,
+    /// No more bytes come.
+    pub ended: bool,
+    /// Nobody is there to read: replies are dropped.
+    pub unheard: bool,
+    /// What is in `query` is no whole command.
+    pub needs_bytes: bool,
+    /// On the core's list of connections with something to send.
+    pub dirty: bool,
+    /// On the core's list of connections with commands to run.
+    pub runnable: bool,
+    /// On the list of those whose reason to wait is looked at in each turn.
+    pub polled: bool,
+    /// The last error that [`Connection::reply`] wrote since this was taken.
+    pub replied_error: Option<Box<[u8]>>,
+    pub receive_paused: bool,
+    /// Since when more is unread than the soft `client-output-buffer-limit` allows.
+    pub soft_limit_since_ns: Option<u64>,
+    /// When its socket was last given something to send, or took a part of it.
+    pub taken_ns: u64,
+    /// Since when whole commands of it wait for a turn with room.
+    pub queued_ns: Option<u64>,
+    pub created_ns: u64,
+    pub last_active_ns: u64,
+    pub last_command: Option<&'static CommandSpec>,
+    /// The export that it has read last, which ends with it.
+    pub export_id: Option<i64>,
+    pub commands_total: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    /// What it took in memory when that was last looked at.
+    pub noted_bytes: usize,
+    /// Its [`Replies::unsized_answers`] at that time.
+    pub noted_answers: usize,
+}
+
+impl Connection {
+    pub fn new(
+        id: ConnId,
+        client_id: u64,
+        peer: SocketAddr,
+        local: SocketAddr,
+        login: Login,
+        now: Now,
+    ) -> Connection {
+        Connection {
+            id,
+            client_id,
+            peer,
+            local,
+            query: Query::default(),
+            parser: Parser::default(),
+            replies: Replies::default(),
+            waiting: Waiting::Nothing,
+            pieces: None,
+            db: 0,
+            protocol: Protocol::Resp2,
+            login,
+            transaction: None,
+            watched: Watched::default(),
+            subscriptions: None,
+            subscribed_upstream: false,
+            listening: Listening::default(),
+            reply_mode: ReplyMode::On,
+            unreleased: Vec::new(),
+            name: Vec::new(),
+            library_name: Vec::new(),
+            library_version: Vec::new(),
+            no_evict: false,
+            no_touch: false,
+            hears_moves: false,
+            reads_replica: false,
+            expects_leader: false,
+            is_sentinel: false,
+            scope: None,
+            tunnel: None,
+            speaker: None,
+            farewell: None,
+            replays: Vec::new(),
+            watch_lost: false,
+            closing: false,
+            ended: false,
+            unheard: false,
+            needs_bytes: false,
+            dirty: false,
+            runnable: false,
+            polled: false,
+            replied_error: None,
+            receive_paused: false,
+            soft_limit_since_ns: None,
+            taken_ns: now.mono_ns,
+            queued_ns: None,
+            created_ns: now.mono_ns,
+            last_active_ns: now.mono_ns,
+            last_command: None,
+            export_id: None,
+            commands_total: 0,
+            bytes_in: 0,
+            bytes_out: 0,
+            noted_bytes: 0,
+            noted_answers: 0,
+        }
+    }
+
+    /// The database of its next command, which may follow a SELECT in its transaction.
+    pub fn queued_db(&self) -> u16 {
+        self.transaction.as_ref().and_then(|transaction| transaction.db).unwrap_or(self.db)
+    }
+
+    /// Whether it is another node's client.
+    pub fn is_tunnelled(&self) -> bool {
+        self.speaker.is_some()
+    }
+
+    /// Whether it came by this core's own port.
+    pub fn is_at_core_port(&self) -> bool {
+        self.scope.is_some() && !self.is_tunnelled()
+    }
+
+    /// Whether the next command may run now.
+    pub fn may_run(&self) -> bool {
+        matches!(self.waiting, Waiting::Nothing) && !self.closing && self.pieces.is_none()
+    }
+
+    /// Whether its next commands wait until it has read some of their replies.
+    pub fn must_read(&self) -> bool {
+        self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX
+    }
+
+    /// Whether its next commands wait for what another client does, or a node.
+    pub fn waits_for_others(&self) -> bool {
+        matches!(self.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. })
+            || self.blocks_upstream()
+    }
+
+    /// Keeps bytes that cannot run yet.
+    pub fn keep(&mut self, bytes: &[u8]) {
+        self.query.push(bytes, self.parser.bytes_wanted());
+    }
+
+    /// Whether its next command lacks the end of a word, and is at least so long with that.
+    pub fn awaits_long_word(&self, bytes_min: usize) -> bool {
+        let wanted = self.parser.bytes_wanted();
+        wanted >= bytes_min && (1..wanted).contains(&self.query.len()) && !self.closing
+    }
+
+    /// Whether more replies are on their way from shards, without a client's doing.
+    pub fn awaits_shards(&self) -> bool {
+        match self.replies.has_held() {
+            true => self.replies.awaits_answer_soon(),
+            false => matches!(self.waiting, Waiting::Shard { .. } | Waiting::Trip { .. }),
+        }
+    }
+
+    /// CLIENT REPLY OFF or SKIP: what its commands answer is not sent.
+    pub fn is_silent(&self) -> bool {
+        matches!(self.reply_mode, ReplyMode::Off | ReplyMode::Skipping)
+    }
+
+    /// Keeps a place for the answer to a command, which stays empty if the client wants none.
+    pub fn expect_answer(&mut self, ticket: u64, soon: bool) {
+        let silent = self.is_silent();
+        self.replies.expect_answer(ticket, soon, silent);
+    }
+
+    /// The same for a command of so many bytes that goes to another core.
+    /// `brief`: its answer is a status or a number.
+    pub fn expect_forwarded(&mut self, ticket: u64, brief: bool, bytes: usize) {
+        let silent = self.is_silent();
+        self.replies.expect_forwarded(ticket, silent, brief, bytes);
+    }
+
+    /// Whether a reply, or a command without one, waits for an entry of a shard behind this one.
+    pub fn rests_on(&self, shard: u16, released: u64) -> bool {
+        let silent = self.unreleased.iter().copied();
+        silent.chain(self.replies.fences()).any(|(of, index)| of == shard && index > released)
+    }
+
+    /// Whether it listens to any channel or pattern.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscribed_upstream || self.subscriptions.is_some()
+    }
+
+    /// Whether it tracks or monitors at the leader, on a node that follows.
+    pub fn listens_upstream(&self) -> bool {
+        self.tunnel.as_ref().is_some_and(|tunnel| tunnel.listens.any())
+    }
+
+    /// Whether the leader sends it anything beside replies, on a node that follows.
+    pub fn hears_upstream(&self) -> bool {
+        self.subscribed_upstream || self.listens_upstream()
+    }
+
+    /// Whether it has sent MONITOR, here or to the leader.
+    pub fn monitors(&self) -> bool {
+        self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.listens.monitors)
+    }
+
+    /// How many channels or patterns it listens to; those of a client of a node that follows are
+    /// the primary's to say.
+    pub fn subscription_count(&self, kind: Kind) -> usize {
+        self.subscriptions.as_ref().map_or(0, |own| own.count(kind))
+    }
+
+    /// Whether the primary has something of it to answer, or will.
+    pub fn is_tunnel_busy(&self) -> bool {
+        self.tunnel.as_ref().is_some_and(|tunnel| !tunnel.queue.is_empty())
+    }
+
+    /// It waits for a key at the primary.
+    pub fn blocks_upstream(&self) -> bool {
+        self.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.has_blocking())
+    }
+
+    /// What it runs is what this node has noted of it, not what comes from the client.
+    pub fn replays_own(&self) -> bool {
+        !self.replays.is_empty()
+    }
+
+    fn open_transactions(&self) -> impl Iterator<Item = &Transaction> {
+        self.transaction.iter().chain(self.replays.iter().flatten())
+    }
+
+    /// What it takes in memory.
+    pub fn memory_bytes(&self) -> usize {
+        let queued: usize = self.open_transactions().map(Transaction::memory_bytes).sum();
+        let subscribed = self.subscriptions.as_ref().map_or(0, |own| own.memory_bytes());
+        let passed = self.tunnel.as_ref().map_or(0, |tunnel| tunnel.memory_bytes());
+        alloc_size(self.query.capacity())
+            + self.parser.memory_bytes()
+            + passed
+            + subscribed
+            + queued
+            + self.waiting.memory_bytes()
+            + self.watched.memory_bytes()
+            + self.replies.memory_bytes()
+            + size_of::<Connection>()
+    }
+
+    /// What one client can make this core hold, for limits and CLIENT LIST.
+    pub fn query_bytes(&self) -> usize {
+        let queued: usize = self.open_transactions().map(|open| open.bytes).sum();
+        self.query.received_bytes() + queued
+    }
+
+    /// Writes a reply that tells nothing of the data.
+    pub fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
+        let (out, start) = self.replies.begin();
+        write(&mut Reply::new(out, self.protocol));
+        if out.get(start) == Some(&b'-') {
+            self.replied_error = Some(out[start + 1..].into());
+        }
+        self.silence(start);
+    }
+
+    pub fn reply_ok(&mut self) {
+        self.reply(|reply| reply.ok());
+    }
+
+    pub fn reply_result(&mut self, result: Result<(), String>) {
+        self.reply(|reply| match &result {
+            Ok(()) => reply.ok(),
+            Err(text) => reply.error(text),
+        });
+    }
+
+    /// CLIENT REPLY OFF and SKIP: takes back the reply that begins there.
+    #[inline]
+    pub fn silence(&mut self, start: usize) {
+        if self.is_silent() {
+            self.replies.discard_from(start);
+        }
+    }
+
+    /// Does what is answered at once. The reply stands behind those that the leader still owes.
+    pub fn behind_tunnel(&mut self, act: impl FnOnce(&mut Connection)) {
+        let busy = self.tunnel.as_mut().is_some_and(|tunnel| {
+            tunnel.session_stale = true;
+            !tunnel.queue.is_empty()
+        });
+        if !busy {
+            return act(self);
+        }
+        let (_, start) = self.replies.begin();
+        act(self);
+        let said = self.replies.take_from(start);
+        if let Some(tunnel) = &mut self.tunnel {
+            tunnel.queue.push_said(said);
+        }
+    }
+
+    /// Whether it waits for its tunnel, and need not any more.
+    pub fn is_tunnel_ready(&self) -> bool {
+        let Waiting::Tunnel { until, .. } = self.waiting else { return false };
+        match (until, &self.tunnel) {
+            (Until::Local, _) => !self.replies.has_held(),
+            (_, None) => true,
+            (Until::Room, Some(tunnel)) if !tunnel.ended => {
+                tunnel.queue.bytes() <= TUNNEL_BYTES_MAX / 2
+                    && tunnel.queue.len() <= TUNNEL_COMMANDS_MAX / 2
+            }
+            (Until::Room | Until::Empty, Some(tunnel)) => tunnel.queue.is_empty(),
+        }
+    }
+
+    /// Whether something that it said before is not released. `released` is by shard.
+    pub fn has_unreleased(&mut self, released: &[u64]) -> bool {
+        let released = |shard: u16| released[usize::from(shard)];
+        self.replies.open(released);
+        self.unreleased.retain(|(shard, index)| released(*shard) < *index);
+        self.replies.has_held() || !self.unreleased.is_empty()
+    }
+}

@@ -1,0 +1,190 @@
+//! The bytes of a client that have not run. Whoever writes much before it reads is kept here until
+//! it reads, so taking from the front must not move the rest each time.
+
+use engine::shared::SharedBytes;
+
+use base::limits::{IDLE_BUFFER_BYTES_MAX, QUERY_GROWTH, QUERY_SLACK_BYTES};
+
+#[derive(Debug, Default)]
+pub struct Query {
+    bytes: Vec<u8>,
+    /// So many of them have run.
+    used: usize,
+    /// Length and capacity of the buffer, while the runtime receives into it.
+    lent: (usize, usize),
+}
+
+impl Query {
+    pub fn len(&self) -> usize {
+        self.bytes.len() - self.used
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// What it takes in memory.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity() + self.lent.1
+    }
+
+    /// Its length, with what is lent.
+    pub fn received_bytes(&self) -> usize {
+        self.len() + self.lent.0
+    }
+
+    pub fn as_slice(&self) -> &[u8] {
+        &self.bytes[self.used..]
+    }
+
+    /// Adds what has come, making room for a word of `wanted` bytes of which this is a part.
+    pub fn push(&mut self, more: &[u8], wanted: usize) {
+        if self.bytes.capacity() < self.bytes.len() + more.len() {
+            self.make_room(more.len(), wanted);
+        }
+        self.bytes.extend_from_slice(more);
+    }
+
+    /// The steps are counted down from the word's end, so that the last block has just its size.
+    fn make_room(&mut self, more: usize, wanted: usize) {
+        self.drop_used();
+        let needed = self.bytes.len() + more;
+        let mut room = if wanted > needed { wanted + QUERY_SLACK_BYTES } else { needed };
+        while room > QUERY_GROWTH * needed.max(IDLE_BUFFER_BYTES_MAX) {
+            room = room.div_ceil(QUERY_GROWTH);
+        }
+        if self.bytes.capacity() < needed {
+            // A command of many long words must not be copied for each.
+            self.bytes.reserve_exact(room.max(2 * self.bytes.capacity()) - self.bytes.len());
+        }
+    }
+
+    /// Lends the buffer, with room for more of a command of `wanted` bytes.
+    pub fn lend(&mut self, wanted: usize) -> Vec<u8> {
+        self.make_room(1, wanted);
+        self.lent = (self.bytes.len(), self.bytes.capacity());
+        std::mem::take(&mut self.bytes)
+    }
+
+    /// The lent buffer is back. What was put here meanwhile stands in front of it.
+    pub fn take_back(&mut self, buffer: Vec<u8>) {
+        self.lent = (0, 0);
+        if self.is_empty() { *self = buffer.into() } else { self.push(&buffer, 0) }
+    }
+
+    /// Lets `run` see the bytes as a block that it may keep. It returns how many have run.
+    pub fn run_shared(&mut self, run: impl FnOnce(&SharedBytes) -> usize) {
+        let (start, end) = (std::mem::take(&mut self.used), self.bytes.len());
+        let shared = SharedBytes::from(std::mem::take(&mut self.bytes)).slice(start..end);
+        let count = run(&shared);
+        match shared.try_into_block() {
+            Ok(block) => {
+                (self.bytes, self.used) = block;
+                self.consume(count);
+            }
+            Err(kept) => self.bytes = kept[count..].to_vec(),
+        }
+    }
+
+    /// The first `count` bytes have run.
+    pub fn consume(&mut self, count: usize) {
+        self.used += count;
+        debug_assert!(self.used <= self.bytes.len());
+        if self.is_empty() {
+            self.bytes.clear();
+            self.used = 0;
+            self.bytes.shrink_to(IDLE_BUFFER_BYTES_MAX);
+        } else if self.used > self.bytes.len() / 2 {
+            // Each byte is moved once at most for each that is dropped.
+            self.drop_used();
+        }
+    }
+
+    fn drop_used(&mut self) {
+        self.bytes.drain(..self.used);
+        self.used = 0;
+    }
+}
+
+impl From<Vec<u8>> for Query {
+    fn from(bytes: Vec<u8>) -> Query {
+        Query { bytes, ..Query::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_come_out_as_they_went_in() {
+        let mut rng = engine::rng::Rng::new(3);
+        let (mut query, mut model) = (Query::default(), Vec::new());
+        for step in 0..20_000u32 {
+            if rng.below(2) == 0 {
+                let piece = vec![step as u8; rng.below(40) as usize];
+                query.push(&piece, rng.below(100) as usize);
+                model.extend_from_slice(&piece);
+            } else {
+                let count = rng.below(model.len() as u64 + 1) as usize;
+                query.consume(count);
+                model.drain(..count);
+            }
+            assert_eq!(query.as_slice(), model);
+            assert_eq!((query.len(), query.is_empty()), (model.len(), model.is_empty()));
+        }
+    }
+
+    #[test]
+    fn a_long_word_is_hardly_copied_and_its_block_can_be_kept() {
+        for wanted in [40_000, 1_000_000, 1_100_000, 70_000_000] {
+            let (mut query, mut copied) = (Query::default(), 0);
+            query.push(b"head", wanted);
+            while query.len() < wanted {
+                let (len, capacity) = (query.len(), query.capacity());
+                assert!(capacity <= QUERY_GROWTH * len.max(IDLE_BUFFER_BYTES_MAX));
+                let mut buffer = query.lend(wanted);
+                assert_eq!((query.received_bytes(), query.is_empty()), (len, true));
+                copied += if query.capacity() == capacity { 0 } else { len };
+                buffer.resize(buffer.capacity().min(len + 500_000), b'x');
+                query.take_back(buffer);
+            }
+            assert!(copied <= wanted / 50, "{copied} of {wanted} bytes");
+            let mut kept = None;
+            query.run_shared(|block| {
+                kept = block.take_over(&block[4..wanted]);
+                wanted
+            });
+            assert!(kept.is_some() && query.capacity() <= QUERY_SLACK_BYTES);
+        }
+    }
+
+    #[test]
+    fn a_command_of_many_long_words_is_not_copied_for_each() {
+        let (mut query, mut grown) = (Query::default(), 0);
+        for piece in 0..3000 {
+            let before = query.capacity();
+            query.push(&[b'x'; 10_000], (piece / 4 + 1) * 40_000);
+            grown += usize::from(query.capacity() != before);
+        }
+        assert!(grown < 15, "it grew {grown} times");
+    }
+
+    #[test]
+    fn a_long_query_is_not_copied_for_each_piece_of_it() {
+        let mut query = Query::default();
+        let mut grown = 0;
+        for _ in 0..10_000 {
+            let before = query.capacity();
+            query.push(&[b'x'; 1000], 0);
+            grown += usize::from(query.capacity() != before);
+        }
+        assert!(grown < 30, "it grew {grown} times");
+        // Little that is used leaves the rest where it is.
+        let first = query.as_slice().as_ptr();
+        query.consume(1000);
+        assert_eq!(query.as_slice().as_ptr(), first.wrapping_add(1000));
+        query.consume(query.len());
+        assert!(query.capacity() <= IDLE_BUFFER_BYTES_MAX);
+    }
+}

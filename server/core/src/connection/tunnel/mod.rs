@@ -1,0 +1,176 @@
+//! One client's way to the leader: its [`queue`] of commands, the [`scanner`] of replies, and the
+//! [`words`] between the nodes. [`listens`]: its tracking and MONITOR.
+
+pub mod listens;
+pub mod queue;
+pub mod scanner;
+pub mod words;
+
+use engine::args::OwnedArgs;
+use replication::group::NodeId;
+use replication::link::LinkError;
+use replication::link::hello::Hello;
+use replication::link::proof::{Caller, Step};
+
+use base::limits::{TUNNEL_RETRIES_DOUBLED_MAX, TUNNEL_RETRY_NS_MIN};
+use base::machine::io::ConnId;
+use listens::Listens;
+use queue::Queue;
+use scanner::Scanner;
+
+/// A client's way to the primary.
+#[derive(Debug, Default)]
+pub struct Tunnel {
+    pub queue: Queue,
+    pub(crate) upstream: Upstream,
+    pub(crate) scanner: Scanner,
+    pub(crate) listens: Listens,
+    /// A message of which the rest is still to come: the client gets it whole, or what this node
+    /// says itself could stand in its middle.
+    pub(crate) message: Vec<u8>,
+    /// That message is a resolved command, and not for the client.
+    pub(crate) is_resolving: bool,
+    /// What the primary knows, or will, that the client has set; it may have changed since.
+    pub(crate) session: Vec<u8>,
+    pub(crate) session_stale: bool,
+    /// Commands of an answered EXEC that change the session here too.
+    pub(crate) session_changes: Vec<OwnedArgs>,
+    /// To be sent before commands.
+    pub(crate) preface: Vec<u8>,
+    /// The primary's hello, as far as it has come.
+    pub(crate) welcome: Vec<u8>,
+    pub(crate) sending: bool,
+    /// The primary was told that the client says no more.
+    pub(crate) ended: bool,
+    /// Nothing is received: the client has to read first.
+    pub(crate) paused: bool,
+    pub(crate) failures: u32,
+    pub(crate) retry_ns: u64,
+    /// Since when commands wait for a primary.
+    pub(crate) waits_since_ns: Option<u64>,
+    /// Since when another node leads than the one that has commands.
+    pub(crate) strays_since_ns: Option<u64>,
+    pub(crate) marked: bool,
+    /// It waits for its turn to connect.
+    pub(crate) is_in_line: bool,
+}
+
+impl Tunnel {
+    /// Takes the last piece of a resolved command.
+    pub(crate) fn finish_resolving(&mut self, piece: &[u8]) {
+        self.is_resolving = false;
+        self.message.extend_from_slice(piece);
+        self.queue.replace_first(std::mem::take(&mut self.message));
+    }
+
+    /// What it holds in memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.queue.memory_bytes() + self.message.capacity()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) enum Upstream {
+    #[default]
+    None,
+    Connecting {
+        attempt: u64,
+    },
+    /// Who is there has not said so.
+    Greeting {
+        conn: ConnId,
+        node: NodeId,
+        own: Box<Hello>,
+        /// It has not proven yet that it has the cluster's token.
+        caller: Option<Box<Caller>>,
+    },
+    Open {
+        conn: ConnId,
+        node: NodeId,
+    },
+}
+
+impl Upstream {
+    pub(crate) fn is_connecting(&self, attempt: u64) -> bool {
+        matches!(self, Upstream::Connecting { attempt: own } if *own == attempt)
+    }
+
+    pub(crate) fn conn(&self) -> Option<ConnId> {
+        match self {
+            Upstream::Greeting { conn, .. } | Upstream::Open { conn, .. } => Some(*conn),
+            Upstream::None | Upstream::Connecting { .. } => None,
+        }
+    }
+}
+
+/// What a client's next command waits for, beside a tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Until {
+    /// Everything that was passed on is answered.
+    Empty,
+    /// Less is under way.
+    Room,
+    /// Replies of this node have left.
+    Local,
+}
+
+impl Tunnel {
+    /// Reads what a primary says before it answers. Whether that is there whole.
+    pub(crate) fn read_welcome(&mut self, bytes: &[u8]) -> Result<bool, LinkError> {
+        let Upstream::Greeting { own, caller, .. } = &mut self.upstream else { return Ok(true) };
+        self.welcome.extend_from_slice(bytes);
+        if let Some(calling) = caller {
+            match calling.read(&mut self.welcome)? {
+                Step::Wait => return Ok(false),
+                Step::Say(said) => {
+                    self.preface.extend_from_slice(&said);
+                    return Ok(false);
+                }
+                Step::Trusted(_) => *caller = None,
+            }
+        }
+        let Some(hello) = self.welcome.first_chunk() else { return Ok(false) };
+        own.agree(&Hello::decode(hello)?).map(|_| true)
+    }
+
+    pub(crate) fn forget_upstream(&mut self) {
+        self.upstream = Upstream::None;
+        self.scanner = Default::default();
+        self.message = Vec::new();
+        self.is_resolving = false;
+        self.preface = Vec::new();
+        self.welcome = Vec::new();
+        self.sending = false;
+        self.ended = false;
+        self.paused = false;
+        self.strays_since_ns = None;
+    }
+
+    /// The primary was told that nothing more comes, and has answered everything.
+    pub(crate) fn has_done_all(&self) -> bool {
+        self.ended && self.queue.is_empty()
+    }
+
+    pub(crate) fn note_answered(&mut self) {
+        self.failures = 0;
+    }
+
+    /// The next try comes later, each time longer.
+    pub(crate) fn put_off(&mut self, now_ns: u64) {
+        self.retry_ns = match self.failures {
+            0 => now_ns,
+            failures => {
+                now_ns + (TUNNEL_RETRY_NS_MIN << (failures - 1).min(TUNNEL_RETRIES_DOUBLED_MAX))
+            }
+        };
+        self.failures += 1;
+    }
+
+    /// Whom this client talks to.
+    pub fn node(&self) -> Option<NodeId> {
+        match self.upstream {
+            Upstream::Open { node, .. } => Some(node),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Events for the audit log. Without one, no line is even made.
+
+use super::Context;
+use crate::connection::Connection;
+use base::machine::audit::Line;
+
+impl Context {
+    /// An event of the node itself.
+    #[cold]
+    pub(crate) fn audit(&self, event: &str, fields: impl FnOnce(Line) -> Line) {
+        if let Some(queue) = self.host.audit_queue() {
+            queue.push(fields(Line::new(self.now.unix_us, event).number("node", self.node.node)));
+        }
+    }
+
+    /// An event that a client has caused, as the user that it is by now.
+    pub(crate) fn audit_client(
+        &self,
+        event: &str,
+        connection: &Connection,
+        fields: impl FnOnce(Line) -> Line,
+    ) {
+        self.audit(event, |line| {
+            let line = line.text("client", connection.peer.to_string());
+            let line = line.number("id", connection.client_id);
+            fields(match self.is_unauthenticated(connection) {
+                true => line,
+                false => line.text("user", &connection.login.user().name),
+            })
+        });
+    }
+}

@@ -1,0 +1,82 @@
+//! The work that this turn may still do, and what the last one had to leave to it. Lives on its
+//! core.
+
+use replication::buggify::{self, Point};
+
+use base::limits::{
+    ANSWERED_BYTES_PER_TURN_MAX, COMMANDS_PER_CLOCK_READING, COMMANDS_PER_TURN_MAX,
+    TURN_COMMANDS_NS,
+};
+
+#[derive(Debug, Default)]
+pub struct Budget {
+    /// Commands of clients that may still run in this turn.
+    commands_left: usize,
+    /// The same for commands of other cores, and for the bytes of their answers.
+    forwarded_left: usize,
+    answer_bytes_left: usize,
+    /// Commands since the clock was last read.
+    unclocked: usize,
+    unclocked_forwarded: usize,
+    /// Blocked clients that this turn has served.
+    pub served: usize,
+    /// The last turn had no place for some clients: they come before what arrives in this one.
+    pub crowded: bool,
+    /// Shards at home for which more has waited than the last turn had room for.
+    pub parked_left: Vec<u16>,
+    /// More keys are due than the last turn deleted.
+    pub more_expired: bool,
+}
+
+impl Budget {
+    #[inline]
+    pub fn is_spent(&self) -> bool {
+        self.commands_left == 0
+    }
+
+    /// Whether this turn may run more for other cores.
+    pub fn has_room_for_others(&self) -> bool {
+        self.forwarded_left > 0 && self.answer_bytes_left > 0
+    }
+
+    /// A turn begins.
+    pub fn renew(&mut self) {
+        self.commands_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
+        self.forwarded_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
+        (self.answer_bytes_left, self.served) = (ANSWERED_BYTES_PER_TURN_MAX, 0);
+    }
+
+    /// Commands of this core's clients have run. `turn_ns` reads the clock, and is seldom called.
+    #[inline]
+    pub fn spend_own(&mut self, commands: usize, turn_ns: impl FnOnce() -> u64) {
+        spend(&mut self.commands_left, &mut self.unclocked, commands, turn_ns);
+    }
+
+    /// As [`Budget::spend_own`] for commands of other cores.
+    #[inline]
+    pub fn spend_forwarded(&mut self, commands: usize, turn_ns: impl FnOnce() -> u64) {
+        spend(&mut self.forwarded_left, &mut self.unclocked_forwarded, commands, turn_ns);
+    }
+
+    pub fn spend_answer(&mut self, bytes: usize) {
+        self.answer_bytes_left = self.answer_bytes_left.saturating_sub(bytes);
+    }
+
+    /// Something took as long as so many commands.
+    pub fn spend_time(&mut self, commands: usize) {
+        self.commands_left = self.commands_left.saturating_sub(commands);
+        self.forwarded_left = self.forwarded_left.saturating_sub(commands);
+    }
+}
+
+#[inline]
+fn spend(left: &mut usize, unclocked: &mut usize, commands: usize, turn_ns: impl FnOnce() -> u64) {
+    *left = left.saturating_sub(commands);
+    *unclocked += commands;
+    if *unclocked >= COMMANDS_PER_CLOCK_READING {
+        *unclocked = 0;
+        if turn_ns() > TURN_COMMANDS_NS {
+            *left = 0;
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! A core's read-only copy of the system keyspace.
+
+use engine::system::Records;
+
+use crate::mesh::system::Currency;
+use base::config::shared::node::NodeSettings;
+use base::machine::io::ConnId;
+
+#[derive(Default)]
+pub struct SystemCopy {
+    /// Replaced by a message of the first core.
+    pub released: Records,
+    /// The first shard's own records, during an operation that may change them.
+    pub draft: Option<Records>,
+    pub settings: NodeSettings,
+    pub currency: Currency,
+    pub unconfirmed: Vec<Unconfirmed>,
+}
+
+/// A reply that waits until all nodes have a revision.
+pub struct Unconfirmed {
+    pub revision: u64,
+    pub conn: ConnId,
+    pub ticket: u64,
+}
+
+impl SystemCopy {
+    /// The records that the running command sees.
+    pub fn records(&self) -> &Records {
+        self.draft.as_ref().unwrap_or(&self.released)
+    }
+}

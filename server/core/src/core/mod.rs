@@ -1,0 +1,220 @@
+//! A core: its parts, and the flows of its turn. It has no I/O, clock, thread or chance of its own.
+//!
+//! A part owns its state and never names [`Core`]. Its methods take the lower parts that they need.
+//!
+//! # Layout
+//! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
+//! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
+//! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
+//!   `cuts`: a cut where leaders are spread. `notices`: clients hear that such a lead has moved.
+//!   `final_cut`: an orderly stop archives the last writes.
+//! - [`seen`]: the view of a simulation. `settings`: CONFIG SET, and cluster settings.
+//! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
+//!
+//! The flows of commands are in `dispatch`.
+
+pub mod archive;
+mod cuts;
+pub(crate) mod final_cut;
+mod growth;
+pub mod lead;
+mod notices;
+pub mod seen;
+pub(crate) mod settings;
+mod spread;
+pub mod storage;
+pub mod system;
+pub mod turn;
+
+use engine::hash::Hasher64;
+use engine::keyspace::{Shard, Shards};
+use engine::system::Records;
+use replication::group::{GroupStart, NodeId};
+use replication::ids::{Incarnation, Index, ShardId};
+use replication::log::{LogIdentity, LogWriter};
+use replication::release::Release;
+use replication::version::Version;
+
+use crate::checkpoint::Checkpoints;
+use crate::clients::Clients;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::context::Context;
+use crate::crossing::gatherings::Gatherings;
+use crate::crossing::inquiries::Inquiries;
+use crate::eviction::Memory;
+use crate::eviction::account::Account;
+use crate::links::Links;
+use crate::links::place::Place;
+use crate::mesh::lead::FailoverOrder;
+use crate::mesh::members::MembersOrder;
+use crate::mesh::question::Asker;
+use crate::pubsub::Pubsub;
+use crate::replica::Replication;
+use crate::replica::replicas::Replicas;
+use crate::script::Scripts;
+use crate::store::Store;
+use crate::store::transaction::Transactions;
+use crate::tunnel::Tunnels;
+use base::config::Config;
+use base::directory::catalogue::Files;
+use base::machine::founding::GrowthOrder;
+use base::machine::host::Host;
+use seen::Inspection;
+
+/// One pinned thread's share of the server. Lives on its core from start to end.
+pub struct Core {
+    pub(crate) context: Context,
+    pub(crate) store: Store,
+    pub(crate) memory: Memory,
+    pub(crate) checkpoints: Checkpoints,
+    pub(crate) replication: Replication,
+    pub(crate) clients: Clients,
+    pub(crate) waiting: WaitingRoom,
+    pub(crate) pubsub: Pubsub,
+    pub(crate) tunnels: Tunnels,
+    pub(crate) gatherings: Gatherings,
+    pub(crate) scripts: Scripts,
+    pub(crate) inquiries: Inquiries,
+}
+
+/// What a core starts with, after recovery.
+pub struct CoreStart {
+    pub id: u16,
+    pub config: Config,
+    pub shard_count: usize,
+    pub shards: Vec<Box<Shard>>,
+    pub system: Records,
+    pub hasher: Hasher64,
+    pub log: Option<LogWriter>,
+    /// This node and start, for the names of transactions.
+    pub node: LogIdentity,
+    pub incarnation: Incarnation,
+    /// Checkpoint files by shard.
+    pub checkpoints: Vec<Files>,
+    /// How the groups of its shards go on; none where the node has no peers.
+    pub groups: Vec<(u16, GroupStart)>,
+    /// Bytes of each shard's entries behind its last checkpoint; empty for none.
+    pub logged_bytes: Vec<u64>,
+    pub seed: u64,
+    pub host: Box<dyn Host>,
+}
+
+impl Core {
+    /// Lets a test of the runtime send messages to other nodes.
+    pub fn links_mut(&mut self) -> &mut Links {
+        &mut self.replication.links
+    }
+
+    pub fn new(mut start: CoreStart) -> Core {
+        let (cores, count) = (start.config.cores, start.shard_count);
+        let release = release_points(&start);
+        let transactions = Transactions::new(start.id, start.node.node, start.incarnation, count);
+        Core {
+            replication: Replication::new(replicas_of(&mut start), links_of(&start), count),
+            checkpoints: checkpoints_of(&mut start),
+            memory: Memory::new(Account::new(count, cores, start.config.maxmemory_bytes)),
+            store: Store::new(
+                hold(count, start.hasher, start.shards),
+                start.log,
+                transactions,
+                release,
+            ),
+            context: Context::new(
+                start.id,
+                start.node,
+                start.config,
+                count,
+                start.seed,
+                start.host,
+            ),
+            clients: Clients::default(),
+            waiting: WaitingRoom::new(count),
+            pubsub: Pubsub::new(cores),
+            tunnels: Tunnels::default(),
+            gatherings: Gatherings::default(),
+            scripts: Scripts::default(),
+            inquiries: Inquiries::default(),
+        }
+        .begun(start.system)
+    }
+
+    /// As FAILOVER, without a client.
+    pub fn order_failover(&mut self, order: FailoverOrder) {
+        self.replication.obey_failover(&mut self.context, order);
+    }
+
+    /// As NODES with a change, without a client.
+    pub fn order_members(&mut self, order: MembersOrder) -> Result<NodeId, String> {
+        self.replication.obey_members(&self.context, &mut self.store, order)
+    }
+
+    /// As NODES GROW, without a client.
+    pub fn order_growth(&mut self, order: &GrowthOrder) {
+        let asker = Asker { core: self.context.id, ticket: self.context.next_ticket() };
+        self.replication.order_growth(&mut self.context, order, asker);
+    }
+
+    /// For simulations.
+    pub fn see(&self) -> Inspection<'_> {
+        Inspection(self)
+    }
+}
+
+fn hold(shard_count: usize, hasher: Hasher64, own: Vec<Box<Shard>>) -> Shards {
+    let mut shards = Shards::new(shard_count, hasher);
+    own.into_iter().for_each(|shard| shards.put(shard));
+    shards
+}
+
+fn links_of(start: &CoreStart) -> Links {
+    let place = Place {
+        cluster: start.node.cluster.to_le_bytes(),
+        keys: start.config.cluster.as_ref().and_then(|cluster| cluster.keys),
+        node: NodeId(start.node.node),
+        core: start.id,
+        cores: start.config.cores as u16,
+        shard_count: start.shard_count,
+        epoch: start.config.cluster.as_ref().map_or(0, |cluster| cluster.epoch),
+        election_timeout_ms: start.config.election_timeout_ms as u16,
+        founded: start.config.cluster.as_ref().map_or(Version(1), |cluster| cluster.founded),
+        applied: start.config.applied,
+        encrypts: start.config.has_port_for_nodes() && start.host.link_credential() != Ok(None),
+    };
+    // Not the numbers that commands get.
+    let known = start.host.acquaintances();
+    Links::new(place, known, start.incarnation, !start.seed)
+}
+
+/// The checkpoints of a core, with what its log has for the next ones.
+fn checkpoints_of(start: &mut CoreStart) -> Checkpoints {
+    let (files, logged) =
+        (std::mem::take(&mut start.checkpoints), std::mem::take(&mut start.logged_bytes));
+    let found_bytes = start.log.as_ref().map_or(0, LogWriter::segments_bytes);
+    Checkpoints::new(start.config.cores, start.incarnation, files, logged, found_bytes)
+}
+
+fn replicas_of(start: &mut CoreStart) -> Replicas {
+    if start.config.cluster.is_none() {
+        return Replicas::default();
+    }
+    let (node, groups) = (NodeId(start.node.node), std::mem::take(&mut start.groups));
+    let counts = (start.shard_count, start.config.cores);
+    // The parts of a start were checked by recovery.
+    Replicas::new(node, counts, groups, start.config.group_tick_ns(), start.seed)
+        .expect("a group starts from what recovery made of the logs")
+}
+
+/// Everything that the shards begin with is decided.
+fn release_points(start: &CoreStart) -> Release {
+    let mut release = Release::new(start.shard_count);
+    for shard in &start.shards {
+        release.resume(ShardId(shard.id()), Index(shard.released()));
+    }
+    if !start.groups.is_empty() {
+        release.limit_early(base::limits::GROUP_EARLY_REPORTS_MAX);
+    }
+    for (shard, group) in &start.groups {
+        release.resume_ended(ShardId(*shard), group.base.ended);
+    }
+    release
+}

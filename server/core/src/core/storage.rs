@@ -1,0 +1,391 @@
+//! Flows between memory and disk: effects become entries, the disk answers, keys expire.
+
+use bytes::Bytes;
+use engine::limits::DATABASE_COUNT;
+use replication::buggify::{self, Point};
+use replication::fault::{Fault, is_planted};
+use replication::ids::{Index, Lsn, ShardId, Term};
+use replication::log::EntryRef;
+
+use super::Core;
+use crate::admin::transaction::end_watches;
+use crate::checkpoint::drive::GroupsView;
+use crate::completion::LogDone;
+use crate::mesh::question::Answer;
+use crate::mesh::spread::Here;
+use crate::replica::shard::Replica;
+use crate::store::lack::tell_lack;
+use base::limits::{
+    EXPIRED_PER_TURN_MAX, HOUSEKEEPING_PERIOD_NS, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS,
+};
+use base::placement::ShardSet;
+
+impl Core {
+    /// Hands the effects of every touched shard to the log, one entry each.
+    pub(crate) fn close_entries(&mut self) {
+        self.store.seal_linked(&self.context);
+        let mut touched = std::mem::take(&mut self.store.touched);
+        for shard in touched.drain(..) {
+            self.close_one_entry(shard);
+        }
+        self.store.touched = touched;
+        self.store.gate.close();
+        self.replication.note_closed(&mut self.context, &mut self.store);
+    }
+
+    /// Ends the entry of one shard before the end of the turn, because the shard leaves this core
+    /// or its entry can take no more. Those it is linked with end with it.
+    pub(crate) fn close_entry(&mut self, shard: u16) {
+        if !self.store.transactions.is_linked(shard) {
+            return self.close_one_entry(shard);
+        }
+        if let Some(transaction) = self.store.seal_linked(&self.context) {
+            for part in &transaction.participants {
+                self.close_one_entry(part.shard.0);
+            }
+        }
+    }
+
+    /// Ends the entries of these shards that have grown large: an operation is over. What is linked
+    /// to a foreign shard goes on to its trip's end, which comes soon
+    /// (`Store::holds_large_entry`).
+    #[inline(always)]
+    pub(crate) fn close_large_entries(&mut self, shards: &[u16]) {
+        for &shard in shards {
+            if self.store.is_large_entry(&self.context, shard)
+                && self.context.is_home(shard.into())
+                && !self.store.links_foreign(&self.context)
+            {
+                self.close_entry(shard);
+            }
+        }
+    }
+
+    /// The same for all shards with an open entry, after keys were evicted or have expired.
+    pub(crate) fn close_large_touched(&mut self) {
+        let Core { context, store, .. } = self;
+        let large =
+            store.touched.iter().copied().filter(|shard| store.is_large_entry(context, *shard));
+        let large: ShardSet = large.collect();
+        self.close_large_entries(&large);
+    }
+
+    fn close_one_entry(&mut self, shard: u16) {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        let Some(held) = store.shards.get_mut(usize::from(shard)) else { return };
+        let transaction = store.transactions.take(shard);
+        let advances = checkpoints.takes_advance(shard);
+        if held.effects.is_empty() && transaction.is_none() && !advances {
+            return;
+        }
+        let (id, index) = (ShardId(shard), Index(held.open_index()));
+        if replication.replicas.is_grouped() {
+            return replication.propose_entry(context, store, id, index, transaction);
+        }
+        checkpoints.note_logged(shard, held.effects.len(), context.config.checkpoint_log_bytes);
+        let entry = EntryRef {
+            shard: id,
+            term: Term(1),
+            index,
+            decided: match store.release.point(id) {
+                _ if is_planted(Fault::MarkedEarly) => Index(index.0 - 1),
+                _ if is_planted(Fault::MarkerForgotten) => Index(0),
+                point => point,
+            },
+            transaction: transaction.as_deref(),
+            payload: &[],
+        };
+        let effects = held.effects.spliced();
+        let lsn = match &mut store.log {
+            Some(log) if effects.has_inserts() || context.is_long_entry(effects.len()) => {
+                let parts = held.effects.take().into_parts();
+                log.append_shared(entry, parts.into_iter().map(Bytes::from_owner).collect())
+            }
+            Some(log) => log.append(EntryRef { payload: &effects.buffer, ..entry }),
+            None => Lsn(0),
+        };
+        held.close_entry();
+        if let Some(transaction) = transaction {
+            store.release.begin(id, index, transaction);
+        }
+        store.gate.add_entry(shard, index.0, lsn);
+    }
+
+    /// An operation over several shards begins: none of them may have an open entry that is part
+    /// of another transaction.
+    pub(crate) fn separate(&mut self, needed: &[u16]) {
+        for &shard in needed {
+            if self.store.transactions.is_open(shard) {
+                self.close_entry(shard);
+            }
+        }
+    }
+
+    /// Ends the turn of the checkpoints, behind its entries.
+    pub(crate) fn do_checkpoints(&mut self) {
+        if self.store.log.is_none() || self.context.failure.is_some() {
+            return;
+        }
+        let groups = match self.replication.replicas.is_grouped() {
+            false => GroupsView::default(),
+            true => GroupsView {
+                group: self
+                    .checkpoints
+                    .current_shard()
+                    .and_then(|shard| self.replication.replicas.get(shard))
+                    .map(|replica| &replica.group),
+                receives: self.replication.replicas.receiving.is_some(),
+                reads: self.replication.replicas.is_rebuilding()
+                    || self.replication.replicas.is_sending(),
+                commits_no_more: self.replication.commits_no_more(&self.context, &self.store),
+            },
+        };
+        if let Some((shard, base)) =
+            self.checkpoints.drive_checkpoints(&mut self.context, &mut self.store, groups)
+        {
+            self.replication.note_checkpoint(shard, base);
+        }
+        if std::mem::take(&mut self.checkpoints.may_release) {
+            self.replication.release_segments(&self.context, &mut self.store, &self.checkpoints);
+        }
+        while let Some((asker, failed)) = self.checkpoints.answered.pop() {
+            self.tell_asker(asker, Answer::Count(failed.into()));
+        }
+    }
+
+    pub(crate) fn on_log_done(&mut self, done: LogDone) {
+        let Core { context, store, checkpoints, replication, waiting, .. } = self;
+        if matches!(done, LogDone::SegmentReady { result: Err(_), .. }) {
+            checkpoints.look_at_space(context, store);
+        }
+        let Some(log) = &mut store.log else { return };
+        let lacked = log.lack();
+        let outcome = match done {
+            LogDone::Written { id, buffer, result } => {
+                log.on_write_done(id, buffer, result.map_err(|e| e.0))
+            }
+            LogDone::SegmentReady { number, result } => {
+                log.on_segment_ready(number, result.map_err(|e| e.0))
+            }
+            LogDone::SegmentRemoved { number, result } => {
+                if let Err(error) = result {
+                    let core = context.id;
+                    tracing::warn!(core, number, "cannot remove a segment: {error:?}");
+                }
+                return log.on_segment_removed();
+            }
+            LogDone::Checkpoint { result } if replication.replicas.receiving.is_some() => {
+                return replication.on_receiving_done(context, checkpoints, result);
+            }
+            LogDone::Checkpoint { result } => {
+                return checkpoints.on_checkpoint_done(context, store, result);
+            }
+            LogDone::Piece { order, piece } => {
+                return replication.on_piece_read(context, &order, piece);
+            }
+            LogDone::Verified { order, result } => {
+                return replication.on_checkpoint_verified(
+                    context,
+                    store,
+                    checkpoints,
+                    &order,
+                    result,
+                );
+            }
+            LogDone::LogPiece { order, bytes } => {
+                return replication.on_log_read(context, store, &order, bytes);
+            }
+            LogDone::Archived(_)
+            | LogDone::Rehearsed(_)
+            | LogDone::Probed(_)
+            | LogDone::Keys { .. }
+            | LogDone::Exchanged(_)
+            | LogDone::RanLarge(_)
+            | LogDone::GrowthPrepared(_) => {
+                unreachable!("it concerns no log")
+            }
+            LogDone::LookedUp { found, unknown } => {
+                return replication.on_looked_up(context, found, unknown);
+            }
+            LogDone::Rebuilt { shard, through, result } => {
+                replication.on_rebuilt(context, store, shard, through, result);
+                // Clients that sent READONLY have waited for it.
+                return waiting.wake_line(shard);
+            }
+        };
+        let lack = log.lack();
+        if lack != lacked {
+            tell_lack(context, lack);
+        }
+        self.on_log_outcome(outcome);
+    }
+
+    /// The log has answered a write, or the order of a segment.
+    fn on_log_outcome(&mut self, outcome: Result<Lsn, impl std::fmt::Display>) {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        match outcome {
+            Ok(durable) => {
+                checkpoints.tell_first_reach(context, durable);
+                replication.note_group_writes(context, store, durable);
+                replication.release_durable(context, store, durable);
+            }
+            // What follows would be a guess: after a failed write or sync nothing is known of the
+            // device, so no reply may leave any more.
+            Err(failed) => {
+                let message = format!("log of core {}: {failed}; the server stops", context.id);
+                context.failure.get_or_insert(message);
+            }
+        }
+    }
+
+    /// Asks once a second for the segment that could not be made.
+    fn retry_segment(&mut self) {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        checkpoints.look_for_log(context, store, false);
+        replication.look_for_answers(context, store);
+        checkpoints.note_fullness(context, store);
+        replication.report_disk(context, store);
+        let Some(log) = store.log.as_mut().filter(|log| log.lack().is_some()) else { return };
+        if context.now.mono_ns >= store.next_segment_retry_ns {
+            store.next_segment_retry_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
+            log.retry();
+            checkpoints.look_at_space(context, store);
+            replication.release_segments(context, store, checkpoints);
+        }
+    }
+
+    pub(crate) fn do_housekeeping(&mut self) {
+        self.end_pause_if_over();
+        self.run_ready();
+        self.waiting.wake_logins(self.context.now.mono_ns);
+        self.start_gathering();
+        self.run_ready();
+        self.end_overdue_waits();
+        // Before keys go for the memory of clients.
+        self.evict_clients();
+        let (decides, replicas) =
+            (self.replication.decides(&self.context), &self.replication.replicas);
+        let spread = &self.replication.spread;
+        self.checkpoints.keep_log_short(&mut self.context, &mut self.store, |shard| {
+            let is_served = !replicas.is_spread || spread.here(shard) == Here::Serves;
+            decides && is_served && replicas.get(shard).is_none_or(Replica::executes)
+        });
+        let Core { context, store, waiting, clients, pubsub, .. } = self;
+        let mut more = store.free_slice(context);
+        end_watches(context, store, waiting, &mut clients.ended_watches);
+        pubsub.end_departures(context);
+        more |= decides
+            && self.memory.evict_slice(
+                &mut self.context,
+                &mut self.store,
+                self.clients.connections.bytes(),
+            );
+        if self.memory.account.limit_bytes() != 0 {
+            // Readers of an evicted stream get an error.
+            self.waiting.wake_keys(&self.store.shards, &self.store.touched);
+            self.close_large_touched();
+        }
+        let due = self.context.now.mono_ns >= self.context.next_housekeeping_ns;
+        let expires = decides || is_planted(Fault::FollowerExpires);
+        if expires && (due || self.context.budget.more_expired) {
+            self.expire();
+            more |= self.context.budget.more_expired;
+        }
+        if due {
+            self.context.next_housekeeping_ns = self.context.now.mono_ns + HOUSEKEEPING_PERIOD_NS;
+            self.memory.note_all_memory(
+                &self.context,
+                &self.store,
+                self.clients.connections.bytes(),
+            );
+            self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
+            self.store.end_stalled_exports(&self.context);
+            self.clients.migrations.close_idle(self.context.now.mono_ns);
+            self.close_idle_clients();
+            self.watch_silences();
+            self.close_unread_clients();
+            self.close_unread_at_stop();
+            self.retry_segment();
+        }
+        self.context.more_housekeeping = more;
+    }
+
+    /// A slice of expiry; the next turn goes on if there is more.
+    fn expire(&mut self) {
+        let began_ns =
+            self.context.measures.records_events().then(|| self.context.host.monotonic_ns());
+        self.context.budget.more_expired = self.expire_slice();
+        if let Some(began_ns) = began_ns {
+            let ns = self.context.host.monotonic_ns().saturating_sub(began_ns);
+            self.context.measures.note_event(
+                "expire-cycle",
+                ns,
+                self.context.now.unix_us / 1_000_000,
+            );
+        }
+    }
+
+    /// Deletes keys whose time is over, in our shards. Returns whether more are due.
+    fn expire_slice(&mut self) -> bool {
+        if !self.may_expire() {
+            return false;
+        }
+        let mut budget = buggify::limit(Point::ExpiresLittle, EXPIRED_PER_TURN_MAX, 1);
+        for shard in 0..self.store.shards.count() as u16 {
+            if self.store.shards.is_unused(shard) {
+                continue;
+            }
+            if self.store.shards.holds(usize::from(shard)) {
+                budget = self.expire_shard(shard, budget);
+            } else if self.context.is_home(usize::from(shard)) {
+                self.store.note_unexpired(shard);
+            }
+        }
+        budget == 0
+    }
+
+    /// While the log has more to write than it can, expiry waits with the clients; it waits too
+    /// while the log has no room for deletions.
+    pub(super) fn may_expire(&self) -> bool {
+        let pressed = self.store.refuse_entries().is_some()
+            || self.pubsub.holds_clients
+            || self.store.log.as_ref().is_some_and(|log| log.queued_bytes() > LOG_QUEUED_BYTES_MAX);
+        let decides = self.replication.decides(&self.context) || is_planted(Fault::FollowerExpires);
+        decides && self.context.settings.active_expire && !self.context.pause.is_on() && !pressed
+    }
+
+    /// The same in one shard that is here. Returns what is left of the budget.
+    pub(super) fn expire_shard(&mut self, shard: u16, mut budget: usize) -> usize {
+        let is_frozen = self.store.is_frozen(shard);
+        let held = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
+        let Some(held) = held else { return budget };
+        let forgets = is_planted(Fault::ExpiryUnlogged) && held.effects.is_empty();
+        for db in 0..DATABASE_COUNT as u16 {
+            budget -= held.expire_slice(db, self.context.now.unix_ms, budget).min(budget);
+        }
+        if forgets {
+            held.effects.clear();
+        }
+        held.signal_claims(self.context.now.unix_ms);
+        let changed = !held.effects.is_empty();
+        if self.context.is_home(usize::from(shard)) {
+            if changed {
+                self.store.touch(shard);
+                self.close_large_entries(&[shard]);
+            }
+            self.waiting.wake_keys(&self.store.shards, &[shard]);
+        }
+        budget
+    }
+
+    /// A shard is home. One that is never here when a turn ends would keep its ended keys.
+    pub(crate) fn expire_returned(&mut self, shard: u16) {
+        if let Some(place) = self.store.away.unexpired.iter().position(|away| *away == shard)
+            && self.may_expire()
+        {
+            self.store.away.unexpired.swap_remove(place);
+            let left = self.expire_shard(shard, EXPIRED_PER_TURN_MAX);
+            self.context.budget.more_expired |= left == 0;
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The trips that this core has sent out for shards.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::mesh::message::Gather;
+use base::limits::TUNNEL_PRIMARY_NS_MAX;
+use base::machine::io::ConnId;
+use base::placement::ShardSet;
+
+/// The gatherings that this core started.
+#[derive(Default)]
+pub struct Gatherings {
+    pub(crate) collecting: Option<Trip>,
+    /// The number of the trip for a cut.
+    pub(crate) cut: Option<u64>,
+    /// Trips for one client that is next in line for a key, by their numbers.
+    pub(crate) errands: HashMap<u64, (ConnId, ShardSet)>,
+    /// Shards that the operation now running changed or read, and the entry to wait for.
+    pub(crate) foreign: BTreeMap<u16, u64>,
+    /// Whose replies wait until what the trip that now runs did is released at every home.
+    pub(crate) replies: Vec<(ConnId, u64)>,
+    /// Trips whose effects are not released everywhere: who is to be told, and how many homes
+    /// have not answered.
+    pub(crate) unreleased: HashMap<u64, Unreleased>,
+    pub(crate) last_id: u64,
+    /// An operation runs here with shards of other cores in hand.
+    pub(crate) running: bool,
+    /// The last one was turned back: no other sets out before this time.
+    pub(crate) not_before_ns: u64,
+    /// At a follower: trips of any core that wait here for an entry.
+    pub(crate) aligning: Vec<Box<Gather>>,
+    /// The shards of the running trip, if a follower has aligned them.
+    pub(crate) aligned: ShardSet,
+    /// The first and the last of a series of reads that found their shards unaligned.
+    unaligned_ns: Option<(u64, u64)>,
+}
+
+impl Gatherings {
+    pub fn note_foreign(&mut self, shard: u16, index: u64) {
+        let last = self.foreign.entry(shard).or_insert(0);
+        *last = (*last).max(index);
+    }
+
+    /// An operation begins to run with shards of other cores in hand. Returns the trip's number.
+    pub fn begin_run(&mut self) -> u64 {
+        self.running = true;
+        self.last_id += 1;
+        self.last_id
+    }
+
+    pub fn begin_errand(&mut self, conn: ConnId, needed: ShardSet) -> u64 {
+        self.last_id += 1;
+        self.errands.insert(self.last_id, (conn, needed));
+        self.last_id
+    }
+
+    /// A read finds its shards unaligned. Returns whether that has lasted too long to wait on.
+    pub fn note_unaligned(&mut self, now_ns: u64) -> bool {
+        let series =
+            self.unaligned_ns.filter(|(_, last_ns)| now_ns < last_ns + TUNNEL_PRIMARY_NS_MAX);
+        let first_ns = series.map_or(now_ns, |(first_ns, _)| first_ns);
+        self.unaligned_ns = Some((first_ns, now_ns));
+        now_ns >= first_ns + TUNNEL_PRIMARY_NS_MAX
+    }
+
+    pub fn note_aligned(&mut self, shards: &ShardSet) {
+        (self.aligned, self.unaligned_ns) = (shards.clone(), None);
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.running
+    }
+
+    /// Whether the next trip may set out.
+    pub fn can_start(&self, now_ns: u64) -> bool {
+        self.collecting.is_none() && now_ns >= self.not_before_ns
+    }
+
+    /// Nothing is under way.
+    pub fn is_idle(&self) -> bool {
+        self.errands.is_empty()
+            && self.cut.is_none()
+            && self.collecting.is_none()
+            && self.unreleased.is_empty()
+    }
+}
+
+/// The trip under way.
+pub(crate) struct Trip {
+    pub(crate) needed: ShardSet,
+    /// So many of the queued operations were there when it set out.
+    pub(crate) departed_with: usize,
+}
+
+pub(crate) struct Unreleased {
+    pub(crate) homes: usize,
+    pub(crate) replies: Vec<(ConnId, u64)>,
+}

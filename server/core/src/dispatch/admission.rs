@@ -1,0 +1,474 @@
+//! Admission of a client's command: it is checked, then queued, run, or sent to its shards.
+
+use std::borrow::Cow;
+
+use engine::args::{Args, ArgsBatch, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
+use engine::command::export;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{
+    ALLOW_BUSY, BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR,
+};
+use engine::command::table::{self, find_command, unknown_or_arity};
+use engine::error::CommandError;
+use engine::reply::Protocol;
+use replication::fault::{Fault, is_planted};
+
+use super::alignment::are_aligned;
+use crate::admin::debug::check_protected;
+use crate::admin::login::wait_before;
+use crate::admin::pause::is_paused;
+use crate::admin::rights::{Way, check_rights, may_run};
+use crate::admin::sentinel;
+use crate::admin::transaction::DISCARDED_BECAUSE;
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, ReplyMode};
+use crate::core::Core;
+use crate::eviction::OUT_OF_MEMORY;
+use crate::mesh::message::ForwardedHead;
+use crate::pubsub::subscribe::refused_while_subscribed;
+use crate::replica::lead::Serving;
+use crate::tunnel::redirect::redirect_to_core;
+use crate::tunnel::session;
+use base::placement::ShardSet;
+use base::resp::is_of_a_browser;
+
+impl Core {
+    /// One command of a client: checked, then run here, sent to where it runs, or queued.
+    pub(crate) fn run_command(&mut self, connection: &mut Connection, args: Args<'_>) {
+        if connection.reply_mode == ReplyMode::SkipNext {
+            connection.reply_mode = ReplyMode::Skipping;
+        } else if connection.reply_mode == ReplyMode::Skipping {
+            connection.reply_mode = ReplyMode::On;
+        }
+        connection.commands_total += 1;
+        if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
+            return self.run_as_sentinel(connection, args);
+        }
+        if self.pubsub.observes_commands {
+            self.observe_command(connection, args);
+        }
+        self.run_words(connection, args);
+    }
+
+    /// Ends a CLIENT CACHING that is used up, and feeds the monitors. EXEC feeds them itself.
+    #[cold]
+    fn observe_command(&mut self, connection: &mut Connection, args: Args<'_>) {
+        if session::is_inner(connection, args) {
+            return;
+        }
+        let spec = self.check(connection, args).ok();
+        let spec = spec.filter(|spec| may_run(connection, spec, args, connection.db));
+        let in_multi = connection.transaction.is_some();
+        let own = &mut connection.listening;
+        own.set_caching(own.is_caching_given && (in_multi || own.keeps_caching));
+        own.keeps_caching = spec.is_some_and(CommandSpec::keeps_caching);
+        if let Some(spec) = spec.filter(|spec| !in_multi || spec.runs_inside_multi())
+            && !matches!(spec.run, Run::Server(ServerCommand::Exec))
+        {
+            self.pubsub.show_command(&self.context, connection, spec, args);
+        }
+    }
+
+    /// The same, once what CLIENT REPLY says of it is known.
+    #[inline]
+    pub(crate) fn run_words(&mut self, connection: &mut Connection, args: Args<'_>) {
+        let spec = match self.check(connection, args) {
+            Ok(spec) => spec,
+            Err(_) if session::is_inner(connection, args) => {
+                // What is replayed may be on its way to the next primary already.
+                let context = &self.context;
+                if is_planted(Fault::ReplayOvertaken) {
+                    return session::obey(context, connection, args);
+                }
+                return connection.behind_tunnel(|c| session::obey(context, c, args));
+            }
+            Err(_) if is_of_a_browser(args.at(0)) => {
+                return connection.behind_tunnel(|connection| {
+                    self.clients.tell_of_closed(
+                        &self.context,
+                        connection.peer,
+                        "it speaks HTTP: a web page may be behind it",
+                    );
+                    connection.closing = true;
+                });
+            }
+            Err(CommandError(text)) => {
+                if let Ok(spec) = find_command(args) {
+                    self.context.measures.calls.reject(spec);
+                }
+                return self.refuse(connection, args, text);
+            }
+        };
+        connection.last_command = Some(spec);
+        if (connection.login.is_limited() || spec.has(SHARD_CURSOR | NO_AUTH))
+            && !self.screen(connection, spec, args)
+        {
+            return;
+        }
+        if self.context.pause.is_on()
+            && is_paused(&self.context, &self.scripts, connection, spec, args)
+        {
+            return self.postpone(connection, args);
+        }
+        if self.replication.is_spread() {
+            return super::spread::run(self, connection, spec, args);
+        }
+        if let Serving::AsReplica(_) = self.replication.replicas.serving {
+            return self.run_as_replica(connection, spec, args);
+        }
+        self.admit(connection, spec, args);
+    }
+
+    /// The steps that few commands need: rights, a cursor, a login's delay. False: the
+    /// command does not go on now.
+    #[inline(never)]
+    fn screen(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> bool {
+        if let Err(CommandError(text)) =
+            check_rights(&mut self.context, connection, spec, args, Way::Direct)
+        {
+            self.context.measures.calls.reject(spec);
+            self.refuse(connection, args, text);
+            return false;
+        }
+        if spec.has(SHARD_CURSOR) {
+            connection.export_id = export::read_id(args).or(connection.export_id);
+            if let Some(words) = connection.scope.and_then(|own| first_scan(own, spec, args)) {
+                self.run_words(connection, words.as_args());
+                return false;
+            }
+        }
+        let Some(delay) = wait_before(&mut self.context, connection, spec, args) else {
+            return true;
+        };
+        self.waiting.enter(connection, delay);
+        false
+    }
+
+    /// A command on the Sentinel port. It never reaches a key.
+    #[cold]
+    pub(super) fn run_as_sentinel(&mut self, connection: &mut Connection, args: Args<'_>) {
+        let result = if sentinel::is_shared(args) {
+            self.check(connection, args).map(|spec| {
+                match wait_before(&mut self.context, connection, spec, args) {
+                    Some(delay) => self.waiting.enter(connection, delay),
+                    None => self.run_here(connection, spec, args, &[]),
+                }
+            })
+        } else {
+            sentinel::run(&mut self.context, &mut self.replication, connection, args)
+        };
+        if let Err(CommandError(text)) = result {
+            self.refuse(connection, args, text);
+        }
+    }
+
+    /// A command does not run, nor does the transaction that it was for: its client is told so in
+    /// its turn.
+    pub(crate) fn refuse(
+        &mut self,
+        connection: &mut Connection,
+        args: Args<'_>,
+        text: Cow<'static, [u8]>,
+    ) {
+        let text = self.fail_transaction(connection, args, text);
+        self.context.count_error(&text);
+        connection.behind_tunnel(|connection| {
+            connection.reply(|reply| reply.error(&text));
+        });
+    }
+
+    /// A checked command runs, goes to where it runs, or is queued.
+    #[inline]
+    pub(crate) fn admit(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.transaction.is_none() {
+            return self.dispatch(connection, spec, args);
+        }
+        if !spec.runs_inside_multi() {
+            if let Some(CommandError(refusal)) = self.refuse_queueing(spec) {
+                if let Some(transaction) = &mut connection.transaction {
+                    transaction.failed = true;
+                }
+                self.context.count_error(&refusal);
+                self.context.measures.calls.reject(spec);
+                return connection.reply(|reply| reply.error(refusal));
+            }
+            return self.queue_command(connection, spec, args);
+        }
+        if self.must_exec_behind(connection, spec) {
+            return self.waiting.enter(connection, Waiting::for_release(args));
+        }
+        self.dispatch(connection, spec, args);
+    }
+
+    /// Sends a checked command to where its shards are.
+    pub(crate) fn dispatch(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let exec = matches!(
+            spec.run,
+            Run::Server(ServerCommand::Eval | ServerCommand::Exec | ServerCommand::Watch)
+        );
+        if self.store.shards.count() == 1 && self.store.shards.holds(0) {
+            return self.run_here(connection, spec, args, &[0]);
+        }
+        let only = self.store.only_shard(spec, args).filter(|_| !exec);
+        if let Some(shard) = only.filter(|shard| self.store.shards.holds((*shard).into())) {
+            return self.run_here(connection, spec, args, &[shard]);
+        }
+        let needed = match only {
+            Some(shard) => ShardSet::from_slice(&[shard]),
+            None if exec => self.shards_of_job(connection, spec, args),
+            None => self.store.shards_needed(spec, args),
+        };
+        match self.route(&needed) {
+            Route::Here if !are_aligned(self, &needed) => self.gather(connection, needed, args),
+            Route::Here => self.run_here(connection, spec, args, &needed),
+            Route::Core { core, shard } if connection.scope.is_some() => {
+                self.leave_core_port(connection, (core, shard), spec, args);
+            }
+            Route::Core { core, shard } if may_forward(spec) => {
+                self.forward(connection, (core, shard), spec, args);
+            }
+            Route::Away(shard) => {
+                let command = OwnedArgs::copy_of(args);
+                self.waiting.enter(connection, Waiting::Shard { command, shard });
+            }
+            Route::Core { shard, .. } => {
+                self.gather(connection, ShardSet::from_slice(&[shard]), args);
+            }
+            Route::Gather(needed) => self.gather(connection, needed, args),
+        }
+    }
+
+    /// A command at a core's own port needs one shard, of another core than this.
+    #[inline(never)]
+    fn leave_core_port(
+        &mut self,
+        connection: &mut Connection,
+        (core, shard): (u16, u16),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let Core { context, replication, .. } = self;
+        if let Some(text) = redirect_to_core(context, replication, connection, spec, args) {
+            self.context.measures.calls.reject(spec);
+            self.refuse(connection, args, text.into_bytes().into());
+        } else if may_forward(spec) && !spec.is_per_endpoint() {
+            self.forward(connection, (core, shard), spec, args);
+        } else {
+            self.gather(connection, ShardSet::from_slice(&[shard]), args);
+        }
+    }
+
+    /// Runs the next piece of a command with very many names. It was checked as a whole.
+    #[cold]
+    pub(super) fn run_piece(&mut self, connection: &mut Connection) {
+        let period = self.replication.period().0;
+        // The earlier pieces were for a lead that has ended.
+        connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != period);
+        if connection.has_piece()
+            && !self.replication.holds_commands()
+            && let Some((spec, piece)) = connection.take_piece(self.context.piece_names())
+        {
+            self.context.uncount(spec);
+            self.context.budget.spend_time(piece.as_args().len());
+            self.dispatch(connection, spec, piece.as_args());
+        }
+    }
+
+    /// Finds the command and checks what can be checked before it runs.
+    fn check(
+        &self,
+        connection: &Connection,
+        args: Args<'_>,
+    ) -> Result<&'static CommandSpec, CommandError> {
+        let spec = match find_command(args) {
+            Ok(spec) if spec.arity_fits(args.len()) => spec,
+            Ok(spec) if spec.has(PROTECTED) && args.len() > 1 => {
+                check_protected(&self.context, connection)?;
+                return Err(unknown_or_arity(args));
+            }
+            Ok(spec) => return Err(engine::error::wrong_arity(spec.full_name)),
+            Err(error) => {
+                if table::find(args.at(0)).is_some_and(|parent| parent.has(PROTECTED)) {
+                    check_protected(&self.context, connection)?;
+                    return Err(unknown_or_arity(args));
+                }
+                return Err(error);
+            }
+        };
+        if self.context.is_unauthenticated(connection) && !spec.has(NO_AUTH) {
+            return Err(CommandError::new("NOAUTH Authentication required."));
+        }
+        if spec.has(PROTECTED) {
+            check_protected(&self.context, connection)?;
+        }
+        if connection.is_subscribed()
+            && connection.protocol == Protocol::Resp2
+            && !spec.runs_while_subscribed()
+        {
+            return Err(refused_while_subscribed(spec.full_name));
+        }
+        if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe())
+            // The lack of a right is told first, by `screen`.
+            && may_run(connection, spec, args, connection.queued_db())
+        {
+            return Err(CommandError::new("ERR Command not allowed inside a transaction"));
+        }
+        if !self.scripts.blocking.is_empty() && !spec.has(ALLOW_BUSY) && !connection.is_sentinel {
+            return Err(CommandError::new(super::scripts::BUSY));
+        }
+        Ok(spec)
+    }
+
+    /// Decides where a command that needs these shards runs.
+    pub(crate) fn route(&self, needed: &[u16]) -> Route {
+        if self.store.holds_all(needed) {
+            return Route::Here;
+        }
+        // Memory that is read again may take a while: what is in hand elsewhere would wait for it.
+        if self.replication.replicas.is_grouped()
+            && needed.iter().all(|shard| self.context.is_home(usize::from(*shard)))
+            && let Some(shard) =
+                needed.iter().find(|shard| self.replication.replicas.lacks_memory(**shard))
+        {
+            return Route::Away(*shard);
+        }
+        match needed {
+            [shard] if self.context.is_home(usize::from(*shard)) => Route::Away(*shard),
+            [shard] => Route::Core { core: self.context.homes[usize::from(*shard)], shard: *shard },
+            _ => Route::Gather(needed.into()),
+        }
+    }
+
+    /// Whether a command is an EXEC that has to wait.
+    pub(crate) fn must_exec_behind(&self, connection: &mut Connection, spec: &CommandSpec) -> bool {
+        let waits = connection.transaction.as_ref().is_some_and(|transaction| transaction.waits);
+        let exec = matches!(spec.run, Run::Server(ServerCommand::Exec));
+        waits && exec && connection.has_unreleased(&self.store.released)
+    }
+
+    /// Sends a command to its shard's core and keeps a place for the answer.
+    pub(crate) fn forward(
+        &mut self,
+        connection: &mut Connection,
+        (core, shard): (u16, u16),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let ticket = self.context.next_ticket();
+        connection.expect_forwarded(ticket, spec.answers_briefly(args), args.span_bytes());
+        let head = ForwardedHead {
+            spec,
+            conn: connection.id,
+            ticket,
+            key_place: args.get(1).map(|word| self.store.shards.locate(word)),
+            shard,
+            db: connection.db,
+            protocol: connection.protocol,
+            no_touch: connection.no_touch,
+            is_tracked: connection.listening.tracks_reads,
+            reads_replica: connection.reads_replica,
+            period: self.replication.period(),
+            words: (0, 0),
+        };
+        self.context.stats.forwarded += 1;
+        let now_ns = self.context.now.mono_ns;
+        match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {
+            None => self.context.outbox.add_command(core, head, args, now_ns),
+            Some(words) => {
+                let head = ForwardedHead { words: (0, args.len() as u32), ..head };
+                self.context.outbox.add_batch(core, head, words, now_ns);
+            }
+        }
+    }
+
+    pub(crate) fn queue_command(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        if let Some(transaction) = &mut connection.transaction {
+            transaction.add(spec, args, &self.store.shards_needed(spec, args));
+        }
+        connection.reply(|reply| reply.simple("QUEUED"));
+    }
+
+    /// A command was refused: the transaction that it is part of fails with it, and is over if it
+    /// was EXEC. Returns what is to be said.
+    pub(crate) fn fail_transaction(
+        &mut self,
+        connection: &mut Connection,
+        args: Args<'_>,
+        refusal: Cow<'static, [u8]>,
+    ) -> Cow<'static, [u8]> {
+        let Some(transaction) = &mut connection.transaction else { return refusal };
+        transaction.failed = true;
+        let exec = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Exec));
+        if !find_command(args).is_ok_and(|spec| exec(spec) && spec.arity_fits(args.len())) {
+            return refusal;
+        }
+        connection.transaction = None;
+        self.unwatch_all(connection);
+        [DISCARDED_BECAUSE.as_bytes(), &refusal].concat().into()
+    }
+
+    /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
+    /// take any amount of it, and no write while the disk is full.
+    pub(crate) fn refuse_queueing(&mut self, spec: &CommandSpec) -> Option<CommandError> {
+        if !self.make_room() {
+            return Some(CommandError::new(OUT_OF_MEMORY));
+        }
+        self.refuse_logging(spec)
+    }
+
+    #[cold]
+    pub(crate) fn postpone(&mut self, connection: &mut Connection, args: Args<'_>) {
+        if connection.ended {
+            // Nobody waits for what it would do later.
+            return connection.closing = true;
+        }
+        self.waiting.enter(connection, Waiting::Pause { command: OwnedArgs::copy_of(args) });
+    }
+}
+
+fn may_forward(spec: &CommandSpec) -> bool {
+    matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING)
+}
+
+/// `SCAN 0` at a core's own port, with the cursor of that core's first shard instead.
+fn first_scan((first, end): (u16, u16), spec: &CommandSpec, args: Args<'_>) -> Option<OwnedArgs> {
+    let begins = spec.is_per_endpoint() && args.at(1) == b"0" && (1..end).contains(&first);
+    let cursor = begins.then(|| first.to_string())?;
+    Some(OwnedArgs::from_words(
+        [args.at(0), cursor.as_bytes()].into_iter().chain(args.iter_from(2)),
+    ))
+}
+
+/// Where a command runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// Its shards are all in hand (or it needs none).
+    Here,
+    /// Its only shard is at home here, but away with a gathering.
+    Away(u16),
+    /// Its only shard is at home on another core.
+    Core { core: u16, shard: u16 },
+    /// It needs shards of other cores, or several of which some are away.
+    Gather(ShardSet),
+}

@@ -1,0 +1,304 @@
+//! The flows of large commands (`docs/adr/0053`). Each is a long job, as a long script is. It has
+//! no slices: it runs whole on a thread beside the core. So does a large entry at a follower.
+//! Within a transaction or script it is one step of that job, which halts meanwhile.
+//!
+//! Invariant: a command that finds itself large has changed nothing yet.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::keys::key_positions;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{TOUCHES, WRITE};
+use engine::command::table::find_command;
+use engine::keyspace::notices::Client;
+use engine::keyspace::{Shards, Space};
+use engine::limits::UNDO_WHOLE_BYTES_MAX;
+use engine::rng::Rng;
+use engine::settings::Settings;
+use replication::fault::{Fault, is_planted};
+use replication::ids::ShardId;
+
+use super::caller::Caller;
+use crate::admin::pause::is_paused;
+use crate::clients::waiting_room::Parked;
+use crate::connection::listener::client_at;
+use crate::connection::replies::take_long_body;
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, Extent, Transaction};
+use crate::context::Context;
+use crate::core::Core;
+use crate::mesh::message::{ForwardedHead, Message};
+use crate::mesh::question::{Answer, Asker};
+use crate::script::job::{Hand, LongJob, Work};
+use base::limits::SCRIPT_SLICE_NS_MAX;
+use base::machine::io::ConnId;
+use base::machine::large::{LargeCommand, LargeEntry, LargeWork};
+use base::placement::ShardSet;
+
+/// A large command with its caller.
+pub(super) struct Invocation {
+    pub spec: &'static CommandSpec,
+    words: OwnedArgs,
+    who: Caller,
+    /// With whether its reads are tracked.
+    client: (Client, bool),
+}
+
+impl Invocation {
+    pub fn of(
+        context: &Context,
+        connection: &Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Invocation {
+        let client = (client_at(context.id, connection.id), connection.listening.tracks_reads);
+        Invocation { spec, words: OwnedArgs::copy_of(args), who: Caller::of(connection), client }
+    }
+}
+
+/// Whether a transaction may meet a large command, or the bound of the log. A job can halt at the
+/// one, and be undone at the other.
+pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> bool {
+    let is_unknown = transaction.extent == Extent::Unknown || transaction.db.is_some();
+    if is_unknown && transaction.keeps_order() {
+        return true;
+    }
+    let Core { context, store, .. } = core;
+    let space = Space::new(&mut store.shards, &context.settings, db, context.now.unix_ms);
+    let weigh = |command: &OwnedArgs| {
+        let args = command.as_args();
+        let spec = find_command(args).ok().filter(|it| Extent::of(it, args) > Extent::Small)?;
+        let values = key_positions(spec, args)?
+            .into_iter()
+            .filter_map(|at| space.value_of(args.at(at as usize)));
+        Some(args.len() + values.map(|value| value.elements()).sum::<usize>())
+    };
+    let elements: usize = transaction.commands().iter().filter_map(weigh).sum();
+    (1..=elements).contains(&context.config.large.command_elements)
+}
+
+/// CLIENT PAUSE. Its reply waits for the large writes under way.
+pub(super) fn pause(core: &mut Core, asker: Asker, until_ns: u64, all: bool) -> Answer {
+    core.context.pause.extend(until_ns, all);
+    if !core.scripts.long.has_large_write() {
+        return Answer::Done;
+    }
+    core.scripts.long.pausers.push(asker);
+    Answer::Later
+}
+
+pub(super) fn answer_pausers(core: &mut Core) {
+    let Core { context, scripts, store, gatherings, .. } = core;
+    if scripts.long.pausers.is_empty() {
+        return;
+    }
+    scripts.is_active = true;
+    let is_released = store.touched.is_empty() && store.gate.is_idle() && gatherings.is_idle();
+    if is_released && !scripts.long.has_large_write() || !context.pause.is_on() {
+        for asker in std::mem::take(&mut scripts.long.pausers) {
+            core.tell_asker(asker, Answer::Done);
+        }
+    }
+}
+
+/// A command of this core's client gets its shards by a trip of its own.
+#[cold]
+pub(super) fn defer(
+    core: &mut Core,
+    connection: &mut Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    needed: &[u16],
+) {
+    let mut long = new_job(core, connection.id, spec, args, Work::Command);
+    long.hand = Hand::Wants(needed.into());
+    core.scripts.long.jobs.push_back(long);
+    core.waiting.enter(connection, Waiting::Script);
+}
+
+/// A command of another core takes its shard at once: its client's next ones may be under way.
+#[cold]
+pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
+    let mut long = new_job(core, head.conn, head.spec, args, Work::Forwarded { from, head: *head });
+    core.close_entry(head.shard);
+    long.shards.extend(core.send_away(head.shard));
+    core.gatherings.last_id += 1;
+    long.hand = Hand::Holds {
+        trip: core.gatherings.last_id,
+        held: ShardSet::from_slice(&[head.shard]),
+        since_ns: core.context.now.mono_ns,
+        is_announced: false,
+    };
+    core.scripts.long.jobs.push_back(long);
+}
+
+fn new_job(
+    core: &mut Core,
+    conn: ConnId,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    work: Work,
+) -> LongJob {
+    core.scripts.is_active = true;
+    let job = core.scripts.new_job(0, false);
+    LongJob { work, ..core.new_long_job(conn, spec, args, job) }
+}
+
+/// A job has its shards: they leave for the thread.
+pub(super) fn start(core: &mut Core, mut long: LongJob) {
+    let (spec, args) = (long.spec, long.command.as_args());
+    // The disk may have filled up meanwhile.
+    let is_refused = core.refuse_logging(spec).is_some();
+    let Core { context, scripts, clients, .. } = core;
+    let command = match long.work {
+        Work::Forwarded { from, head } => {
+            let client = (client_at(from, head.conn), head.is_tracked);
+            Some(Invocation {
+                spec,
+                words: long.command.clone(),
+                who: Caller::of_head(&head),
+                client,
+            })
+        }
+        _ => (clients.connections.get_mut(long.conn))
+            .filter(|it| !context.pause.is_on() || !is_paused(context, scripts, it, spec, args))
+            .map(|it| Invocation::of(context, it, spec, args)),
+    };
+    let Some(command) = command.filter(|_| !is_refused) else { return repeat(core, long) };
+    (long.job.touched, long.job.unix_ms) = (long.held(), core.context.now.unix_ms);
+    for shard in &mut long.shards {
+        shard.begin_observing();
+        shard.begin_undo_log(UNDO_WHOLE_BYTES_MAX);
+    }
+    run_beside(core, &mut long, command);
+    core.scripts.long.jobs.push_back(long);
+}
+
+/// Sends a command of a job to a thread, with the shards that the job has touched.
+pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocation) {
+    let Hand::Holds { trip, .. } = long.hand else { unreachable!("it begins with a trip") };
+    let Invocation { spec, words, who, client: (client, is_tracked) } = command;
+    let Caller { db, protocol, no_touch, scope, .. } = who;
+    let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
+    for mut shard in long.shards.extract_if(.., |it| long.job.touched.contains(&it.id())) {
+        shard.notices.is_on |= core.pubsub.observes_keys;
+        shards.put(shard);
+    }
+    let is_frozen = core.context.pause.is_on() || !core.replication.decides(&core.context);
+    let command = LargeCommand {
+        trip,
+        spec,
+        words,
+        shards,
+        settings: Settings {
+            is_in_script: long.job.run.is_some(),
+            ..core.context.settings.clone()
+        },
+        db,
+        scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),
+        protocol,
+        now_ms: long.job.unix_ms,
+        keeps_expired: is_frozen && !spec.has(WRITE),
+        no_touch: no_touch && !spec.has(TOUCHES),
+        elements_max: core.context.config.large.command_elements.wrapping_sub(1),
+        observer: (core.pubsub.observes_keys)
+            .then(|| (client, is_tracked, core.pubsub.wanted_classes())),
+        rng: Rng::new(core.context.rng.next_u64()),
+        reply: Vec::new(),
+    };
+    core.context.run_beside(LargeWork::Command(Box::new(command)));
+    long.is_on_thread = true;
+}
+
+/// The thread has ended.
+pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
+    let Some(mut long) = core.scripts.long.take_holder(command.trip) else {
+        unreachable!("a job stays while it is on its thread");
+    };
+    let held = long.held();
+    long.shards.extend(held.iter().filter_map(|shard| command.shards.take((*shard).into())));
+    (long.is_on_thread, core.scripts.is_active) = (false, true);
+    // Without a reply it has to block: others have taken the elements before its trip.
+    if !long.has_slices() && (core.is_stale(&long) || command.reply.is_empty()) {
+        return repeat(core, long);
+    }
+    core.scripts.large_commands += 1;
+    if let Some(text) = command.reply.strip_prefix(b"-") {
+        core.context.count_error(text.trim_ascii_end());
+        core.context.measures.calls.fail(command.spec);
+    }
+    if long.has_slices() {
+        // Its script counts as long, and takes its shards at once the next time.
+        long.ran_ns += SCRIPT_SLICE_NS_MAX;
+        long.job.large_reply = Some(command.reply);
+        return core.scripts.long.jobs.push_back(long);
+    }
+    long.job.replies = command.reply;
+    if is_planted(Fault::LargeUnfenced) {
+        long.shards.iter_mut().for_each(|shard| shard.begin_observing());
+    }
+    match long.work {
+        Work::Forwarded { from, head } => answer(core, long, from, &head),
+        _ => match core.clients.connections.take(long.conn) {
+            Some(connection) => core.end_long_job(connection, long),
+            None => core.undo_long_job(&mut long),
+        },
+    }
+}
+
+fn answer(core: &mut Core, mut long: LongJob, from: u16, head: &ForwardedHead) {
+    if let Some(slow) = long.note_time(&mut core.context) {
+        core.context.outbox.send(from, Message::Slow { conn: head.conn, slow: Box::new(slow) });
+    }
+    long.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
+    let (trip, held) = core.begin_end_of(&mut long);
+    let body = take_long_body(&mut long.job.replies, core.context.settings.shared_bytes_min);
+    core.hold_answer(from, head, (&long.job.replies, body.as_ref()), &held);
+    core.end_operation(&held);
+    core.serve_keys();
+    core.send_home(trip, &held);
+}
+
+/// A job may not go on. Its command comes again, and meets what holds then.
+pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
+    core.context.uncount(long.spec);
+    let args = long.command.as_args();
+    if let Work::Forwarded { from, head } = long.work {
+        let command = OwnedArgs::copy_of(args);
+        core.waiting.line(head.shard).push_front(Parked::Forwarded { from, head, command });
+    } else if let Some(connection) = core.clients.connections.get_mut(long.conn) {
+        core.waiting.leave(connection);
+        core.waiting.enter(connection, Waiting::for_release(args));
+    }
+    core.undo_long_job(&mut long);
+}
+
+/// The shards whose next entry is large leave for threads. They are away, as with a trip.
+#[cold]
+pub(super) fn apply_entries(core: &mut Core) {
+    for shard in std::mem::take(&mut core.replication.replicas.large_next) {
+        let Some((index, effects)) = core.replication.next_released(&core.store, shard) else {
+            continue;
+        };
+        let Some(taken) = core.send_away(shard) else { continue };
+        let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
+        shards.put(taken);
+        let settings = core.context.settings.clone();
+        let entry = LargeEntry { shard, index, effects, shards, settings, result: Ok(()) };
+        core.context.run_beside(LargeWork::Entry(Box::new(entry)));
+        core.replication.replicas.applying += 1;
+    }
+}
+
+/// The thread has ended.
+pub(super) fn on_applied(core: &mut Core, mut entry: LargeEntry) {
+    let Core { context, store, replication, .. } = core;
+    replication.replicas.applying -= 1;
+    let mut shard = entry.shards.take(entry.shard.into()).expect("the thread keeps its shard");
+    if let Err(error) = entry.result {
+        let message = format!("entry {}: {error}", entry.index.0);
+        return context.fail_replica(ShardId(entry.shard), &message);
+    }
+    replication.note_applied(store, &mut shard, entry.index);
+    core.scripts.large_commands += 1;
+    core.return_unused(shard);
+}

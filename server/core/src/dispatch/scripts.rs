@@ -1,0 +1,543 @@
+//! The flows of jobs: scripts, and transactions with a script.
+//!
+//! A job runs at its client's core with the shards of its keys, as any operation. If it needs
+//! another shard, it is undone and runs again with all. If it outlasts its slice, it is undone and
+//! runs again as a long job, which has its shards to itself over several turns.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServerCommand};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::DENYOOM;
+use engine::command::table::find_command;
+use engine::error::CommandError;
+use engine::reply::Reply;
+use engine::system::Section;
+use lua::Callee;
+use replication::fault::{Fault, is_planted};
+
+use super::slice::{Halt, Slice};
+use super::{alignment, large};
+use crate::admin::pause::is_paused;
+use crate::clients::waiting_room::Parked;
+use crate::connection::replies::take_long_body;
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, Transaction};
+use crate::core::{Core, system};
+use crate::mesh::message::Gather;
+use crate::mesh::scripts::ScriptNews;
+use crate::replica::members::versions::follow_version;
+use crate::script::job::{Hand, Job, LongJob, Watches, Work};
+use crate::script::timer::Timer;
+use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
+use base::machine::io::ConnId;
+use base::machine::large::LargeWork;
+use base::placement::{ShardSet, add_shard};
+use base::resp::write_reply;
+
+pub(super) const BUSY: &str =
+    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL...";
+const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops, or the cluster changes";
+
+impl Core {
+    pub(super) fn function(&mut self, connection: &mut Connection, name: &str, args: Args<'_>) {
+        let mut said = Vec::new();
+        let reply = &mut Reply::new(&mut said, connection.protocol);
+        let result = match self.scripts.function_command(
+            &self.context,
+            &mut self.inquiries,
+            (name, connection.scope.is_some() || self.replication.is_spread()),
+            args,
+            reply,
+        ) {
+            Ok(edits) if !edits.is_empty() => system::edit(self, Section::Libraries, edits),
+            other => other.map(drop),
+        };
+        connection.reply(|reply| match result {
+            Ok(()) => reply.raw(&said),
+            Err(CommandError(text)) => reply.error(text),
+        });
+    }
+
+    /// The shards with which a job starts.
+    pub(super) fn shards_of_job(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> ShardSet {
+        // An EXEC that only answers an error. Where leaders are spread its shards may never come.
+        if matches!(spec.run, Run::Server(ServerCommand::Exec))
+            && connection.transaction.as_ref().is_none_or(|transaction| transaction.failed)
+        {
+            return ShardSet::new();
+        }
+        let roams = |spec: &CommandSpec, args| {
+            spec.is_script()
+                && self.scripts.find(spec, args).is_some_and(|(_, habits)| habits.roams)
+        };
+        let scripted = connection.transaction.iter().filter(|transaction| transaction.has_script);
+        let mut queued = scripted.flat_map(Transaction::commands).map(OwnedArgs::as_args);
+        if roams(spec, args)
+            || queued.any(|args| find_command(args).is_ok_and(|spec| roams(spec, args)))
+        {
+            return self.store.all_shards();
+        }
+        match spec.is_script() {
+            true => self.store.shards_needed(spec, args),
+            false => self.store.shards_of_session_command(connection, spec, args),
+        }
+    }
+
+    /// The first attempt, with whatever is in hand. For EXEC the connection has the transaction.
+    pub(super) fn run_job(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        // EXEC has asked for such a command already. Another answer would refuse only a part.
+        let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
+        let has_room = queued.any(|spec| spec.has(DENYOOM));
+        let lacks_memory = !has_room && self.replication.leads() && !self.make_room();
+        let mut job = self.scripts.new_job(connection.db, lacks_memory);
+        let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
+        let slice = Slice { core: self, connection, job: &mut job, held: None, timer, halt: None };
+        let (needed, can_go_on) = match slice.run(spec, args) {
+            Ok(()) => return self.end_job(connection, job),
+            Err(Halt::Fails(CommandError(text))) => {
+                self.undo(&mut job, connection.db);
+                let text = self.fail_transaction(connection, args, text);
+                return connection.reply(|reply| reply.error(text));
+            }
+            Err(Halt::Lacks { shards, .. }) if !self.store.holds_all(&shards) => {
+                self.scripts.learn(&job, |habits| habits.roams = true);
+                self.undo(&mut job, connection.db);
+                self.context.uncount(spec);
+                return self.gather(connection, self.store.all_shards(), args);
+            }
+            Err(Halt::Lacks { shards, can_go_on }) => (shards, can_go_on),
+            Err(Halt::Long) => (ShardSet::new(), true),
+            Err(Halt::Large(command)) => {
+                self.context.uncount(command.spec);
+                (ShardSet::new(), false)
+            }
+        };
+        let mut long = self.new_long_job(connection.id, spec, args, job);
+        if connection.transaction.as_ref().is_some_and(|it| !it.has_script) {
+            long.work = Work::Transaction;
+        }
+        self.want_shards(connection, &mut long, needed, can_go_on);
+        self.scripts.long.jobs.push_back(long);
+        self.scripts.is_active = true;
+        self.waiting.enter(connection, Waiting::Script);
+    }
+
+    pub(super) fn new_long_job(
+        &self,
+        conn: ConnId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        job: Box<Job>,
+    ) -> LongJob {
+        LongJob {
+            work: Work::Script,
+            conn,
+            spec,
+            command: OwnedArgs::copy_of(args),
+            job,
+            hand: Hand::Empty,
+            shards: Vec::new(),
+            period: self.replication.period(),
+            was_leader: self.replication.leads(),
+            began_ns: self.context.now.mono_ns,
+            ran_ns: 0,
+            is_killed: false,
+            is_recalled: false,
+            is_reported: false,
+            is_on_thread: false,
+        }
+    }
+
+    /// A long job asks for the shards that it has touched or needs, and for those of its keys.
+    /// It waits with nothing in hand.
+    fn want_shards(
+        &mut self,
+        connection: &Connection,
+        long: &mut LongJob,
+        mut wanted: ShardSet,
+        can_go_on: bool,
+    ) {
+        long.job.touched.iter().for_each(|shard| add_shard(&mut wanted, *shard));
+        if !can_go_on || !long.job.touched.is_empty() {
+            self.undo(&mut long.job, connection.db);
+        }
+        self.take_back(long);
+        if !is_planted(Fault::ScriptWaitsHolding) {
+            self.vacate(long);
+        }
+        if !wanted.is_empty() {
+            let named = self.shards_of_job(connection, long.spec, long.command.as_args());
+            named.into_iter().for_each(|shard| add_shard(&mut wanted, shard));
+            long.hand = Hand::Wants(wanted);
+        }
+    }
+
+    fn undo(&mut self, job: &mut Job, db: u16) {
+        for place in job.touched.iter().map(|shard| usize::from(*shard)) {
+            match self.store.shards.get_mut(place) {
+                Some(held) if is_planted(Fault::ScriptHalfSeen) => held.drop_undo_log(),
+                _ => self.store.shards.undo(place, &self.context.settings),
+            }
+        }
+        self.scripts.reset(job, db);
+    }
+
+    /// A job has run whole: its effects stay, and its reply waits for their release.
+    fn end_job(&mut self, connection: &mut Connection, mut job: Box<Job>) {
+        for shard in &job.touched {
+            if let Some(held) = self.store.shards.get_mut(usize::from(*shard)) {
+                held.drop_undo_log();
+            }
+        }
+        let linked =
+            is_planted(Fault::ScriptHalfLogged).then(|| self.store.transactions.linked.clone());
+        match connection.transaction.take() {
+            Some(transaction) => self.end_transaction(connection, &transaction, &job),
+            None => {
+                let body = take_long_body(&mut job.replies, self.context.settings.shared_bytes_min);
+                let (out, start) = connection.replies.begin();
+                out.extend_from_slice(&job.replies);
+                self.hold_reply(connection, start, &job.touched);
+                if let Some(body) = body.filter(|_| !connection.is_silent()) {
+                    connection.replies.share_last(body);
+                }
+            }
+        }
+        linked.into_iter().for_each(|before| self.store.transactions.linked = before);
+        self.end_operation(&job.touched);
+        if !job.publications.is_empty() {
+            self.pubsub.in_transaction = std::mem::take(&mut job.publications);
+            self.pubsub.publish_behind(
+                &mut self.context,
+                &self.store,
+                &mut self.waiting,
+                connection,
+            );
+        }
+        self.scripts.keep(job);
+    }
+
+    fn end_transaction(
+        &mut self,
+        connection: &mut Connection,
+        transaction: &Transaction,
+        job: &Job,
+    ) {
+        self.unwatch_all(connection);
+        (connection.db, connection.watch_lost) = (job.db, false);
+        let edits = transaction.edits_system.then(|| system::begin_edits(self, connection));
+        let part = connection.replies.begin_part();
+        connection.reply(|reply| match job.watches {
+            Watches::Changed => reply.null_array(),
+            _ => reply.array(job.ends.len()),
+        });
+        let mut start = 0;
+        for (command, &end) in transaction.commands().iter().zip(&job.ends) {
+            match &job.replies[start..end] {
+                [] => self.exec_one(connection, command),
+                reply => connection.replies.begin().0.extend_from_slice(reply),
+            }
+            start = end;
+        }
+        self.hold_part(connection, part, &job.touched);
+        edits.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
+    }
+
+    /// The turn of the long jobs: one of them gets a slice.
+    #[cold]
+    pub(crate) fn drive_scripts(&mut self) {
+        if self.scripts.cache.take_changed() {
+            self.replication.system.due_ns = 0;
+        }
+        self.end_lost_jobs();
+        while let Some(trip) =
+            self.scripts.long.next_trip(&self.context, &mut self.gatherings.last_id)
+        {
+            self.on_gather(trip);
+        }
+        self.run_ready();
+        self.run_long_job();
+        while let Some(occupation) = self.scripts.long.next_occupation(&self.context) {
+            self.scripts.tell(&mut self.context, ScriptNews::Occupied(occupation));
+        }
+        for shard in 0..self.store.shards.count() as u16 {
+            if self.waiting.has_gathering(shard) && self.scripts.long.is_occupied(&[shard]) {
+                self.turn_back_parked(shard);
+            }
+        }
+        self.run_ready();
+        // A trip under way knows its clients by their places in the queue.
+        if self.gatherings.collecting.is_none() {
+            self.waiting.set_aside(|needed| self.scripts.long.is_occupied(needed));
+        }
+        self.refuse_busy();
+        self.scripts.note_blocking(&mut self.context);
+        self.scripts.end_turn();
+        large::answer_pausers(self);
+        self.scripts.is_active |= !self.waiting.for_script.is_empty();
+    }
+
+    pub(super) fn on_script_trip(&mut self, mut gather: Gather) {
+        let is_usable = self.may_run(&gather)
+            && !gather.has_skipped
+            && (gather.is_aligned() || alignment::admit_job(self, gather.id));
+        self.scripts.long.on_trip(&self.context, &mut gather, is_usable);
+        gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
+    }
+
+    pub(crate) fn apply_large_entries(&mut self) {
+        large::apply_entries(self);
+    }
+
+    pub(crate) fn on_large_run(&mut self, work: LargeWork) {
+        match work {
+            LargeWork::Command(command) => large::on_run(self, *command),
+            LargeWork::Entry(entry) => large::on_applied(self, *entry),
+        }
+    }
+
+    fn run_long_job(&mut self) {
+        let began_ns = self.context.host.monotonic_ns();
+        let Some((mut long, slice_ns)) = self.scripts.long.take_next(began_ns) else { return };
+        if !long.has_slices() {
+            return large::start(self, long);
+        }
+        let Some(mut connection) = self.clients.connections.take(long.conn) else {
+            return self.fail_long_job(long, CommandError::new(INTERRUPTED));
+        };
+        if self.context.pause.is_on()
+            && (long.may_write()
+                || is_paused(
+                    &self.context,
+                    &self.scripts,
+                    &connection,
+                    long.spec,
+                    long.command.as_args(),
+                ))
+        {
+            return self.postpone_long_job(connection, long);
+        }
+        long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
+        let (held, timer) = (long.held(), Timer::new(slice_ns));
+        let slice = Slice {
+            core: self,
+            connection: &mut connection,
+            job: &mut long.job,
+            held: Some(&held),
+            timer,
+            halt: None,
+        };
+        let result = slice.run(long.spec, long.command.as_args());
+        let ended_ns = self.context.host.monotonic_ns();
+        self.scripts.long.on_slice_end(ended_ns);
+        long.ran_ns += ended_ns.saturating_sub(began_ns);
+        long.report_if_slow(&self.context, connection.peer);
+        match result {
+            Ok(()) => return self.end_long_job(connection, long),
+            Err(Halt::Fails(error)) => {
+                self.clients.connections.put_back(connection);
+                return self.fail_long_job(long, error);
+            }
+            Err(Halt::Long) => self.take_back(&mut long),
+            Err(Halt::Large(command)) => {
+                self.take_back(&mut long);
+                large::run_beside(self, &mut long, *command);
+            }
+            Err(Halt::Lacks { shards, can_go_on }) if held.is_empty() => {
+                self.want_shards(&connection, &mut long, shards, can_go_on)
+            }
+            Err(Halt::Lacks { can_go_on, .. }) => {
+                self.scripts.learn(&long.job, |habits| habits.roams = true);
+                self.want_shards(&connection, &mut long, self.store.all_shards(), can_go_on);
+            }
+        }
+        self.clients.connections.put_back(connection);
+        self.scripts.long.jobs.push_back(long);
+    }
+
+    /// A slice is over: the job's shards leave the core's hand.
+    fn take_back(&mut self, long: &mut LongJob) {
+        let held = long.held().into_iter();
+        long.shards.extend(held.filter_map(|shard| self.store.shards.take(shard.into())));
+    }
+
+    /// A job gives up the shards that it has, as they came.
+    fn vacate(&mut self, long: &mut LongJob) {
+        if let Hand::Holds { trip, is_announced: true, .. } =
+            std::mem::replace(&mut long.hand, Hand::Empty)
+        {
+            let news = ScriptNews::Vacated { core: self.context.id, trip };
+            self.scripts.tell(&mut self.context, news);
+        }
+        long.shards.drain(..).for_each(|shard| self.return_unused(shard));
+    }
+
+    /// A long job ends as an operation of a trip does.
+    pub(super) fn end_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
+        let is_long = long.ran_ns > SCRIPT_SLICE_NS_MAX;
+        self.scripts.learn(&long.job, |habits| habits.is_long = is_long);
+        if let Some(slow) = long.note_time(&mut self.context) {
+            self.context.log_slow(&connection, slow);
+        }
+        self.take_back(&mut long);
+        let (trip, held) = self.begin_end_of(&mut long);
+        self.waiting.leave(&mut connection);
+        self.await_homes(&mut connection);
+        self.end_job(&mut connection, long.job);
+        self.settle(connection);
+        self.serve_keys();
+        self.send_home(trip, &held);
+    }
+
+    /// The shards of a long job become those of a trip that runs. Returns it, and them.
+    pub(super) fn begin_end_of(&mut self, long: &mut LongJob) -> (u64, ShardSet) {
+        let held = long.held();
+        for shard in long.shards.iter_mut().filter(|shard| self.context.is_home(shard.id().into()))
+        {
+            shard.release_up_to(self.store.released[usize::from(shard.id())]);
+        }
+        self.take_in_hand(std::mem::take(&mut long.shards));
+        for (shard, replica) in self.replication.replicas.iter() {
+            follow_version(&self.context, &mut self.store, shard, replica);
+        }
+        self.vacate(long);
+        (self.gatherings.begin_run(), held)
+    }
+
+    /// Whether the lead has come or gone since a long job began.
+    pub(super) fn is_stale(&self, long: &LongJob) -> bool {
+        let now = (self.replication.period(), self.replication.leads());
+        let shards = match &long.hand {
+            Hand::Wants(shards)
+            | Hand::Fetches { wanted: shards, .. }
+            | Hand::Holds { held: shards, .. } => &shards[..],
+            Hand::Empty => &[],
+        };
+        (long.period, long.was_leader) != now
+            || shards.iter().any(|shard| self.store.shards.is_hidden((*shard).into()))
+            || !long.shards.iter().all(|shard| self.replication.is_of_this_period(shard))
+    }
+
+    pub(super) fn undo_long_job(&mut self, long: &mut LongJob) {
+        long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
+        self.undo(&mut long.job, 0);
+        self.take_back(long);
+        self.vacate(long);
+    }
+
+    /// Nothing changes during CLIENT PAUSE: the job starts again after it.
+    fn postpone_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
+        self.undo_long_job(&mut long);
+        self.waiting.leave(&mut connection);
+        self.postpone(&mut connection, long.command.as_args());
+        self.settle(connection);
+    }
+
+    pub(super) fn fail_long_job(&mut self, mut long: LongJob, CommandError(text): CommandError) {
+        self.undo_long_job(&mut long);
+        self.context.measures.calls.fail(long.spec);
+        if let Some(mut connection) = self.clients.connections.take(long.conn) {
+            self.waiting.leave(&mut connection);
+            if let Some(slow) = long.note_time(&mut self.context) {
+                self.context.log_slow(&connection, slow);
+            }
+            self.refuse(&mut connection, long.command.as_args(), text);
+            self.settle(connection);
+        }
+    }
+
+    /// Undoes the long jobs that may not go on.
+    fn end_lost_jobs(&mut self) {
+        for shard in std::mem::take(&mut self.store.away.recalled) {
+            if self.scripts.long.is_occupied(&[shard]) {
+                self.scripts.tell(&mut self.context, ScriptNews::Recalled(shard));
+            }
+        }
+        let busy = self.scripts.long.busy_shards(&self.context);
+        let Core { context, replication, .. } = &*self;
+        let is_ending = context.draining || replication.handover.holds_commands();
+        for _ in 0..self.scripts.long.jobs.len() {
+            let Some(long) = self.scripts.long.jobs.pop_front() else { break };
+            if long.is_on_thread {
+                self.scripts.long.jobs.push_back(long);
+                continue;
+            }
+            let is_stale = self.is_stale(&long);
+            // A large command ends by itself. At a stop it comes again, and runs in place.
+            let yields = is_stale || self.context.draining && !long.has_slices();
+            if !long.is_script() && yields {
+                large::repeat(self, long);
+                continue;
+            }
+            let why = match &long.hand {
+                _ if long.is_killed
+                    && long.job.callee.as_ref().is_some_and(Callee::is_function) =>
+                {
+                    FUNCTION_KILLED
+                }
+                _ if long.is_killed => KILLED,
+                _ if long.is_script()
+                    && (is_stale
+                        || (is_ending || long.is_recalled)
+                            && self.context.now.mono_ns >= long.began_ns + SCRIPT_GRACE_NS) =>
+                {
+                    INTERRUPTED
+                }
+                Hand::Wants(wanted) if wanted.iter().any(|shard| busy.contains(shard)) => BUSY,
+                _ => {
+                    self.scripts.long.jobs.push_back(long);
+                    continue;
+                }
+            };
+            self.fail_long_job(long, CommandError::new(why));
+        }
+    }
+
+    /// `busy-reply-threshold`: the commands that wait for such a script's shards get an error.
+    fn refuse_busy(&mut self) {
+        for shard in self.scripts.long.busy_shards(&self.context) {
+            for parked in std::mem::take(self.waiting.line(shard)) {
+                match parked {
+                    Parked::Client(conn) => _ = self.refuse_waiting(conn, BUSY),
+                    Parked::Forwarded { from, head, .. } => {
+                        self.context.count_error(BUSY.as_bytes());
+                        let answer = write_reply(head.protocol, |reply| reply.error(BUSY));
+                        self.context.outbox.add_answer(from, &head, (&answer, None));
+                    }
+                    other => self.waiting.park(shard, other),
+                }
+            }
+            let mut aside = std::mem::take(&mut self.waiting.for_script);
+            aside.retain(|(conn, needed)| {
+                !needed.contains(&shard) || !self.refuse_waiting(*conn, BUSY)
+            });
+            self.waiting.for_script = aside;
+        }
+    }
+
+    /// False for a client that waits for a key: it goes on waiting.
+    pub(super) fn refuse_waiting(&mut self, conn: ConnId, why: &'static str) -> bool {
+        let Some(mut connection) = self.clients.connections.take(conn) else { return true };
+        let waits = matches!(connection.waiting, Waiting::Shard { .. } | Waiting::Trip { .. });
+        if waits
+            && let Waiting::Shard { command, .. } | Waiting::Trip { command, .. } =
+                self.waiting.leave(&mut connection)
+        {
+            self.refuse(&mut connection, command.as_args(), why.as_bytes().into());
+        }
+        self.settle(connection);
+        waits
+    }
+}

@@ -1,0 +1,564 @@
+//! The commands that the server runs itself, and the questions that they ask of every core.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{ServerCommand, reply_too_long};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::SYSTEM;
+use engine::command::table::write_help;
+use engine::keyspace::Shard;
+use engine::keyspace::shard::ShardStats;
+use engine::limits::{DATABASE_COUNT, REPLY_BYTES_MAX};
+use engine::reply::Protocol;
+use replication::log::LogWriter;
+
+use super::slice::NOT_IN_SCRIPTS;
+use super::users;
+use crate::admin::acl_command::{acl_command, write_log};
+use crate::admin::answers::{refusal_of, sum_of, write_client_lines};
+use crate::admin::archive::archive_command;
+use crate::admin::client::{client_command, list_clients};
+use crate::admin::cluster::cluster_command;
+use crate::admin::command_command::command_command;
+use crate::admin::config_command::config_command;
+use crate::admin::debug::{apply_debug_setting, debug_command};
+use crate::admin::encryption::{answer_encryption, encryption_command};
+use crate::admin::failover::failover;
+use crate::admin::hello::hello;
+use crate::admin::info::{all_sections, info, info_text};
+use crate::admin::latency::{latency_command, write_events, write_histograms};
+use crate::admin::login::auth;
+use crate::admin::lolwut::lolwut;
+use crate::admin::memory_command::{memory_command, write_memory};
+use crate::admin::nodes::{answer_members, answer_split, describe_nodes, nodes_command};
+use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
+use crate::admin::rights::note_refusal;
+use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
+use crate::admin::session::{module_command, ping, quit, read_mode, select, shutdown, time};
+use crate::admin::shards::{answer_shards, write_text};
+use crate::admin::slowlog::{slowlog_command, write_entries, write_passages};
+use crate::admin::transaction::{multi, watch};
+use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
+use crate::connection::replies::{Hold, take_long_body};
+use crate::connection::waiting::{Heard, NodeWait, Waiting};
+use crate::connection::{Connection, ReplyMode};
+use crate::core::{Core, settings};
+use crate::crossing::inquiries::{Pending, Purpose};
+use crate::mesh::message::Message;
+use crate::mesh::question::{Answer, Asker, Question, Watching};
+use crate::metrics::memory_figures::Figures;
+use crate::metrics::probe::{Asked, Probe, Told};
+use crate::metrics::snapshot::Snapshot;
+use crate::metrics::stats::CheckpointStats;
+use crate::pubsub::tracking::{NO_TARGET, find_target};
+use base::limits::IDLE_BUFFER_BYTES_MAX;
+use base::resp::write_reply;
+
+impl Core {
+    pub(crate) fn run_server_command(
+        &mut self,
+        connection: &mut Connection,
+        command: ServerCommand,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        in_exec: bool,
+    ) {
+        use ServerCommand as Command;
+        let Core { context, store, replication, waiting, pubsub, inquiries, .. } = self;
+        let (name, period) = (spec.name, replication.period().0);
+        match command {
+            Command::Ping => ping(connection, args),
+            Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
+            Command::Select => select(connection, args),
+            Command::Acl if spec.has(SYSTEM) => users::change(self, connection, name, args),
+            Command::Acl => acl_command(context, inquiries, connection, name, args),
+            Command::Auth => auth(context, connection, args, in_exec),
+            Command::Hello => hello(context, replication, connection, args, in_exec),
+            Command::Quit => quit(connection),
+            Command::Reset => self.reset(connection),
+            Command::Time => time(context, connection),
+            Command::Multi => multi(connection),
+            Command::Exec | Command::Eval => unreachable!("`run_here` and jobs run these"),
+            Command::Script => self.scripts.command(context, inquiries, connection, name, args),
+            Command::Function => self.function(connection, name, args),
+            Command::Discard => self.discard(connection),
+            Command::Watch => watch(context, store, connection, (spec, period), args),
+            Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
+            Command::Publish => pubsub.publish(context, store, waiting, connection, spec, args),
+            Command::Subscribe | Command::Monitor | Command::Tracking => {
+                self.listen(connection, spec, args, in_exec)
+            }
+            Command::Unwatch => self.unwatch(connection),
+            Command::ClientCommand => client_command(context, inquiries, connection, name, args),
+            Command::Config => {
+                config_command(context, replication, inquiries, connection, name, args, in_exec)
+            }
+            Command::Info => info(inquiries, connection.is_at_core_port(), args),
+            Command::Command => command_command(connection, spec, args),
+            Command::Help => connection.reply(|reply| write_help(reply, args.at(0))),
+            Command::Slowlog => slowlog_command(context, inquiries, connection, name, args),
+            Command::Latency => latency_command(inquiries, name, args),
+            Command::Memory => memory_command(context, inquiries, connection, name),
+            Command::Debug => debug_command(context, inquiries, connection, name, args),
+            Command::Lolwut => lolwut(context, connection, args),
+            Command::Lastsave => lastsave(inquiries),
+            Command::Bgsave => bgsave(store, inquiries, connection, spec, args),
+            Command::Cluster => cluster_command(context, replication, connection, name, args),
+            Command::Migrate => super::migration::migrate(self, connection, spec, args),
+            Command::Module => module_command(connection, args),
+            Command::Replicaof => replicaof(replication, connection, args),
+            Command::Sync => refuse_stream(connection),
+            Command::Save => save(store, inquiries, connection),
+            Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
+            Command::Asking => read_mode(context, replication, connection, spec),
+            Command::Wait | Command::Waitaof if in_exec => {
+                wait_in_transaction(context, store, inquiries, connection, args)
+            }
+            Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
+            Command::Shutdown => shutdown(context, inquiries, connection, args),
+            Command::Nodes => nodes_command(context, inquiries, connection, args),
+            Command::Archive => archive_command(context, inquiries, connection, args),
+            Command::Encryption => encryption_command(context, inquiries, connection, args),
+            Command::Failover => failover(context, replication, inquiries, connection, args),
+            Command::Pubsub => pubsub.pubsub_command(connection, name, args),
+        }
+    }
+
+    /// SUBSCRIBE, CLIENT TRACKING and their kin, and MONITOR.
+    fn listen(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        in_exec: bool,
+    ) {
+        let Core { context, store, waiting, pubsub, inquiries, replication, .. } = self;
+        let (shards, period) = (&mut store.shards, replication.period().0);
+        if spec.is_subscribe() {
+            let (news, said) = pubsub.subscribe(context, connection, (spec, period), args);
+            let is_of_follower = connection.is_subscribed() && connection.is_tunnelled();
+            let classes = is_of_follower.then_some(connection.listening.classes);
+            pubsub.change_listener(context, shards, connection, |listener| {
+                listener.classes = classes.unwrap_or_default();
+            });
+            inquiries.say_once_told(context, waiting, connection, news, said);
+        } else if spec.name == "monitor" {
+            pubsub.monitor(context, shards, connection, in_exec);
+        } else {
+            let parts = (context, shards, inquiries);
+            pubsub.tracking_command(parts, connection, spec.name, args, in_exec);
+        }
+    }
+
+    fn unwatch(&mut self, connection: &mut Connection) {
+        self.unwatch_all(connection);
+        connection.reply_ok();
+    }
+
+    pub(crate) fn discard(&mut self, connection: &mut Connection) {
+        let began = connection.transaction.take().is_some();
+        if began {
+            self.unwatch_all(connection);
+        }
+        connection.reply(|reply| match began {
+            true => reply.ok(),
+            false => reply.error("ERR DISCARD without MULTI"),
+        });
+    }
+
+    fn reset(&mut self, connection: &mut Connection) {
+        connection.transaction = None;
+        self.unwatch_all(connection);
+        self.pubsub.forget_client(&mut self.context, &mut self.store.shards, connection);
+        self.tunnels.unsubscribe_upstream(&mut self.context, connection);
+        connection.db = 0;
+        connection.protocol = Protocol::Resp2;
+        connection.reply_mode = ReplyMode::On;
+        connection.name.clear();
+        connection.no_evict = false;
+        connection.no_touch = false;
+        connection.hears_moves = false;
+        connection.reads_replica = false;
+        connection.login = self.context.first_login();
+        connection.reply(|reply| reply.simple("RESET"));
+    }
+
+    /// Asks every core, this one included; the client's reply comes when all have answered.
+    pub(crate) fn ask_everywhere(
+        &mut self,
+        connection: &mut Connection,
+        question: Question,
+        purpose: Purpose,
+    ) {
+        if self.context.settings.is_in_script {
+            return self.answer_alone(connection, &purpose);
+        }
+        let ticket = self.context.next_ticket();
+        let asker = Asker { core: self.context.id, ticket };
+        let own = self.answer_question(&question, asker, Some(connection));
+        let mut pending = Pending {
+            conn: connection.id,
+            purpose,
+            missing: self.context.config.cores - 1,
+            answers: Vec::new(),
+        };
+        match own {
+            Answer::Later => pending.missing += 1,
+            own => pending.answers.push(own),
+        }
+        if pending.missing == 0 {
+            self.pubsub.on_answered(
+                &mut self.context,
+                &mut self.store.shards,
+                connection,
+                &mut pending,
+            );
+            let bytes = self.answers_reply(connection.protocol, &pending.purpose, &pending.answers);
+            let is_silent = connection.is_silent();
+            return match connection.replies.begin() {
+                (out, 0) if bytes.len() > IDLE_BUFFER_BYTES_MAX && !is_silent => *out = bytes,
+                _ => connection.reply(|reply| reply.raw(&bytes)),
+            };
+        }
+        self.inquiries.pending.insert(ticket, pending);
+        self.context.ask_others(ticket, &question);
+        connection.expect_answer(ticket, false);
+        self.waiting.enter(connection, Waiting::Answer);
+    }
+
+    /// A script cannot wait for other cores. Its own writes are on no disk yet.
+    fn answer_alone(&mut self, connection: &mut Connection, purpose: &Purpose) {
+        let bytes = match purpose {
+            Purpose::Wait { aof: false } => b":0\r\n".to_vec(),
+            Purpose::Wait { aof: true } => b"*2\r\n:0\r\n:0\r\n".to_vec(),
+            Purpose::Info { .. } | Purpose::LastSave => {
+                let own = [Answer::Snapshot(Box::new(self.snapshot()))];
+                self.answers_reply(connection.protocol, purpose, &own)
+            }
+            _ => return connection.reply(|reply| reply.error(NOT_IN_SCRIPTS)),
+        };
+        connection.reply(|reply| reply.raw(&bytes));
+    }
+
+    pub(crate) fn on_ask(&mut self, from: u16, ticket: u64, question: Question) {
+        match self.answer_question(&question, Asker { core: from, ticket }, None) {
+            Answer::Later => {}
+            answer => self.context.outbox.send(from, Message::Told { ticket, answer }),
+        }
+    }
+
+    /// The answer to a question that it took some time to answer.
+    pub(crate) fn tell_asker(&mut self, Asker { core, ticket }: Asker, answer: Answer) {
+        if core == self.context.id {
+            self.on_told(ticket, answer);
+        } else {
+            self.context.outbox.send(core, Message::Told { ticket, answer });
+        }
+    }
+
+    pub(crate) fn on_told(&mut self, ticket: u64, answer: Answer) {
+        let Some(pending) = self.inquiries.pending.get_mut(&ticket) else {
+            if let Answer::Holders { nodes, first } = answer {
+                self.on_holders(ticket, &nodes, first);
+            }
+            return;
+        };
+        pending.answers.push(answer);
+        pending.missing -= 1;
+        if pending.missing > 0 {
+            return;
+        }
+        let Some(mut pending) = self.inquiries.pending.remove(&ticket) else { return };
+        let Some(mut connection) = self.clients.connections.take(pending.conn) else { return };
+        let shards = &mut self.store.shards;
+        self.pubsub.on_answered(&mut self.context, shards, &mut connection, &mut pending);
+        let unsent_bytes = connection.replies.unsent_bytes();
+        let mut bytes = match unsent_bytes > REPLY_BYTES_MAX {
+            // A transaction asked over and over.
+            true => write_reply(connection.protocol, |reply| {
+                reply.error(reply_too_long(unsent_bytes).0);
+            }),
+            false => self.answers_reply(connection.protocol, &pending.purpose, &pending.answers),
+        };
+        if let Some(text) = bytes.strip_prefix(b"-") {
+            self.context.count_error(text);
+        }
+        if pending.purpose == Purpose::ClientList
+            && let Some(body) = take_long_body(&mut bytes, self.context.settings.shared_bytes_min)
+        {
+            connection.replies.share_answer(ticket, body);
+        }
+        connection.replies.answer(ticket, Hold::Open, &bytes);
+        if matches!(connection.waiting, Waiting::Answer) {
+            connection.waiting = Waiting::Nothing;
+        }
+        self.settle(connection);
+        self.clients.mark_dirty(pending.conn);
+    }
+
+    /// This core's answer. `asking` is the client that asked, if it is one of ours: it is taken
+    /// out of the table while its command runs.
+    fn answer_question(
+        &mut self,
+        question: &Question,
+        asker: Asker,
+        asking: Option<&mut Connection>,
+    ) -> Answer {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        match question {
+            Question::Snapshot => Answer::Snapshot(Box::new(self.snapshot())),
+            Question::Clients(filter) => {
+                list_clients(context, &mut self.clients, (asker, asking.as_deref()), filter)
+            }
+            Question::KillClients(filter) => Answer::Count(self.kill_clients(filter, asking)),
+            Question::RedirectTarget(id) => find_target(context.id, &mut self.clients, asking, *id),
+            Question::Unblock { client_id, error } => {
+                let conn = self.clients.connections.iter().find(|c| c.client_id == *client_id);
+                let error = error.then_some("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                let unblocked = conn.map(|c| c.id).is_some_and(|id| self.end_waiting(id, error));
+                Answer::Count(u64::from(unblocked))
+            }
+            Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
+            Question::SlowStages { count } => {
+                Answer::SlowStages(context.measures.newest_passages(*count))
+            }
+            Question::AclLog { count } => Answer::AclLog(context.acl_log.newest(*count)),
+            Question::Pause { until_ns, all } => super::large::pause(self, asker, *until_ns, *all),
+            Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
+            Question::RunningFunction => self.scripts.long.running_function(context),
+            Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
+            Question::Encryption { rotates } => {
+                answer_encryption(context, &self.checkpoints.archiving, *rotates, asker)
+            }
+            Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
+            Question::Events => Answer::Events(context.measures.events.all()),
+            Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
+            Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
+            Question::Members(order) => answer_members(context, store, replication, *order),
+            Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
+            Question::ClusterSettings(change) => settings::on_order(self, change, asker),
+            Question::Split => answer_split(context, replication),
+            Question::Grow(order) => replication.order_growth(context, order, asker),
+            Question::Checkpoint { wait } => {
+                answer_checkpoint(context, store, checkpoints, *wait, asker)
+            }
+            // A core without a shard has nothing that a client waits for.
+            Question::Holders(_) if !context.homes.contains(&context.id) => Answer::Done,
+            Question::Holders(watching) => {
+                replication.watch_holders(store, asker, *watching);
+                Answer::Later
+            }
+            order => {
+                self.obey(order);
+                Answer::Done
+            }
+        }
+    }
+
+    /// Does what every core is told to do.
+    fn obey(&mut self, order: &Question) {
+        let Core { context, replication, pubsub, .. } = self;
+        match order {
+            Question::Settings(values) => settings::change(self, values),
+            Question::Rewritten => context.system.settings.on_rewritten(&context.config),
+            Question::Shutdown { at_once } => crate::core::final_cut::on_stop(self, *at_once),
+            Question::Failover(order) => replication.obey_failover(context, *order),
+            Question::ResetStats => self.reset_stats(),
+            Question::Unpause => self.end_pause(),
+            Question::Refused(refusal) => note_refusal(context, refusal),
+            Question::ResetAclLog => context.acl_log.reset(),
+            Question::ResetSlowlog => context.measures.reset_slowlog(),
+            Question::Debug(setting) => apply_debug_setting(context, *setting),
+            Question::Subscriptions(change) => pubsub.note_subscriptions(change),
+            Question::AbandonExport(id) => self.store.abandon_export(context, *id),
+            Question::GiveMemoryBack => self.context.host.purge_memory(),
+            question => unreachable!("{question:?} is not an order"),
+        }
+    }
+
+    /// An answer to the metrics port. It changes nothing, and counts as no command.
+    #[cold]
+    pub(crate) fn on_probe(&mut self, Probe { asked, reply }: Probe) {
+        let Core { context, store, replication, pubsub, .. } = &*self;
+        reply(match asked {
+            Asked::Readiness => Told::Readiness(replication.why_not_ready(context)),
+            Asked::Snapshot => Told::Snapshot(Box::new(self.snapshot())),
+            Asked::Info(sum) => {
+                let text =
+                    info_text(context, store, replication, pubsub, &sum, &all_sections(), false);
+                Told::Info(text, sum)
+            }
+        });
+    }
+
+    pub(super) fn snapshot(&mut self) -> Snapshot {
+        let Core { context, store, memory, replication, waiting, .. } = self;
+        memory.note_all_memory(context, store, self.clients.connections.bytes());
+        let (mut effect_bytes, mut unfreed) = (0, 0);
+        let mut shards = ShardStats::default();
+        let mut databases = [(0, 0); DATABASE_COUNT];
+        let mut table_bytes = [0; DATABASE_COUNT];
+        for shard in store.figures(context) {
+            let stats = shard.stats;
+            shards.hits += stats.hits;
+            shards.misses += stats.misses;
+            shards.expired += stats.expired;
+            shards.evicted += stats.evicted;
+            shards.changes += stats.changes;
+            shards.changes_saved += stats.changes_saved;
+            effect_bytes += shard.effect_bytes;
+            unfreed += shard.unfreed;
+            for (db, (keys, volatile, bytes)) in shard.databases.into_iter().enumerate() {
+                databases[db].0 += keys;
+                databases[db].1 += volatile;
+                table_bytes[db] += bytes;
+            }
+        }
+        Snapshot {
+            stats: context.stats.clone(),
+            per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
+            shards,
+            clients: self.clients.connections.len(),
+            pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
+            tracked: self.pubsub.tables.counts(),
+            blocked: waiting.blocked_count(),
+            blocked_with_timeout: waiting.deadline_count(),
+            blocking_keys: store.blocking_keys(context),
+            migrate_sockets: self.clients.migrations.socket_count(),
+            databases,
+            log_records: store.log.as_ref().map_or(0, |log| log.appended().0),
+            log_durable: store.log.as_ref().map_or(0, |log| log.durable().0),
+            log_written_bytes: store.log.as_ref().map_or(0, LogWriter::written_bytes),
+            log_payload_bytes: store.log.as_ref().map_or(0, LogWriter::payload_bytes),
+            used_bytes: memory.account.used_bytes(),
+            counted_bytes: memory.account.own_bytes(),
+            room_bytes: memory.account.room_bytes(),
+            used_peak_bytes: memory.account.peak_bytes(),
+            empty_bytes: context.homes.iter().filter(|home| **home == context.id).count() as u64
+                * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,
+            client_bytes: self.clients.connections.bytes() as u64,
+            log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
+            table_bytes,
+            checkpoints: CheckpointStats {
+                refused_for: replication.lack_of_log(store),
+                disk_hangs: replication.is_disk_hanging(),
+                ..self.checkpoints.checkpoint_stats(store)
+            },
+            turns: context.turn_meter.times.clone(),
+            stages: context.measures.stages.figures_at(context.now.mono_ns),
+            calls: context.measures.calls.all(),
+            histograms: context.measures.histograms.all().into_iter().collect(),
+            durations: context.measures.durations.clone().unwrap_or_default(),
+            unfreed,
+            archive: (context.is_coordinator() && context.config.archive.is_on())
+                .then(|| self.checkpoints.archiving.figures.clone()),
+            scripts: self.scripts.figures(context),
+            groups: see_groups(context, replication),
+        }
+    }
+
+    fn reset_stats(&mut self) {
+        self.scripts.reset_figures();
+        self.context.stats = Default::default();
+        self.context.measures.reset_counts();
+        self.context.turn_meter.times = Default::default();
+        for shard in self.store.shards.held_mut() {
+            shard.stats = ShardStats::default();
+        }
+    }
+
+    fn answers_reply(&self, protocol: Protocol, purpose: &Purpose, answers: &[Answer]) -> Vec<u8> {
+        let Core { context, store, replication, pubsub, .. } = self;
+        let count: u64 =
+            answers.iter().map(|a| if let Answer::Count(n) = a { *n } else { 0 }).sum();
+        write_reply(protocol, |reply| match purpose {
+            Purpose::Ok => reply.ok(),
+            Purpose::Nothing => {}
+            Purpose::Said(bytes) => reply.raw(bytes),
+            Purpose::Count => reply.integer(count as i64),
+            Purpose::CountUpTo(most) => reply.integer(count.min(*most) as i64),
+            Purpose::KillOne | Purpose::KillScripts if count > 0 => reply.ok(),
+            Purpose::KillScripts => reply.error("NOTBUSY No scripts in execution right now."),
+            Purpose::FunctionStats => self.scripts.write_stats(reply, answers),
+            Purpose::KillOne => reply.error("ERR No such client"),
+            Purpose::Redirect { .. } => reply.error(NO_TARGET),
+            Purpose::ClientList => write_client_lines(reply, answers),
+            Purpose::Info { sections, is_at_core_port } => {
+                let mut sum = sum_of(answers);
+                // This core has answered first.
+                if let (true, Some(Answer::Snapshot(own))) = (is_at_core_port, answers.first()) {
+                    sum.databases = own.databases;
+                }
+                let own = *is_at_core_port;
+                let text = info_text(context, store, replication, pubsub, &sum, sections, own);
+                reply.verbatim(&text);
+            }
+            Purpose::AclLog => write_log(context, reply, answers),
+            Purpose::Slowlog { count } => write_entries(reply, answers, *count),
+            Purpose::SlowStages { count } => write_passages(reply, answers, *count),
+            Purpose::Latency(view) => write_events(context, reply, answers, view),
+            Purpose::Histograms { names } => write_histograms(reply, answers, names),
+            Purpose::Memory(view) => {
+                let figures = Figures::of(&sum_of(answers), &context.config, &*context.host);
+                write_memory(reply, &figures, *view);
+            }
+            Purpose::Nodes => {
+                let text = describe_nodes(context, replication, &sum_of(answers).groups);
+                reply.bulk(text.as_bytes());
+            }
+            Purpose::Members => match refusal_of(answers) {
+                Some(why) => reply.error(format!("ERR {why}")),
+                None => reply.ok(),
+            },
+            Purpose::Text => write_text(reply, answers),
+            Purpose::Role => role(context, replication, reply, &sum_of(answers)),
+            Purpose::Started(what) => reply.simple(what),
+            Purpose::Save if count > 0 => reply.error("ERR a checkpoint failed; see the log"),
+            Purpose::Save => reply.ok(),
+            Purpose::LastSave => reply.integer(last_save_unix_s(context, &sum_of(answers))),
+            Purpose::Wait { aof } => write_holders(context, reply, *aof, answers),
+        })
+    }
+
+    /// WAIT replicas milliseconds, and WAITAOF local replicas milliseconds.
+    pub(crate) fn wait(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let Core { context, store, replication, waiting, .. } = self;
+        let wanted = match check_wait(context, store, args) {
+            Ok(wanted) => wanted,
+            Err(error) => return connection.reply(|reply| reply.error(error)),
+        };
+        if connection.has_unreleased(&store.released) {
+            context.uncount(spec);
+            return waiting.enter(connection, Waiting::for_release(args));
+        }
+        if connection.ended && wanted.nodes > 0 {
+            // It goes away: it waits for nothing that may never come.
+            return connection.closing = true;
+        }
+        let ticket = context.next_ticket();
+        let cores = context.cores_with_shards();
+        let deadline_ns = context.deadline_after(wanted.timeout_ms);
+        let reason = Waiting::Nodes(NodeWait {
+            command: OwnedArgs::copy_of(args),
+            ticket,
+            deadline_ns,
+            wanted,
+            cores: cores.len(),
+            heard: Heard::default(),
+        });
+        waiting.enter(connection, reason);
+        let asker = Asker { core: context.id, ticket };
+        for core in cores {
+            if core == context.id {
+                replication.watch_holders(store, asker, Watching::Always);
+                continue;
+            }
+            let question = Question::Holders(Watching::Always);
+            context.outbox.send(core, Message::Ask { from: context.id, ticket, question });
+        }
+    }
+}

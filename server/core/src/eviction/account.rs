@@ -1,0 +1,266 @@
+//! This core's share of the memory that all cores share (`maxmemory`), and what it knows of the
+//! others. Plain numbers; lives on its core. See `docs/adr/0007`.
+//!
+//! Where leaders are spread a node cannot evict from the shards that it follows. So `maxmemory` is
+//! cut into equal parts, one for each shard of the node that holds most. The shards that a node
+//! leads share their parts, and only they count. A shard may have a loan beyond its part.
+
+use crate::mesh::message::MemoryReport;
+use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
+
+#[derive(Debug, Default)]
+pub struct Account {
+    /// `maxmemory`; 0 for none. While there is none, nothing is noted and nobody is told.
+    limit_bytes: u64,
+    /// The part of it that the counted shards and clients may take.
+    room_bytes: u64,
+    /// 0 while leaders are together.
+    part_count: u16,
+    /// Shards that this core leads, and that the others do.
+    led: (u16, u16),
+    /// By shard: the size up to which it counts as less than its part, and the bytes that do not
+    /// count for that reason. Empty while leaders are together.
+    loans: Vec<(u64, u64)>,
+    /// Followed shards, and their part of the clients.
+    uncounted_bytes: u64,
+    /// Of each own shard, as last noted: what it takes, and what of that is garbage.
+    shards: Vec<(u64, u64)>,
+    shards_sum: (u64, u64),
+    client_bytes: u64,
+    can_evict: bool,
+    /// What the others know; `None` until they have been told once.
+    told: Option<MemoryReport>,
+    others: Vec<MemoryReport>,
+    others_bytes: u64,
+    others_garbage_bytes: u64,
+    peak_bytes: u64,
+}
+
+impl Account {
+    pub fn new(shard_count: usize, cores: usize, limit_bytes: u64) -> Account {
+        Account {
+            limit_bytes,
+            room_bytes: limit_bytes,
+            shards: vec![(0, 0); shard_count],
+            others: vec![MemoryReport::default(); cores],
+            ..Account::default()
+        }
+    }
+
+    pub fn limit_bytes(&self) -> u64 {
+        self.limit_bytes
+    }
+
+    pub fn set_limit(&mut self, limit_bytes: u64) {
+        if self.limit_bytes != limit_bytes {
+            self.limit_bytes = limit_bytes;
+            (self.room_bytes, self.told) = (self.led_part_of(limit_bytes), None);
+        }
+    }
+
+    pub fn room_bytes(&self) -> u64 {
+        self.room_bytes
+    }
+
+    pub fn set_part_count(&mut self, part_count: u16) {
+        if std::mem::replace(&mut self.part_count, part_count) != part_count {
+            self.room_bytes = self.led_part_of(self.limit_bytes);
+        }
+    }
+
+    /// Until the shards have reported, each may keep what it has.
+    pub fn set_spread(&mut self, is_spread: bool) {
+        self.loans = vec![(u64::MAX, 0); if is_spread { self.shards.len() } else { 0 }];
+    }
+
+    pub fn set_allowances(&mut self, bytes: &[u64]) {
+        self.loans.iter_mut().zip(bytes).for_each(|(loan, bytes)| loan.0 = *bytes);
+    }
+
+    fn led_part_of(&self, bytes: u64) -> u64 {
+        let led = self.led.0 + self.led.1;
+        match led < self.part_count {
+            true => (u128::from(bytes) * u128::from(led) / u128::from(self.part_count)) as u64,
+            false => bytes,
+        }
+    }
+
+    /// Notes what one of our shards takes now.
+    #[inline]
+    pub fn note_shard(&mut self, shard: usize, bytes: usize, garbage_bytes: usize) {
+        let mut now = (bytes as u64, garbage_bytes as u64);
+        if let Some((allowed, lent)) = self.loans.get_mut(shard) {
+            let part = self.limit_bytes / u64::from(self.part_count.max(1));
+            // The last quarter of the part stays free for clients.
+            *lent = now.0.saturating_sub(now.1).min(*allowed).saturating_sub(part / 4 * 3);
+            now.0 -= *lent;
+        }
+        let before = std::mem::replace(&mut self.shards[shard], now);
+        self.shards_sum.0 = self.shards_sum.0 + now.0 - before.0;
+        self.shards_sum.1 = self.shards_sum.1 + now.1 - before.1;
+    }
+
+    /// Notes what there is beside the shards that count.
+    pub fn note_rest(&mut self, led: u16, followed_bytes: usize, client_bytes: usize) {
+        if std::mem::replace(&mut self.led.0, led) != led {
+            self.room_bytes = self.led_part_of(self.limit_bytes);
+        }
+        self.client_bytes = self.led_part_of(client_bytes as u64);
+        self.uncounted_bytes = (followed_bytes + client_bytes) as u64 - self.client_bytes;
+        self.peak_bytes = self.peak_bytes.max(self.used_bytes());
+    }
+
+    pub fn note_can_evict(&mut self, can_evict: bool) {
+        self.can_evict = can_evict;
+    }
+
+    pub fn note_other(&mut self, core: u16, report: MemoryReport) {
+        let before = std::mem::replace(&mut self.others[usize::from(core)], report);
+        self.others_bytes = self.others_bytes + report.bytes - before.bytes;
+        self.others_garbage_bytes =
+            self.others_garbage_bytes + report.garbage_bytes - before.garbage_bytes;
+        self.led.1 = self.led.1 + report.led - before.led;
+        self.room_bytes = self.led_part_of(self.limit_bytes);
+    }
+
+    /// What this core's shards and clients take.
+    pub fn used_bytes(&self) -> u64 {
+        self.own_bytes() + self.uncounted_bytes + self.loans.iter().map(|it| it.1).sum::<u64>()
+    }
+
+    /// The part of that which counts.
+    pub fn own_bytes(&self) -> u64 {
+        self.shards_sum.0 + self.client_bytes
+    }
+
+    /// The most that it ever was, as seen at the ends of turns.
+    pub fn peak_bytes(&self) -> u64 {
+        self.peak_bytes
+    }
+
+    pub fn own_garbage_bytes(&self) -> u64 {
+        self.shards_sum.1
+    }
+
+    /// By how much all cores together are over the limit, without what is about to be freed.
+    #[inline]
+    pub fn excess_bytes(&self) -> u64 {
+        let used = self.own_bytes() + self.others_bytes;
+        let garbage = self.shards_sum.1 + self.others_garbage_bytes;
+        if self.limit_bytes == 0 { 0 } else { (used - garbage).saturating_sub(self.room_bytes) }
+    }
+
+    /// The part of the excess that falls to this core: all of it if no other can evict, else by
+    /// its share of what is used.
+    pub fn own_excess_bytes(&self) -> u64 {
+        let excess = self.excess_bytes();
+        if !self.others_can_evict() {
+            return excess;
+        }
+        let used = (self.own_bytes() + self.others_bytes).max(1);
+        (u128::from(excess) * u128::from(self.own_bytes())).div_ceil(u128::from(used)) as u64
+    }
+
+    pub fn others_can_evict(&self) -> bool {
+        self.others.iter().any(|other| other.can_evict)
+    }
+
+    /// What the others have to be told now, if anything: the first time, when it has changed by a
+    /// step, and when there begins or ceases to be something to evict.
+    pub fn next_report(&mut self) -> Option<MemoryReport> {
+        if self.limit_bytes == 0 {
+            return None;
+        }
+        let report = MemoryReport {
+            bytes: self.own_bytes(),
+            garbage_bytes: self.shards_sum.1,
+            can_evict: self.can_evict,
+            led: self.led.0,
+        };
+        let step = self.step_bytes();
+        let same = self.told.is_some_and(|told| {
+            (told.can_evict, told.led) == (report.can_evict, report.led)
+                && told.bytes.abs_diff(report.bytes) < step
+                && told.garbage_bytes.abs_diff(report.garbage_bytes) < step
+        });
+        if same {
+            return None;
+        }
+        self.told = Some(report);
+        Some(report)
+    }
+
+    /// So little is not worth a message: all cores' steps together are a thousandth of the limit.
+    fn step_bytes(&self) -> u64 {
+        let cores = self.others.len().max(1) as u64;
+        (self.limit_bytes / MEMORY_STEPS / cores).max(MEMORY_STEP_BYTES_MIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_others_hear_of_steps_and_no_more() {
+        let mut account = Account::new(2, 4, 0);
+        account.note_shard(0, 10 << 20, 0);
+        assert_eq!(account.next_report(), None, "without a limit nobody is told");
+        account.set_limit(64 << 20);
+        let first = account.next_report().unwrap();
+        assert_eq!((first.bytes, first.can_evict), (10 << 20, false));
+        // A step is a thousandth of the limit over four cores: 16 KiB.
+        account.note_shard(1, 16_000, 0);
+        assert_eq!(account.next_report(), None);
+        account.note_shard(1, 17_000, 0);
+        assert_eq!(account.next_report().unwrap().bytes, (10 << 20) + 17_000);
+        account.note_can_evict(true);
+        assert!(account.next_report().unwrap().can_evict);
+        account.set_limit(0);
+        account.set_limit(64 << 20);
+        assert!(account.next_report().is_some(), "a new limit is told anew");
+        // A thousandth of a small limit would be less than a command.
+        account.set_limit(1 << 20);
+        account.next_report().unwrap();
+        account.note_shard(0, (10 << 20) + MEMORY_STEP_BYTES_MIN as usize - 1, 0);
+        assert_eq!(account.next_report(), None);
+        account.note_shard(0, (10 << 20) + MEMORY_STEP_BYTES_MIN as usize, 0);
+        assert!(account.next_report().is_some());
+    }
+
+    #[test]
+    fn the_excess_is_shared_by_those_who_can_evict() {
+        let mut account = Account::new(1, 2, 1000);
+        account.note_shard(0, 900, 0);
+        assert_eq!(account.excess_bytes(), 0);
+        let other = MemoryReport { bytes: 300, ..MemoryReport::default() };
+        account.note_other(1, other);
+        assert_eq!((account.excess_bytes(), account.own_excess_bytes()), (200, 200));
+        account.note_other(1, MemoryReport { can_evict: true, ..other });
+        assert_eq!(account.own_excess_bytes(), 150);
+        // What is about to be freed is no reason to evict more.
+        account.note_shard(0, 900, 150);
+        account.note_other(1, MemoryReport { garbage_bytes: 50, ..other });
+        assert_eq!(account.excess_bytes(), 0);
+        account.note_rest(1, 0, 70);
+        assert_eq!((account.excess_bytes(), account.own_bytes()), (70, 970));
+        assert_eq!(account.peak_bytes(), 970);
+    }
+
+    #[test]
+    fn the_shards_that_a_node_leads_share_their_parts() {
+        let mut account = Account::new(2, 2, 1000);
+        account.set_part_count(5);
+        account.note_shard(0, 250, 0);
+        account.note_rest(1, 600, 50);
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 900));
+        account.note_other(1, MemoryReport { bytes: 100, led: 1, ..MemoryReport::default() });
+        assert_eq!((account.excess_bytes(), account.room_bytes()), (0, 400));
+        account.set_spread(true);
+        account.set_allowances(&[700, 0]);
+        account.note_shard(0, 900, 0);
+        assert_eq!((account.excess_bytes(), account.used_bytes()), (60, 1550));
+        account.set_part_count(0);
+        assert_eq!(account.room_bytes(), 1000);
+    }
+}

@@ -1,0 +1,196 @@
+//! `maxmemory`: what every core uses is kept known, keys go when all together use too much, and
+//! writes are refused when none can. See `docs/adr/0007`.
+//!
+//! A core evicts from its own shards alone, and only those that are here: before a command that
+//! may need memory, and between turns. What goes is in the log as a deletion.
+
+pub mod account;
+
+use engine::keyspace::eviction::Evictor;
+
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::store::Store;
+use account::Account;
+use base::limits::{
+    EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
+};
+
+/// The memory in use, and eviction.
+pub struct Memory {
+    pub account: Account,
+    evictor: Evictor,
+    /// Keys that may still go in this turn.
+    left: usize,
+    /// Too much has to go first: clients' commands wait.
+    pub pressed: bool,
+}
+
+pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+impl Memory {
+    pub fn new(account: Account) -> Memory {
+        Memory { account, evictor: Evictor::default(), left: 0, pressed: false }
+    }
+
+    /// What a command did to the shards that it needed.
+    #[inline]
+    pub(crate) fn note_memory(&mut self, context: &Context, store: &Store, needed: &[u16]) {
+        if self.account.limit_bytes() == 0 {
+            return;
+        }
+        for &shard in needed {
+            self.note_shard(context, store, shard);
+        }
+    }
+
+    fn note_shard(&mut self, context: &Context, store: &Store, shard: u16) {
+        let place = usize::from(shard);
+        // Elsewhere a shard counts as it was when it left home.
+        if context.is_home(place)
+            && let Some(held) = store.shards.get(place)
+        {
+            self.account.note_shard(place, held.memory_bytes(), held.garbage_bytes());
+        }
+    }
+
+    /// Notes everything that is here.
+    pub(crate) fn note_all_memory(
+        &mut self,
+        context: &Context,
+        store: &Store,
+        client_bytes: usize,
+    ) {
+        let (mut led, mut followed_bytes) = (0, 0);
+        for place in (0..store.shards.count()).filter(|place| context.is_home(*place)) {
+            if store.shards.is_hidden(place) {
+                let held = store.shards.get(place).filter(|it| !store.shards.is_unused(it.id()));
+                followed_bytes += held.map_or(0, |held| held.memory_bytes());
+                self.account.note_shard(place, 0, 0);
+            } else {
+                led += 1;
+                self.note_shard(context, store, place as u16);
+            }
+        }
+        self.account.note_rest(led, followed_bytes, client_bytes);
+    }
+
+    /// Before a command that may need memory, over the limit. False if nothing more can go.
+    pub(crate) fn evict_for_command(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        self.left += EVICTED_PER_COMMAND;
+        self.free_some(store);
+        self.evict(context, store, self.account.excess_bytes());
+        !self.is_out_of_memory(context, store)
+    }
+
+    /// Over the limit, and there is nothing that could go. While the disk is full nothing goes,
+    /// and writes are refused for that reason.
+    fn is_out_of_memory(&self, context: &Context, store: &Store) -> bool {
+        let can_evict =
+            evictable_shards(context, store).next().is_some() || self.account.others_can_evict();
+        self.account.excess_bytes() > 0 && !can_evict && may_evict(context, store)
+    }
+
+    /// Deletes keys until at least so many bytes are gone or are about to be freed, no more keys
+    /// may go in this turn, or none is found. Returns how many went.
+    fn evict(&mut self, context: &mut Context, store: &mut Store, bytes: u64) -> usize {
+        if !context.settings.eviction.policy.evicts() || !may_evict(context, store) {
+            return 0;
+        }
+        let target = self.account.own_bytes() - self.account.own_garbage_bytes();
+        let target = target.saturating_sub(bytes);
+        let mut evicted = 0;
+        while self.left > 0 && self.account.own_bytes() - self.account.own_garbage_bytes() > target
+        {
+            self.left -= 1;
+            let (homes, own) = (&context.homes, context.id);
+            let gone = self.evictor.evict_one(
+                &mut store.shards,
+                |shard| {
+                    homes[usize::from(shard)] == own
+                        && store.frozen.get(usize::from(shard)) != Some(&true)
+                },
+                &context.settings.eviction,
+                context.now.unix_ms,
+                &mut context.rng,
+            );
+            let Some(shard) = gone else { break };
+            evicted += 1;
+            self.note_shard(context, store, shard);
+            store.touch(shard);
+
+            if store.is_large_entry(context, shard) {
+                break;
+            }
+        }
+        evicted
+    }
+
+    /// Garbage goes faster while memory is short.
+    fn free_some(&self, store: &mut Store) {
+        if self.account.own_garbage_bytes() == 0 {
+            return;
+        }
+        let mut budget = FREED_PER_COMMAND_MAX;
+        for shard in store.shards.held_mut() {
+            budget -= shard.free_slice(budget).min(budget);
+        }
+    }
+
+    /// The part of a turn's end that keeps memory within its limit. Returns whether more is to be
+    /// done at once.
+    pub(crate) fn evict_slice(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        client_bytes: usize,
+    ) -> bool {
+        if self.account.limit_bytes() == 0 {
+            (self.left, self.pressed) = (0, false);
+            return false;
+        }
+        self.note_all_memory(context, store, client_bytes);
+        self.left = self.left.max(EVICTED_PER_TURN_MAX);
+        let wanted = self.account.own_excess_bytes();
+        let evicted = if wanted > 0 { self.evict(context, store, wanted) } else { 0 };
+        self.left = 0;
+        let can_evict = evictable_shards(context, store).next().is_some();
+        self.account.note_can_evict(can_evict);
+        let debt_max = (self.account.limit_bytes() / 64).max(EVICTION_DEBT_BYTES_MIN);
+        let left = self.account.own_excess_bytes();
+        let was_pressed = self.pressed;
+        self.pressed = evicted > 0 && left > debt_max;
+        // One that is away says so when it comes home; so does the end of a pause, or of a full
+        // disk. Clients that were held up go on in a turn of their own.
+        let goes_on = left > 0
+            && may_evict(context, store)
+            && evictable_shards(context, store).any(|s| store.shards.holds(s.into()));
+        goes_on || was_pressed
+    }
+
+    /// Tells the other cores what this one uses, if that has changed enough.
+    pub(crate) fn report_memory(&mut self, context: &mut Context) {
+        let Some(report) = self.account.next_report() else { return };
+        let own = context.id;
+        for core in (0..context.config.cores as u16).filter(|core| *core != own) {
+            context.outbox.send(core, Message::Memory { from: own, report });
+        }
+    }
+}
+
+/// While writes are paused, and while the log has no room for deletions, nothing goes.
+fn may_evict(context: &Context, store: &Store) -> bool {
+    !context.pause.is_on() && store.refuse_entries().is_none()
+}
+
+/// Own shards with keys that the policy may take; one that is away may have some.
+fn evictable_shards(context: &Context, store: &Store) -> impl Iterator<Item = u16> {
+    let policy = context.settings.eviction.policy;
+    (0..store.shards.count() as u16).filter(move |shard| {
+        let held = store.shards.get(usize::from(*shard));
+        policy.evicts()
+            && context.is_home(usize::from(*shard))
+            && !store.is_frozen(*shard)
+            && held.is_none_or(|held| held.evictable(policy) > 0)
+    })
+}

@@ -1,0 +1,31 @@
+//! The deterministic state machine of one core. It has no clock, thread, file or socket.
+//!
+//! # Layout
+//! From the top down. A module uses only modules below it; the tidy check enforces this.
+//! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
+//! - [`admin`]: the handlers of server commands.
+//! - The parts of a core: [`tunnel`], [`script`], [`pubsub`], [`crossing`], [`clients`], [`replica`]
+//!   with its [`links`], [`checkpoint`], [`eviction`], [`store`], and their shared [`context`].
+//! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
+//!   [`completion`] of background work.
+
+#![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
+
+pub mod admin;
+pub mod checkpoint;
+pub mod clients;
+pub mod completion;
+pub mod connection;
+pub mod context;
+pub mod core;
+pub mod crossing;
+pub mod dispatch;
+pub mod eviction;
+pub mod links;
+pub mod mesh;
+pub mod metrics;
+pub mod pubsub;
+pub mod replica;
+pub mod script;
+pub mod store;
+pub mod tunnel;

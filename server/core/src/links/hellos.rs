@@ -1,0 +1,123 @@
+//! This node's hello, where a link, or a client's connection, begins.
+
+use replication::group::NodeId;
+use replication::link::LinkError;
+use replication::link::hello::{FIRST_BYTES, Hello, Notice, Purpose};
+use replication::link::meeting::{Answer, Question};
+
+use super::place::Place;
+use super::{Links, peer};
+use crate::mesh::members::Out;
+use base::machine::io::ConnId;
+
+impl Links {
+    /// What this core says to a core of another node.
+    pub(super) fn hello(&mut self, to: (u64, u16), link: u16) -> Hello {
+        self.last_number += 1;
+        let Place { cluster, node, core, cores, shard_count, .. } = self.place;
+        let Place { epoch, election_timeout_ms, founded, applied, .. } = self.place;
+        let directories = (self.acquaintances.own(), self.acquaintances.known(to.0));
+        let (from, number, shards) = ((node.0, core, cores), self.last_number, shard_count as u16);
+        let own = Hello::new(cluster, from, to, link, number, shards, directories);
+        let (version, start) = (self.required, self.acquaintances.start());
+        let known_start = self.acquaintances.known_start(to.0).into();
+        let own = Hello { epoch, election_timeout_ms, founded, applied, version, ..own };
+        let own = Hello { start, known_start, ..own };
+        match self.acquaintances.is_outdated() {
+            true => own.to_warn_of_this_node(),
+            false => own,
+        }
+    }
+
+    /// What this node says to another one before it speaks for a client.
+    pub(super) fn client_hello(&mut self, node: NodeId) -> Hello {
+        let cores = self.peers.get(&node).and_then(|peer| peer.cores);
+        Hello { purpose: Purpose::Client, ..self.hello((node.0, peer::core_of(0, cores)), 0) }
+    }
+
+    /// What this node says to who has said this.
+    pub(super) fn answer_to(&mut self, hello: &[u8; FIRST_BYTES]) -> Option<Hello> {
+        let other = Hello::decode_first(hello).ok()?;
+        Some(self.hello((other.node, other.core), other.link))
+    }
+
+    /// A node that must not take part hears why, for its operator to read, if it connected here.
+    pub(super) fn refuse(&mut self, conn: ConnId, first: &[u8; FIRST_BYTES], error: LinkError) {
+        let error = match error {
+            LinkError::OtherCluster { node: Some(node) } if self.proven_key(conn).is_some() => {
+                LinkError::OtherFoundation { node }
+            }
+            other => other,
+        };
+        if matches!(error, LinkError::StartedSince { .. }) {
+            // Before anything else is said: who hears this answer must not take this node for the
+            // one that it was, nor must a later start come so far that it seems newer.
+            if let Err(error) = self.note_outdated() {
+                tracing::error!("node.toml: {error}");
+            }
+            self.told_out = Some(Out::Outdated);
+        }
+        let hears = error.needs_operator() || matches!(error, LinkError::WrongWay { .. });
+        // Nothing is said in the clear to a program that can encrypt.
+        let hears = hears && !matches!(error, LinkError::Plain { .. });
+        let own = hears.then(|| self.answer_to(first)).flatten();
+        let own = own.map(|own| match error {
+            LinkError::OtherCluster { .. } => own.to_stranger(),
+            LinkError::RemovedNode { .. } => Hello { notice: Notice::Removed, ..own },
+            LinkError::Twin { .. } => own.to_twin(),
+            LinkError::OtherKey { .. } => Hello { notice: Notice::OtherKey, ..own },
+            _ => own,
+        });
+        match error {
+            LinkError::Removed { .. } => self.told_removed = true,
+            LinkError::OtherShards { shards, own, .. } if shards > own => {
+                self.heard_shards = Some(shards);
+            }
+            LinkError::TwinLinked { .. } => self.told_out = Some(Out::Twin),
+            LinkError::OtherEpoch { epoch, own, .. } if epoch > own => {
+                self.told_out.get_or_insert(Out::LeftBehind);
+            }
+            LinkError::KnownByOther { .. } => {
+                self.told_out.get_or_insert(Out::Wiped);
+            }
+            _ => {}
+        }
+        match self.table.get_mut(conn).map(|connection| connection.address) {
+            // It comes again at once, and is let in or told more.
+            Some(_) if matches!(error, LinkError::PerhapsTwin { .. }) => {}
+            Some(address) => self.stats.on_refused(address, error, self.now_ns),
+            None => return,
+        }
+        match own.filter(|_| self.table.is_accepted(conn)) {
+            Some(own) => {
+                self.table.refuse(conn, own.encode().to_vec());
+                self.mark_dirty(conn);
+            }
+            None => self.give_up(conn),
+        }
+    }
+
+    /// A machine asks that is no node yet.
+    pub(super) fn on_question(&mut self, conn: ConnId, question: Question) {
+        let own = format!("node {}", self.place.node.0);
+        let is_known = question.cluster == [0; 16] && self.proven_key(conn).is_some();
+        let other = question.differs_in_token(self.place.cluster, &own).filter(|_| !is_known);
+        if !self.table.is_accepted(conn) {
+            self.give_up(conn);
+        } else if let Some(why) = other {
+            // Only the port is taken on trust: where it listens, not where it connected from.
+            let mut address = question.address;
+            if let Some(connection) = self.table.get_mut(conn) {
+                address.set_ip(connection.address.ip());
+            }
+            let error = LinkError::OtherCluster { node: None };
+            self.stats.on_refused(address, error, self.now_ns);
+            self.answer(conn, Answer::Wait(why).encode());
+        } else if self.place.core == 0 {
+            self.meeting = Some((conn, question));
+        } else {
+            // The first core answers.
+            self.leave(conn, 0);
+        }
+    }
+}

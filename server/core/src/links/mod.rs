@@ -1,0 +1,543 @@
+//! The links of one core with cores of other nodes: who connects, who is let in, what is sent and
+//! what has come. Lives on its core; deterministic, no I/O of its own.
+//!
+//! Between two nodes with `a` and `b` cores there are max(a, b) links; link `k` joins core `k % a`
+//! of the one with core `k % b` of the other, so that every core has at least one with every node.
+//! The node with the lower id connects: each core its link of the same number first, the others
+//! once the answer says how many cores there are. A core that accepts a connection meant for
+//! another one of its node hands it over.
+//!
+//! Invariant: a link in use is known by its node and number, and there is one of each: a newer
+//! connection takes the place of the one before, which is closed.
+//!
+//! - `connection`: one connection, from its first byte. `peer`: another node and our links with it.
+//! - `dials`: who connects to whom; `addresses`: and where. `traffic`: their load.
+//! - `place`: where links begin. `proofs`: who has the token; `hellos`: what is said then.
+//!   [`versions`]: who applies what. `protection`: what is encrypted, and whose key is whose.
+//! - [`identity`]: whom this node knows by which data directory. `starts`: who comes with a copy of
+//!   one, or an old state.
+//! - [`batch`]: messages for groups of other cores of this node.
+//! - [`stats`]: what is counted, and what is said in the log.
+
+mod addresses;
+mod connection;
+mod dials;
+mod hellos;
+mod peer;
+pub(crate) mod place;
+mod proofs;
+mod protection;
+mod starts;
+pub mod stats;
+#[cfg(test)]
+mod tests;
+mod traffic;
+pub mod versions;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use engine::rng::Rng;
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+use replication::group::NodeId;
+use replication::ids::Incarnation;
+use replication::link::LinkError;
+use replication::link::channel::Fingerprint;
+use replication::link::frame::{FrameReader, Received};
+use replication::link::hello::{DirectoryId, FIRST_BYTES, HELLO_BYTES, Hello, Purpose};
+use replication::link::meeting::{Answer, Question};
+use replication::link::proof::{Key, ONLY_ASKS};
+use replication::version::Version;
+
+use crate::mesh::members::Out;
+use base::limits::{LINK_HELLOS_MAX, LINK_LONG_BYTES_MIN, LINK_SILENCE_NS_MAX};
+use base::machine::acquaintances::Acquaintances;
+use base::machine::founding::Founding;
+use base::machine::io::{ConnId, Output};
+use connection::{Connection, Flush, Stage, Table, Trust};
+use dials::Dial;
+use peer::{Peer, Route};
+use stats::LinkStats;
+
+pub use place::Place;
+
+pub struct Links {
+    place: Place,
+    /// What is proven where the cluster's id is a hash of its token, once it was needed.
+    key_of_hashed_id: Option<Key>,
+    acquaintances: Arc<dyn Acquaintances>,
+    /// The version of the cluster that the other side of a link must apply.
+    required: Version,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The keys of nodes, as the roster has them.
+    pins: BTreeMap<NodeId, Fingerprint>,
+    /// The connection that was made last, if that is to do without TLS.
+    plain_dial: Option<ConnId>,
+    /// The highest number that any node has had: at or below it, whoever is no peer was removed.
+    last_node: u64,
+    /// Another node has said that this one was removed.
+    pub told_removed: bool,
+    /// Another node has said why this one must take no part.
+    pub told_out: Option<Out>,
+    /// A node of this cluster has more shards than this one.
+    pub heard_shards: Option<u16>,
+    meeting: Option<(ConnId, Question)>,
+    table: Table,
+    /// Where else than known nodes may be: as an operator has said, and where names lead. And where
+    /// they turned out to be.
+    named: Vec<SocketAddr>,
+    looked_up: Vec<SocketAddr>,
+    reached: Vec<(NodeId, SocketAddr)>,
+    attempts: BTreeMap<u64, Dial>,
+    last_attempt: u64,
+    /// Of connections: the start in the upper half, so that none of before has the same.
+    last_number: u64,
+    rng: Rng,
+    now_ns: u64,
+    /// When something is due although nothing happens. Found anew once `changed`.
+    wake_ns: Option<u64>,
+    changed: bool,
+    /// Connections with something to send, or to hand over; and those given up in this turn.
+    dirty: Vec<ConnId>,
+    closes: Vec<ConnId>,
+    /// A node speaks for a client of its own.
+    arrival: Option<Arrival>,
+    pub stats: LinkStats,
+}
+
+/// What came by one link, to be read frame by frame and then given back with [`Links::on_read`].
+pub struct Incoming {
+    conn: ConnId,
+    from: NodeId,
+    reader: FrameReader,
+    frames: u64,
+}
+
+/// A connection that came by the peers' port and is a client's of the node that speaks.
+pub struct Arrival {
+    pub conn: ConnId,
+    pub node: NodeId,
+    pub address: SocketAddr,
+    /// What it is to be told first.
+    pub answer: Vec<u8>,
+    /// What has come behind its hello.
+    pub rest: Vec<u8>,
+}
+
+impl Incoming {
+    /// The next message, and its node.
+    pub fn next_frame(&mut self) -> Option<(NodeId, Received<'_>)> {
+        let message = self.reader.read().ok().flatten()?;
+        self.frames += 1;
+        Some((self.from, message))
+    }
+}
+
+/// What a client hears that has come to the port for nodes.
+pub const FOR_NODES: &[u8] = b"-ERR This port is for the other nodes of a cluster. Clients have \
+    another one: that of --port\r\n";
+
+/// Whether these first bytes are those of a command in Redis's protocol.
+pub fn is_of_client(first: &[u8]) -> bool {
+    matches!(first, [b'*', count, ..] if count.is_ascii_digit())
+}
+
+impl Links {
+    pub fn new(
+        place: Place,
+        acquaintances: Arc<dyn Acquaintances>,
+        incarnation: Incarnation,
+        seed: u64,
+    ) -> Links {
+        assert!(place.core < place.cores, "core {} of {}", place.core, place.cores);
+        Links {
+            place,
+            key_of_hashed_id: None,
+            acquaintances,
+            required: Version(1),
+            peers: BTreeMap::new(),
+            pins: BTreeMap::new(),
+            plain_dial: None,
+            last_node: 0,
+            told_removed: false,
+            told_out: None,
+            heard_shards: None,
+            meeting: None,
+            table: Table::default(),
+            named: Vec::new(),
+            looked_up: Vec::new(),
+            reached: Vec::new(),
+            attempts: BTreeMap::new(),
+            last_attempt: 0,
+            last_number: incarnation.0 << 32,
+            rng: Rng::new(seed),
+            now_ns: 0,
+            wake_ns: None,
+            changed: false,
+            dirty: Vec::new(),
+            closes: Vec::new(),
+            arrival: None,
+            stats: LinkStats::default(),
+        }
+    }
+
+    /// A lone server has become a node. It has had no links.
+    pub fn found_cluster(&mut self, founding: &Founding, encrypts: bool) {
+        self.place.encrypts = encrypts;
+        (self.place.keys, self.place.founded) = (Some(founding.key.into()), founding.version);
+    }
+
+    /// Who is no peer and has a number up to this is no more.
+    pub fn set_last_node(&mut self, last_node: u64) {
+        self.last_node = last_node;
+    }
+
+    /// A node has this directory, by what the cluster says of it: it is known by no other.
+    pub fn note_directory(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
+        let own = node == self.place.node;
+        if own { Ok(()) } else { self.meet(node, directory) }
+    }
+
+    /// The directory of a node, if it is known.
+    pub fn directory_of(&self, node: NodeId) -> Option<DirectoryId> {
+        let own = node == self.place.node;
+        if own { Some(self.acquaintances.own()) } else { self.acquaintances.known(node.0) }
+    }
+
+    pub fn begin_turn(&mut self, now_ns: u64) {
+        self.now_ns = now_ns;
+    }
+
+    /// Whether a connection is one of these.
+    #[inline]
+    pub fn has(&self, conn: ConnId) -> bool {
+        self.table.has(conn)
+    }
+
+    /// Somebody came by the peers' port, or a core of this node handed it over.
+    pub fn on_accepted(&mut self, conn: ConnId, address: SocketAddr) {
+        self.changed = true;
+        if self.table.hellos_awaited() >= LINK_HELLOS_MAX {
+            self.stats.refused += 1;
+            // A node says at once who it is: whoever is silent must not keep it out.
+            let Some(silent) = self.table.most_silent() else { return self.closes.push(conn) };
+            self.give_up(silent);
+        }
+        self.table.insert(Connection::accepted(conn, address, self.now_ns));
+    }
+
+    /// Bytes came by one of these connections. What is in them is to be read at once.
+    pub fn on_received(&mut self, conn: ConnId, bytes: &[u8]) -> Option<Incoming> {
+        if !bytes.is_empty()
+            && let Err(error) = self.on_first_message(conn)
+        {
+            self.give_up_for(conn, error);
+            return None;
+        }
+        let connection = self.table.get_mut(conn)?;
+        if let Stage::Standing(standing) = &mut connection.stage {
+            let mut reader = standing.reader.take()?;
+            standing.heard_ns = self.now_ns;
+            reader.receive(bytes);
+            return Some(Incoming { conn, from: standing.node, reader, frames: 0 });
+        }
+        connection.received.extend_from_slice(bytes);
+        // A proof may begin with any bytes.
+        let is_first =
+            matches!((&connection.stage, &connection.trust), (Stage::Accepted, Trust::Open));
+        if is_first && is_of_client(&connection.received) {
+            self.answer(conn, FOR_NODES.to_vec());
+            return None;
+        }
+        let ends = matches!(connection.stage, Stage::Leaving { .. } | Stage::Refused);
+        if ends || connection.defers() || !self.is_trusted(conn) {
+            return None;
+        }
+        let first = *self.table.get_mut(conn)?.received.first_chunk::<FIRST_BYTES>()?;
+        let question = Question::decode(&first);
+        if (first == ONLY_ASKS || question.is_some())
+            && let Some(why) = self.why_unanswered(conn, question.as_ref())
+        {
+            self.answer(conn, Answer::Wait(why).encode());
+            return None;
+        }
+        if first == ONLY_ASKS {
+            self.answer(conn, Answer::Cluster(self.place.cluster).encode());
+            return None;
+        }
+        if let Some(question) = question {
+            self.on_question(conn, question);
+            return None;
+        }
+        let read = Hello::read(&self.table.get_mut(conn)?.received).transpose()?;
+        if let Err(error) = read.and_then(|other| self.on_hello(conn, other)) {
+            self.refuse(conn, &first, error);
+            return None;
+        }
+        let connection = self.table.get_mut(conn)?;
+        if !matches!(connection.stage, Stage::Standing(_)) {
+            return None;
+        }
+        let received = std::mem::take(&mut connection.received);
+        self.on_received(conn, &received[HELLO_BYTES..])
+    }
+
+    /// Somebody who is no node yet has just asked something.
+    pub fn take_question(&mut self) -> Option<(ConnId, Question)> {
+        self.meeting.take()
+    }
+
+    pub fn answer(&mut self, conn: ConnId, answer: Vec<u8>) {
+        self.table.refuse(conn, answer);
+        self.mark_dirty(conn);
+    }
+
+    /// Everything that had come is read.
+    pub fn on_read(&mut self, mut incoming: Incoming) {
+        self.stats.frames_received += incoming.frames;
+        let Some(connection) = self.table.get_mut(incoming.conn) else { return };
+        let Stage::Standing(standing) = &mut connection.stage else { return };
+        match incoming.reader.read() {
+            Ok(_) => {
+                if incoming.reader.awaited_bytes() >= LINK_LONG_BYTES_MIN {
+                    standing.long_in_ns = Some(self.now_ns);
+                }
+                standing.reader = Some(incoming.reader);
+            }
+            Err(error) => self.give_up_for(incoming.conn, error),
+        }
+    }
+
+    fn give_up_for(&mut self, conn: ConnId, error: LinkError) {
+        if let Some(connection) = self.table.get_mut(conn) {
+            self.stats.on_refused(connection.address, error, self.now_ns);
+        }
+        self.give_up(conn);
+    }
+
+    pub fn on_sent(&mut self, conn: ConnId, buffer: Vec<u8>) {
+        self.on_sent_part(conn);
+        let Some(connection) = self.table.get_mut(conn) else { return };
+        let more = connection.on_sent(buffer);
+        if matches!(connection.stage, Stage::Refused) && !more {
+            self.give_up(conn);
+        } else if more {
+            self.mark_dirty(conn);
+        }
+    }
+
+    /// Whether something has come that had to wait for a send.
+    pub fn has_deferred(&mut self, conn: ConnId) -> bool {
+        let connection = self.table.get_mut(conn);
+        connection.is_some_and(|c| c.awaits_hello() && !c.received.is_empty() && !c.defers())
+    }
+
+    /// The other side closed, or a socket failed.
+    pub fn on_ended(&mut self, conn: ConnId) {
+        self.fall_back(conn);
+        self.give_up(conn);
+    }
+
+    /// Whether a message to that node would find a link.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(Peer::is_linked)
+    }
+
+    /// Whether a node says something, as each does now and then that does not stand still.
+    pub fn is_heard(&self, node: NodeId) -> bool {
+        let is_late = |heard_ns: u64| self.now_ns > heard_ns + LINK_SILENCE_NS_MAX;
+        self.is_linked(node) && !self.heard_ns(node).is_some_and(is_late)
+    }
+
+    /// When anything came from a node last, by the links that stand.
+    pub fn heard_ns(&self, node: NodeId) -> Option<u64> {
+        let routes = self.peers.get(&node)?.routes.iter().filter(|route| route.stands());
+        routes.filter_map(|route| self.table.heard_ns(route.conn()?)).max()
+    }
+
+    /// Ends the turn: what is due is begun, and each link's messages go out as one send.
+    pub fn end_turn<M, L>(&mut self, outputs: &mut Vec<Output<M, L>>) {
+        if self.wake_ns.is_some_and(|at| at <= self.now_ns) || self.changed {
+            self.do_what_is_due(outputs);
+        }
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for conn in dirty.drain(..) {
+            if is_taken(Point::LinkBreaks) {
+                self.give_up(conn);
+            }
+            let Some(connection) = self.table.get_mut(conn) else { continue };
+            match connection.flush() {
+                Flush::Nothing => {}
+                Flush::Send { bytes, await_sent } => {
+                    outputs.push(Output::Send { conn, bytes, await_sent });
+                }
+                Flush::HandOver { to, bytes } => {
+                    self.table.remove(conn);
+                    self.stats.handed_over += 1;
+                    outputs.push(Output::HandOver { conn, to, bytes });
+                }
+            }
+        }
+        self.dirty = dirty;
+        outputs.extend(self.closes.drain(..).map(|conn| Output::Close { conn }));
+    }
+
+    /// When a turn is wanted although nothing happens.
+    pub fn next_wake_ns(&self) -> Option<u64> {
+        self.wake_ns
+    }
+
+    /// A connection is another core's.
+    fn leave(&mut self, conn: ConnId, to: u16) {
+        self.seal(conn);
+        self.table.leave(conn, to);
+        self.mark_dirty(conn);
+    }
+
+    /// The other side has said who it is: the connection is a link from now on, or leaves for the
+    /// core that it is for.
+    fn on_hello(&mut self, conn: ConnId, other: Hello) -> Result<(), LinkError> {
+        let Some(connection) = self.table.get_mut(conn) else { return Ok(()) };
+        let dialled = match &connection.stage {
+            Stage::Dialled { own } => Some(*own),
+            _ => None,
+        };
+        let own = match dialled {
+            Some(own) => own,
+            None => {
+                let own = self.hello((other.node, other.core), other.link);
+                Hello { purpose: other.purpose, ..own }
+            }
+        };
+        self.check_channel(conn, &other)?;
+        let node = NodeId(other.node);
+        let agreed = own.agree(&other).map_err(|error| match error {
+            // It was removed before a split.
+            LinkError::OtherShards { shards, own, .. }
+                if shards < own && self.has_removed(node) =>
+            {
+                LinkError::RemovedNode { node: node.0 }
+            }
+            error => error,
+        })?;
+        // What there is to apply may be more than when this side spoke.
+        Hello { version: self.required, ..own }.check_versions(&other)?;
+        if own.purpose == Purpose::Client {
+            return self.on_client_hello(conn, own, &other);
+        }
+        if dialled.is_none() {
+            let to = peer::core_of(other.link, Some(self.place.cores));
+            if to != self.place.core {
+                self.leave(conn, to);
+                return Ok(());
+            }
+            if self.has_removed(node) {
+                return Err(LinkError::RemovedNode { node: other.node });
+            }
+            if !self.peers.contains_key(&node) {
+                return Err(LinkError::UnknownNode { node: other.node });
+            }
+            if node > self.place.node {
+                self.on_asked(conn, node);
+                return Err(LinkError::WrongWay { node: other.node });
+            }
+        }
+        if dialled.is_some() && node < self.place.node {
+            self.on_answered(conn, node);
+            return Ok(());
+        }
+        self.check_directory(&other, dialled.is_none())?;
+        self.changed = true;
+        self.table.stand(conn, &other, &own, agreed, dialled.is_none());
+        self.mark_dirty(conn);
+        self.learn_cores(node, other.cores);
+        self.note_address(conn, node, other.link, dialled.is_none());
+        self.on_linked(conn, &other);
+        Ok(())
+    }
+
+    fn has_removed(&self, node: NodeId) -> bool {
+        !self.peers.contains_key(&node) && (1..=self.last_node).contains(&node.0)
+    }
+
+    /// A connection is the link that its hello names.
+    fn on_linked(&mut self, conn: ConnId, other: &Hello) {
+        let (node, newest) = (NodeId(other.node), self.place.keys.map(|keys| keys.newest));
+        let has_newest_token = self.proven_key(conn) == newest;
+        let credential = self.channel_of(conn).map(|channel| channel.peer);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        peer.credential = credential;
+        (peer.applied, peer.start) = (other.applied, other.start);
+        peer.has_newest_token = has_newest_token;
+        let before = peer.on_linked(other.link, conn, self.now_ns);
+        self.stats.on_linked(node, peer.addresses.best(), other.link, credential);
+        if let Some((before, stood)) = before {
+            self.stats.standing -= usize::from(stood);
+            self.stats.replaced += 1;
+            self.table.remove(before);
+            self.closes.push(before);
+        }
+        self.end_token_before();
+    }
+
+    /// A node that is known speaks for one of its clients: the connection is no link.
+    fn on_client_hello(
+        &mut self,
+        conn: ConnId,
+        own: Hello,
+        other: &Hello,
+    ) -> Result<(), LinkError> {
+        let node = other.node;
+        if !self.peers.contains_key(&NodeId(node)) {
+            return Err(LinkError::UnknownNode { node });
+        }
+        let unknown = self.acquaintances.known(node) != Some(other.directory);
+        if unknown && !is_planted(Fault::DirectoriesUnchecked) {
+            return Err(LinkError::OtherDirectory { node });
+        }
+        self.check_client_start(other)?;
+        self.changed = true;
+        if let Some(connection) = self.table.remove(conn) {
+            let rest = connection.received[HELLO_BYTES..].to_vec();
+            let proof = connection.proof.iter().flatten().copied();
+            let (address, answer) = (connection.address, proof.chain(own.encode()).collect());
+            self.arrival = Some(Arrival { conn, node: NodeId(node), address, answer, rest });
+        }
+        Ok(())
+    }
+
+    pub fn take_arrival(&mut self) -> Option<Arrival> {
+        self.arrival.take()
+    }
+
+    /// Closes a connection; the link that it was is tried again if that is up to this side.
+    fn give_up(&mut self, conn: ConnId) {
+        self.changed = true;
+        let Some(connection) = self.table.remove(conn) else { return };
+        self.closes.push(conn);
+        let Some((node, link)) = connection.link() else { return };
+        let count = self.address_count(node);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let chance = self.rng.next_u64();
+        let Some(stood) = peer.on_broken((link, conn), count, self.now_ns, chance) else { return };
+        if stood {
+            self.stats.on_broken(node, connection.address, link);
+        }
+    }
+
+    /// A route is no more: neither is its connection.
+    fn drop_route(&mut self, route: &Route) {
+        let Some(conn) = route.conn() else { return };
+        self.table.remove(conn);
+        self.closes.push(conn);
+        self.stats.standing -= usize::from(route.stands());
+    }
+
+    fn mark_dirty(&mut self, conn: ConnId) {
+        if self.table.get_mut(conn).is_some_and(|c| !std::mem::replace(&mut c.dirty, true)) {
+            self.dirty.push(conn);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The check whether a node comes with its directory as it was last. A copy of a directory, or an
+//! old state of it, lacks what its node has voted for and acknowledged since; and two processes
+//! with one must not both be taken for the node (`docs/adr/0024`).
+
+use replication::fault::{Fault, is_planted};
+use replication::group::NodeId;
+use replication::link::LinkError;
+use replication::link::hello::{DirectoryId, Hello};
+use replication::link::start::Start;
+
+use super::Links;
+use super::connection::Stage;
+use super::peer::Route;
+use base::limits::LINK_SILENCE_NS_MAX;
+use base::machine::io::ConnId;
+
+impl Links {
+    /// A node has this directory, by what the cluster says of it.
+    pub(super) fn meet(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
+        self.acquaintances.meet(node.0, directory, Start::UNSAID).map(drop)
+    }
+
+    /// Whether a node is this one, or has ever accepted this node's directory.
+    pub fn has_met(&self, node: NodeId) -> bool {
+        node == self.place.node || self.acquaintances.known(node.0).is_some()
+    }
+
+    /// Whether a node comes with the directory that it had when it was first met, as it was last,
+    /// and knows of no start of this node's that its directory lacks. What is new of that is
+    /// written down before anything that the node says counts: if it connected here (`accepted`),
+    /// once it has heard what is known of it here.
+    pub(super) fn check_directory(
+        &mut self,
+        other: &Hello,
+        accepted: bool,
+    ) -> Result<(), LinkError> {
+        // Of another directory it says nothing.
+        let knows_this = other.known_by.is_none_or(|known| known == self.acquaintances.own());
+        let lacks = knows_this && self.acquaintances.lacks_start(other.known_start);
+        if lacks && !is_planted(Fault::StartsUnchecked) {
+            return Err(LinkError::StartedSince { node: other.node });
+        }
+        let Hello { node, directory, start, .. } = *other;
+        let same = self.acquaintances.known(node).is_none_or(|known| known == directory);
+        if !same && !is_planted(Fault::DirectoriesUnchecked) {
+            return Err(LinkError::OtherDirectory { node });
+        }
+        // Starts of another directory say nothing of this one.
+        if same {
+            self.check_start(other)?;
+        }
+        if accepted && self.acquaintances.known(node) == Some(directory) {
+            self.acquaintances.announced().add(node, start);
+            return Ok(());
+        }
+        self.note_start(node, directory, start)
+    }
+
+    /// The first message of a node that connected here has come.
+    pub(super) fn on_first_message(&mut self, conn: ConnId) -> Result<(), LinkError> {
+        let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
+            return Ok(());
+        };
+        let Some((directory, start)) = standing.announced.take() else { return Ok(()) };
+        let node = standing.node.0;
+        self.note_start(node, directory, start)
+    }
+
+    fn note_start(
+        &mut self,
+        node: u64,
+        directory: DirectoryId,
+        start: Start,
+    ) -> Result<(), LinkError> {
+        match self.acquaintances.meet(node, directory, start) {
+            Ok(known) if known == directory || is_planted(Fault::DirectoriesUnchecked) => Ok(()),
+            Ok(_) => Err(LinkError::OtherDirectory { node }),
+            Err(error) => {
+                tracing::error!("node.toml: {error}");
+                Err(LinkError::NotNoted { node })
+            }
+        }
+    }
+
+    fn check_start(&mut self, other: &Hello) -> Result<(), LinkError> {
+        let Hello { node, start, .. } = *other;
+        let known = self.acquaintances.known_start(node);
+        if start.is_behind(known) && !is_planted(Fault::StartsUnchecked) {
+            return Err(LinkError::EarlierStart { node });
+        }
+        if start == known || is_planted(Fault::TwinsTaken) {
+            return Ok(());
+        }
+        // The first core hears from every node that runs, and decides for all.
+        if self.place.core > 0 && self.acquaintances.announced().has(node, start) {
+            return Ok(());
+        }
+        if self.place.core > 0 && start.is_said() {
+            return Err(LinkError::PerhapsTwin { node });
+        }
+        let heard_ns = self.heard_ns(NodeId(node));
+        let now_ns = self.now_ns;
+        let Some(peer) = self.peers.get_mut(&NodeId(node)) else { return Ok(()) };
+        let Some(heard_ns) = heard_ns.filter(|_| peer.start != start) else { return Ok(()) };
+        if now_ns > heard_ns + LINK_SILENCE_NS_MAX {
+            return Ok(());
+        }
+        // A node that has ended may come back before its link is known to be broken.
+        match peer.knock.on_came(start, heard_ns, now_ns) {
+            true => Err(LinkError::Twin { node }),
+            false => Err(LinkError::PerhapsTwin { node }),
+        }
+    }
+
+    /// This node's directory lacks what the node had confirmed: hellos say so from now on.
+    pub fn note_outdated(&self) -> std::io::Result<()> {
+        match self.acquaintances.is_outdated() {
+            true => Ok(()),
+            false => self.acquaintances.note_outdated(),
+        }
+    }
+
+    /// All links end; they are made anew as far as that is up to this side.
+    pub fn break_all(&mut self) {
+        let routes = self.peers.values().flat_map(|peer| &peer.routes);
+        let conns: Vec<_> = routes.filter(|route| route.stands()).filter_map(Route::conn).collect();
+        conns.into_iter().for_each(|conn| self.give_up(conn));
+    }
+
+    /// Who speaks for a client is the process that is linked, or was last.
+    pub(super) fn check_client_start(&self, other: &Hello) -> Result<(), LinkError> {
+        let Hello { node, start, directory, .. } = *other;
+        let known = self.acquaintances.known_start(node);
+        let same = self.acquaintances.known(node) == Some(directory);
+        let is_last = start == known || self.acquaintances.announced().has(node, start);
+        match !same || is_last || !start.is_said() || is_planted(Fault::StartsUnchecked) {
+            true => Ok(()),
+            false if start.is_behind(known) => Err(LinkError::EarlierStart { node }),
+            false => Err(LinkError::PerhapsTwin { node }),
+        }
+    }
+}

@@ -1,0 +1,514 @@
+//! Links: two and three nodes on a network that cuts, delays and splits; and strangers.
+
+mod moves;
+mod net;
+mod proofs;
+mod protection;
+
+use replication::ids::ShardId;
+use replication::link::LINK_BYTES_MAX;
+use replication::link::frame::{Frame, FrameWriter};
+use replication::link::hello::{DirectoryId, FIRST_BYTES, Notice};
+use replication::link::meeting::Answer;
+use replication::link::start::Start;
+use replication::version::{NotApplied, Version, Versions};
+
+use super::*;
+use base::limits::{GOSSIP_NS, LINK_HELLO_NS_MAX, LINK_SILENCE_NS_MAX};
+use base::machine::acquaintances::Remembered;
+use base::machine::io::OsError;
+use net::{Net, address_of};
+
+const CLUSTER: [u8; 16] = [9; 16];
+
+fn place(node: u64, core: u16, cores: u16) -> Place {
+    Place {
+        cluster: CLUSTER,
+        keys: None,
+        node: NodeId(node),
+        core,
+        cores,
+        shard_count: 7,
+        epoch: 0,
+        election_timeout_ms: 300,
+        founded: Version(1),
+        applied: Versions { least: Version(1), most: Version(3) },
+        encrypts: false,
+    }
+}
+
+fn directory_of(node: u64) -> DirectoryId {
+    DirectoryId([0x40 | node as u8; 16])
+}
+
+/// A core of a node that knows of nodes 1 to 3.
+fn links(node: u64, core: u16, cores: u16) -> Links {
+    let acquaintances = Arc::new(Remembered::new(directory_of(node)));
+    let mut links = Links::new(place(node, core, cores), acquaintances, Incarnation(1), 5);
+    links.set_peers(&[1, 2, 3].map(|node| (NodeId(node), address_of(node))));
+    links
+}
+
+type Out = Output<(), ()>;
+
+fn end_turn(links: &mut Links) -> Vec<Out> {
+    let mut outputs = Vec::new();
+    links.end_turn(&mut outputs);
+    outputs
+}
+
+fn conn(index: u32) -> ConnId {
+    ConnId { index, generation: 0 }
+}
+
+/// A connection that node 2's only core accepted and on which `hello` came; what it does about it.
+fn greeted(links: &mut Links, index: u32, hello: &Hello) -> Vec<Out> {
+    links.on_accepted(conn(index), address_of(1));
+    if let Some(incoming) = links.on_received(conn(index), &hello.encode()) {
+        links.on_read(incoming);
+    }
+    end_turn(links)
+}
+
+fn hello_of(node: u64) -> Hello {
+    let hello = Hello::new(CLUSTER, (node, 0, 1), (2, 0), 0, 77, 7, (directory_of(node), None));
+    Hello { election_timeout_ms: 300, ..hello }
+}
+
+#[test]
+fn strangers_are_closed() {
+    let strangers = [
+        (Hello { to_node: 5, ..hello_of(1) }, LinkError::NotForMe { wanted: 5 }),
+        (Hello { link: 1, ..hello_of(1) }, LinkError::OtherLink { link: 1 }),
+        (hello_of(0), LinkError::UnknownNode { node: 0 }),
+        (hello_of(2), LinkError::SameNode { node: 2 }),
+    ];
+    for (hello, error) in strangers {
+        let mut links = links(2, 0, 1);
+        let outputs = greeted(&mut links, 7, &hello);
+        let closed = |output: &Out| matches!(output, Output::Close { conn: id } if *id == conn(7));
+        assert!(outputs.iter().any(closed), "{error:?}");
+        assert!(!outputs.iter().any(|output| matches!(output, Output::Send { .. })), "{error:?}");
+        assert_eq!(links.stats.last_error(), Some(&error));
+        assert!(!links.has(conn(7)) && !links.is_linked(NodeId(1)));
+    }
+}
+
+/// The operators of both hear of it, and the stranger nothing of the token.
+#[test]
+fn one_with_another_token_is_told_who_refuses_it() {
+    let mut links = links(2, 0, 1);
+    links.begin_turn(2 * LINK_HELLO_NS_MAX);
+    let stranger = Hello { cluster: [8; 16], ..hello_of(1) };
+    let outputs = greeted(&mut links, 7, &stranger);
+    assert_eq!(links.stats.last_error(), Some(&LinkError::OtherCluster { node: Some(1) }));
+    let said = outputs.iter().find_map(|output| match output {
+        Output::Send { bytes, .. } => Some(bytes.clone()),
+        _ => None,
+    });
+    let said = said.expect("an answer");
+    let holds = |secret: &[u8]| said.windows(16).any(|part| part == secret);
+    assert!(!holds(&CLUSTER) && !holds(&directory_of(2).0), "{said:?}");
+    let answer = Hello::read(&said).unwrap().unwrap();
+    assert_eq!(stranger.agree(&answer), Err(LinkError::OtherCluster { node: Some(2) }));
+    links.on_sent(conn(7), said);
+    assert!(!links.has(conn(7)) && !links.is_linked(NodeId(1)));
+}
+
+/// A machine that wants to become a node is told as well, by whichever core it comes to.
+#[test]
+fn who_asks_with_another_token_is_told_so() {
+    for core in 0..2 {
+        let mut links = links(2, core, 2);
+        links.begin_turn(2 * LINK_HELLO_NS_MAX);
+        let question = Question {
+            means: Default::default(),
+            cluster: [8; 16],
+            directory: directory_of(4),
+            shards: 0,
+            address: address_of(4),
+            election_timeout_ms: 300,
+            applied: Versions::UNSAID,
+        };
+        links.on_accepted(conn(1), address_of(4));
+        assert!(links.on_received(conn(1), &question.encode()).is_none());
+        assert!(links.take_question().is_none());
+        let said = end_turn(&mut links).into_iter().find_map(|output| match output {
+            Output::Send { bytes, .. } => Some(bytes),
+            _ => None,
+        });
+        let Some(Answer::Wait(why)) = Answer::decode(&said.unwrap()) else { panic!("no reason") };
+        assert!(why.starts_with("node 2 was started with another --cluster-token"), "{why}");
+        assert_eq!(links.stats.last_error(), Some(&LinkError::OtherCluster { node: None }));
+    }
+}
+
+/// A program of before says less, and reads the beginning of what is said to it.
+#[test]
+fn an_older_program_is_told_which_version_is_spoken() {
+    let mut links = links(2, 0, 1);
+    links.begin_turn(2 * LINK_HELLO_NS_MAX);
+    links.on_accepted(conn(1), address_of(1));
+    let older = Hello { versions: (2, 2), ..hello_of(1) }.encode();
+    assert!(links.on_received(conn(1), &older[..FIRST_BYTES]).is_none());
+    let said = end_turn(&mut links).into_iter().find_map(|output| match output {
+        Output::Send { bytes, .. } => Some(bytes),
+        _ => None,
+    });
+    let answer = Hello::decode_first(said.unwrap().first_chunk().unwrap()).unwrap();
+    assert_eq!(answer.versions, (3, 4));
+    let error = LinkError::NoCommonVersion { least: 2, most: 2 };
+    assert_eq!(links.stats.last_error(), Some(&error));
+}
+
+/// The wiped one is told why, the one that it was is let in again, and to who has not the directory
+/// that another one knows it by nothing is said as to a member.
+#[test]
+fn whose_operator_has_to_do_something_is_told_and_closed() {
+    let mut links = links(2, 0, 1);
+    // Who has connected now is not one who has said nothing since the beginning of time.
+    links.begin_turn(2 * LINK_HELLO_NS_MAX);
+    greeted(&mut links, 0, &hello_of(1));
+    assert!(links.is_linked(NodeId(1)));
+    links.on_ended(conn(0));
+    end_turn(&mut links);
+    let wiped = Hello { directory: DirectoryId([9; 16]), ..hello_of(1) };
+    let other = Hello { known_by: Some(DirectoryId([8; 16])), ..hello_of(1) };
+    let cases = [
+        (1, wiped, LinkError::OtherDirectory { node: 1 }),
+        (2, other, LinkError::KnownByOther { node: 1 }),
+        (
+            3,
+            Hello { shards: 8, ..hello_of(1) },
+            LinkError::OtherShards { node: 1, shards: 8, own: 7 },
+        ),
+        (
+            5,
+            Hello { election_timeout_ms: 100, ..hello_of(1) },
+            LinkError::OtherTimeout { node: 1, timeout_ms: 100, own_ms: 300 },
+        ),
+        (
+            6,
+            Hello { versions: (8, 9), ..hello_of(1) },
+            LinkError::NoCommonVersion { least: 8, most: 9 },
+        ),
+    ];
+    for (index, hello, error) in cases {
+        let outputs = greeted(&mut links, index, &hello);
+        let said = outputs.into_iter().find_map(|output| match output {
+            Output::Send { conn: id, bytes, .. } if id == conn(index) => Some(bytes),
+            _ => None,
+        });
+        let said = said.expect("an answer");
+        let answer = Hello::decode(said.first_chunk().unwrap()).unwrap();
+        assert_eq!((said.len(), answer.known_by), (HELLO_BYTES, Some(directory_of(1))));
+        assert_eq!(links.stats.last_error(), Some(&error));
+        assert!(!links.is_linked(NodeId(1)) && !links.send(NodeId(1), ShardId(0), b"x"));
+        // Whatever it says now, nobody reads it.
+        assert!(links.on_received(conn(index), b"more").is_none());
+        links.on_sent(conn(index), said);
+        let closed = |o: &Out| matches!(o, Output::Close { conn: id } if *id == conn(index));
+        assert!(end_turn(&mut links).iter().any(closed));
+    }
+    greeted(&mut links, 4, &hello_of(1));
+    assert!(links.is_linked(NodeId(1)), "the one that is known");
+}
+
+/// Of links that stand, and of those that come: from when it was said on.
+#[test]
+fn who_does_not_apply_what_was_said_has_no_link() {
+    let mut links = links(2, 0, 1);
+    links.begin_turn(2 * LINK_HELLO_NS_MAX);
+    let of = |most| Versions { least: Version(1), most: Version(most) };
+    let program = |most| Hello { applied: of(most), ..hello_of(1) };
+    greeted(&mut links, 0, &program(1));
+    links.require(Version(1));
+    assert_eq!(links.applied_by(NodeId(1)), Some(of(1)));
+    links.require(Version(2));
+    let lacks = NotApplied { version: Version(2), applied: of(1) };
+    let refusal = LinkError::CannotApply { node: 1, error: lacks };
+    assert_eq!(links.stats.last_error(), Some(&refusal));
+    assert!(!links.is_linked(NodeId(1)) && !links.send(NodeId(1), ShardId(0), b"x"));
+    let closed = |o: &Out| matches!(o, Output::Close { conn: id } if *id == conn(0));
+    assert!(end_turn(&mut links).iter().any(closed));
+    assert_eq!(links.applied_by(NodeId(1)), None, "it may come with another program");
+    // It comes again as it was, and hears why; so does one that has more than this program applies.
+    let newer = Hello { version: Version(4), ..program(4) };
+    let more = NotApplied { version: Version(4), applied: of(3) };
+    let cases = [(program(1), refusal), (newer, LinkError::MustApply { node: 1, error: more })];
+    for (index, (hello, error)) in (1..).zip(cases) {
+        let outputs = greeted(&mut links, index, &hello);
+        let said = outputs.into_iter().find_map(|output| match output {
+            Output::Send { bytes, .. } => Some(bytes),
+            _ => None,
+        });
+        let answer = Hello::decode(said.unwrap().first_chunk().unwrap()).unwrap();
+        assert_eq!((answer.version, answer.applied), (Version(2), of(3)));
+        assert_eq!(links.stats.last_error(), Some(&error));
+        assert!(!links.is_linked(NodeId(1)));
+    }
+    greeted(&mut links, 5, &program(2));
+    assert!(links.is_linked(NodeId(1)));
+}
+
+#[test]
+fn a_newer_connection_takes_the_place_of_the_one_before() {
+    let mut links = links(2, 0, 1);
+    greeted(&mut links, 0, &hello_of(1));
+    assert!(links.is_linked(NodeId(1)));
+    let outputs = greeted(&mut links, 1, &Hello { number: 78, ..hello_of(1) });
+    assert!(outputs.iter().any(|o| matches!(o, Output::Close { conn: id } if *id == conn(0))));
+    assert_eq!((links.stats.standing, links.stats.replaced), (1, 1));
+    // That the old one ends is of no account any more.
+    links.on_ended(conn(0));
+    assert!(links.is_linked(NodeId(1)));
+    links.on_ended(conn(1));
+    assert!(!links.is_linked(NodeId(1)));
+    assert_eq!(links.stats.standing, 0);
+}
+
+#[test]
+fn a_link_counts_once_although_this_side_asked_meanwhile() {
+    let mut links = links(2, 0, 1);
+    links.ask_around();
+    let asks = end_turn(&mut links).into_iter().find_map(|output| match output {
+        Output::Connect { attempt, .. } => Some(attempt),
+        _ => None,
+    });
+    links.on_connected(asks.unwrap(), Ok(conn(0)));
+    greeted(&mut links, 1, &hello_of(1));
+    assert_eq!(links.stats.standing, 1);
+    links.on_ended(conn(1));
+    assert_eq!((links.stats.standing, links.stats.broken), (0, 1));
+}
+
+#[test]
+fn who_says_nothing_and_who_are_too_many_are_closed() {
+    let mut links = links(2, 0, 1);
+    let began_ns = 1_000_000_000;
+    links.begin_turn(began_ns);
+    let newest = conn(LINK_HELLOS_MAX as u32);
+    for index in 0..=newest.index {
+        links.on_accepted(conn(index), address_of(9));
+    }
+    let closes = |outputs: &[Out]| {
+        let closes = outputs.iter().filter(|output| matches!(output, Output::Close { .. }));
+        closes.count()
+    };
+    assert_eq!(closes(&end_turn(&mut links)), 1, "the one too many");
+    assert!(!links.has(conn(0)), "it has been silent for longest");
+    // The newest says who it is, another one less than a hello.
+    if let Some(incoming) = links.on_received(newest, &hello_of(1).encode()) {
+        links.on_read(incoming);
+    }
+    assert!(links.on_received(conn(1), &hello_of(1).encode()[..HELLO_BYTES - 1]).is_none());
+    end_turn(&mut links);
+    links.begin_turn(began_ns + LINK_HELLO_NS_MAX - 1);
+    assert_eq!(closes(&end_turn(&mut links)), 0);
+    assert!(links.next_wake_ns() <= Some(began_ns + LINK_HELLO_NS_MAX));
+    links.begin_turn(began_ns + LINK_HELLO_NS_MAX);
+    assert_eq!(closes(&end_turn(&mut links)), LINK_HELLOS_MAX - 1);
+    assert!(links.is_linked(NodeId(1)) && !links.has(conn(1)));
+}
+
+#[test]
+fn a_silent_crowd_from_one_address_keeps_no_other_out() {
+    let mut links = links(2, 0, 1);
+    links.begin_turn(1_000_000_000);
+    let from = |host: u8| SocketAddr::from(([10, 0, 0, host], 7000));
+    links.on_accepted(conn(0), from(1));
+    for index in 1..2 * LINK_HELLOS_MAX as u32 {
+        links.on_accepted(conn(index), from(2));
+    }
+    assert!(links.has(conn(0)), "it is the only one of its address");
+    assert!(!links.has(conn(1)) && links.has(conn(2 * LINK_HELLOS_MAX as u32 - 1)));
+}
+
+#[test]
+fn messages_without_a_link_or_beyond_the_bound_are_dropped() {
+    let mut links = links(2, 0, 1);
+    assert!(!links.send(NodeId(1), ShardId(0), b"x"));
+    assert!(!links.send(NodeId(99), ShardId(0), b"x"));
+    assert_eq!(links.stats.dropped_unlinked, 2);
+    greeted(&mut links, 0, &hello_of(1));
+    let quarter = vec![7; LINK_BYTES_MAX / 4];
+    let sent = (0..5).filter(|_| links.send(NodeId(1), ShardId(0), &quarter)).count();
+    assert_eq!((sent, links.stats.dropped_full), (3, 2), "the heads need room too");
+}
+
+#[test]
+fn damage_ends_a_link() {
+    let mut links = links(2, 0, 1);
+    greeted(&mut links, 0, &hello_of(1));
+    let mut bytes = Vec::new();
+    FrameWriter::new(1).write(Frame { shard: ShardId(0), payload: b"of another link" }, &mut bytes);
+    let mut incoming = links.on_received(conn(0), &bytes).unwrap();
+    assert!(incoming.next_frame().is_none());
+    links.on_read(incoming);
+    assert!(!links.has(conn(0)) && !links.is_linked(NodeId(1)));
+    assert_eq!(links.stats.last_error(), Some(&LinkError::Damaged));
+}
+
+#[test]
+fn a_node_that_is_no_member_any_more_is_let_go_and_one_that_moved_is_followed() {
+    let mut links = links(1, 0, 1);
+    let dials = |outputs: &[Out]| -> Vec<(u64, SocketAddr)> {
+        let dial = |output: &Out| match output {
+            Output::Connect { attempt, address } => Some((*attempt, *address)),
+            _ => None,
+        };
+        outputs.iter().filter_map(dial).collect()
+    };
+    let first = dials(&end_turn(&mut links));
+    assert_eq!(first.iter().map(|(_, at)| *at).collect::<Vec<_>>(), [2, 3].map(address_of));
+    links.set_peers(&[(NodeId(1), address_of(1)), (NodeId(2), address_of(22))]);
+    assert_eq!(
+        dials(&end_turn(&mut links)).iter().map(|d| d.1).collect::<Vec<_>>(),
+        [address_of(22)]
+    );
+    // What the connects of before come to is not wanted.
+    links.on_connected(first[0].0, Ok(conn(0)));
+    links.on_connected(first[1].0, Ok(conn(1)));
+    let outputs = end_turn(&mut links);
+    assert_eq!(outputs.len(), 2);
+    assert!(outputs.iter().all(|output| matches!(output, Output::Close { .. })));
+}
+
+#[test]
+fn every_core_has_its_links_through_cuts_and_restarts() {
+    let (mut sum, mut tokens_replaced) = (LinkStats::default(), 0);
+    for seed in 0..150 {
+        // Shown where it fails.
+        println!("seed {seed}");
+        let mut net = Net::new(seed);
+        net.run(1_500);
+        net.settle();
+        net.check_links();
+        net.check_each_message_arrives();
+        tokens_replaced += usize::from(net.check_tokens());
+        net.add_stats(&mut sum);
+    }
+    // Troubles that never come would prove nothing.
+    assert!(sum.broken > 100 && sum.unreachable > 100 && sum.handed_over > 100, "{sum:?}");
+    assert!(sum.frames_received > 10_000 && sum.replaced > 0, "{sum:?}");
+    assert!(tokens_replaced > 10, "{tokens_replaced} times all nodes had another one");
+}
+
+/// A node that is known speaks for one of its clients; the higher id may, which begins no links.
+#[test]
+fn a_connection_of_a_client_is_no_link() {
+    let mut links = links(2, 0, 1);
+    let for_client = |node: u64| Hello { purpose: Purpose::Client, ..hello_of(node) };
+    greeted(&mut links, 0, &for_client(3));
+    assert!(links.take_arrival().is_none(), "a node that was never met");
+    let acquaintances = links.acquaintances.clone();
+    acquaintances.meet(3, directory_of(3), Start::UNSAID).unwrap();
+    let strangers = [
+        Hello { cluster: [8; 16], ..for_client(3) },
+        Hello { directory: DirectoryId([9; 16]), ..for_client(3) },
+        Hello { known_by: Some(DirectoryId([8; 16])), ..for_client(3) },
+        Hello { to_node: 5, ..for_client(3) },
+    ];
+    for (index, stranger) in (1..).zip(strangers) {
+        greeted(&mut links, index, &stranger);
+        assert!(links.take_arrival().is_none(), "{stranger:?}");
+    }
+    links.on_accepted(conn(9), address_of(3));
+    let bytes = [&for_client(3).encode()[..], b"more"].concat();
+    assert!(links.on_received(conn(9), &bytes).is_none());
+    let arrival = links.take_arrival().unwrap();
+    assert_eq!((arrival.conn, &arrival.rest[..]), (conn(9), &b"more"[..]));
+    let answer = Hello::decode(arrival.answer.first_chunk().unwrap()).unwrap();
+    assert!(for_client(3).agree(&answer).is_ok());
+    assert!(!links.has(conn(9)) && !links.is_linked(NodeId(3)) && links.take_arrival().is_none());
+}
+
+/// A node that has ended may come back before its link is known to be broken; a second process of
+/// one that runs may not.
+#[test]
+fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
+    let mut links = links(2, 0, 1);
+    let of_start = |count, chance| Hello { start: Start { count, chance }, ..hello_of(1) };
+    greeted(&mut links, 0, &of_start(5, 1));
+    assert!(links.is_linked(NodeId(1)));
+    let notice_of = |outputs: &[Out]| {
+        let sent = outputs.iter().find_map(|output| match output {
+            Output::Send { bytes, .. } => bytes.first_chunk().map(Hello::decode),
+            _ => None,
+        });
+        sent.map(|hello| hello.unwrap().notice)
+    };
+    let (mut told, mut now_ns) = (Vec::new(), 0);
+    for index in 1..=6 {
+        now_ns += GOSSIP_NS;
+        links.begin_turn(now_ns);
+        let incoming = links.on_received(conn(0), b"");
+        incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+        told.push(notice_of(&greeted(&mut links, index, &of_start(6, 2))));
+    }
+    let refused = Some(Notice::OtherProcess);
+    assert_eq!(told, [None, None, None, refused, refused, refused]);
+    assert!(links.has(conn(0)));
+    // The first one has ended, which nothing has told.
+    links.begin_turn(now_ns + LINK_SILENCE_NS_MAX + 1);
+    assert_eq!(notice_of(&greeted(&mut links, 7, &of_start(6, 2))), Some(Notice::None));
+    assert!(links.has(conn(7)) && !links.has(conn(0)));
+    // It counts once it has sent a message: it has seen what is known of its directory.
+    assert_eq!(links.acquaintances.known_start(1), Start { count: 5, chance: 1 });
+    let incoming = links.on_received(conn(7), b"a");
+    incoming.into_iter().for_each(|incoming| links.on_read(incoming));
+    assert_eq!(links.acquaintances.known_start(1), Start { count: 6, chance: 2 });
+    // What it was before is an old state, however often that is started.
+    for (index, (count, chance)) in (8..).zip([(5, 1), (6, 3), (2, 9)]) {
+        greeted(&mut links, index, &of_start(count, chance));
+        assert_eq!(links.stats.last_error(), Some(&LinkError::EarlierStart { node: 1 }));
+    }
+    // One that knows of a start of this node that its directory has not had, later or not.
+    for (index, count) in (20..).zip([2, 4]) {
+        let copy = (0..3).fold(Remembered::new(directory_of(2)), |copy, _| copy.begin(4));
+        links.acquaintances = Arc::new(copy);
+        links.told_out = None;
+        let known_start = Start { count, chance: 9 }.into();
+        greeted(&mut links, index, &Hello { known_start, ..of_start(6, 2) });
+        assert_eq!(links.told_out, Some(crate::mesh::members::Out::Outdated));
+        assert!(links.acquaintances.is_outdated());
+    }
+}
+
+/// It was heard last at a time that has not come yet.
+#[test]
+fn a_clock_that_is_set_back_makes_no_second_process() {
+    let mut links = links(2, 0, 1);
+    let of_start = |count| Hello { start: Start { count, chance: 1 }, ..hello_of(1) };
+    links.begin_turn(10 * GOSSIP_NS);
+    greeted(&mut links, 0, &of_start(5));
+    links.begin_turn(8 * GOSSIP_NS);
+    for index in 1..=6 {
+        greeted(&mut links, index, &of_start(6));
+        assert_eq!(links.stats.last_error(), None);
+    }
+    links.begin_turn(10 * GOSSIP_NS + LINK_SILENCE_NS_MAX + 1);
+    greeted(&mut links, 7, &of_start(6));
+    assert!(links.has(conn(7)) && !links.has(conn(0)));
+}
+
+/// Else the nodes of a cluster that works would stop at the word of a copy.
+#[test]
+fn a_process_that_takes_no_part_says_of_nobody_that_he_was_removed() {
+    for forgets in [false, true] {
+        let mut links = links(2, 0, 1);
+        links.begin_turn(2 * LINK_HELLO_NS_MAX);
+        links.set_last_node(3);
+        match forgets {
+            true => links.forget_all(),
+            false => links.set_peers(&[(NodeId(3), address_of(3))]),
+        }
+        let said =
+            greeted(&mut links, 0, &hello_of(1)).into_iter().find_map(|output| match output {
+                Output::Send { bytes, .. } => bytes.first_chunk().map(Hello::decode),
+                _ => None,
+            });
+        let notice = said.map(|hello| hello.unwrap().notice);
+        assert_eq!(notice, (!forgets).then_some(Notice::Removed));
+    }
+}

@@ -1,0 +1,92 @@
+//! Messages on a link. With older programs heartbeats wait behind a long one, so its progress
+//! counts as a sign of life.
+
+use bytes::Bytes;
+use replication::group::NodeId;
+use replication::ids::ShardId;
+use replication::link::PART_BYTES;
+use replication::link::frame::Frame;
+use replication::link::outbox::Outbox;
+
+use super::Links;
+use super::connection::{Stage, Standing};
+use base::limits::LINK_LONG_BYTES_MIN;
+use base::machine::io::ConnId;
+
+impl Links {
+    /// Sends a message to a node's replica of a shard, on a link that this core has with it: always
+    /// the same one while the same links stand. Returns whether it goes out: it is dropped if none
+    /// stands, or too much waits already.
+    pub fn send(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
+        self.queue(to, shard, |outbox| outbox.push(Frame { shard, payload }))
+    }
+
+    /// As [`Links::send`] for a message that may pass others.
+    pub fn send_unordered(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
+        self.queue(to, shard, |outbox| outbox.push_unordered(Frame { shard, payload }))
+    }
+
+    /// As [`Links::send`] for a long message, which is not copied as a whole.
+    pub fn send_pieces(&mut self, to: NodeId, shard: ShardId, pieces: &[Bytes]) -> bool {
+        // In the simulators short messages count as long. They are to leave in parts too.
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        self.queue(to, shard, |outbox| {
+            outbox.part_bytes = if bytes < PART_BYTES { bytes / 2 + 1 } else { PART_BYTES };
+            outbox.push_pieces(shard, pieces)
+        })
+    }
+
+    fn queue(
+        &mut self,
+        to: NodeId,
+        shard: ShardId,
+        push: impl FnOnce(&mut Outbox) -> bool,
+    ) -> bool {
+        let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.place))
+        else {
+            self.stats.dropped_unlinked += 1;
+            return false;
+        };
+        let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
+            unreachable!("a route in use has its connection");
+        };
+        if !push(&mut standing.outbox) {
+            self.stats.dropped_full += 1;
+            return false;
+        }
+        self.stats.frames_sent += 1;
+        self.mark_dirty(conn);
+        true
+    }
+
+    /// What waits on the link that a message of this shard would take.
+    pub fn queued_bytes(&mut self, to: NodeId, shard: ShardId) -> usize {
+        self.link_of(to, shard).map_or(0, |link| link.outbox.bytes())
+    }
+
+    /// The socket of a link has taken more.
+    pub fn on_sent_part(&mut self, conn: ConnId) {
+        if let Some(Stage::Standing(link)) = self.table.get_mut(conn).map(|it| &mut it.stage)
+            && link.outbox.in_flight_bytes() >= LINK_LONG_BYTES_MIN
+        {
+            link.long_out_ns = Some(self.now_ns);
+        }
+    }
+
+    /// Whether a part of a long message has come by a shard's link within so long, and whether one
+    /// has left.
+    pub fn long_traffic(&mut self, node: NodeId, shard: ShardId, within_ns: u64) -> (bool, bool) {
+        let now_ns = self.now_ns;
+        let is_recent = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| now_ns < at_ns + within_ns);
+        let link = self.link_of(node, shard);
+        link.map_or((false, false), |it| (is_recent(it.long_in_ns), is_recent(it.long_out_ns)))
+    }
+
+    fn link_of(&mut self, node: NodeId, shard: ShardId) -> Option<&Standing> {
+        let conn = self.peers.get(&node)?.choose(shard, &self.place)?;
+        match &self.table.get_mut(conn)?.stage {
+            Stage::Standing(standing) => Some(standing),
+            _ => None,
+        }
+    }
+}

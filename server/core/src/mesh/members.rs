@@ -1,0 +1,285 @@
+//! Messages between a node's cores about the members of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use replication::group::roster::{Known, Roster};
+use replication::group::{Members, NodeId};
+use replication::link::hello::DirectoryId;
+use replication::version::Version;
+
+use super::kinds::{ANNOUNCEMENT, CLIENTS};
+use super::lead::Period;
+
+/// What the first core knows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Around {
+    /// As the first group has it, or this start was told.
+    pub(crate) roster: Roster,
+    /// As another node has said, which knows of more.
+    pub(crate) heard: Roster,
+    pub(crate) peers: BTreeMap<NodeId, SocketAddr>,
+    pub(crate) entrances: Entrances,
+    pub(crate) outlook: Outlook,
+    pub(crate) ranking: super::fitness::Ranking,
+    /// Where names lead, whichever node is where.
+    pub(crate) named: Vec<SocketAddr>,
+    pub(crate) removed: bool,
+}
+
+/// The nodes of a core's groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupsHave {
+    pub from: u16,
+    pub(crate) nodes: Vec<Known>,
+    /// None of them has this one any more.
+    pub(crate) without_own: bool,
+}
+
+/// Why a node takes no part although the cluster has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Out {
+    /// Its directory lacks what the node had confirmed.
+    Outdated,
+    /// Another process runs as the node.
+    Twin,
+    /// A survivor of the cluster went on without it.
+    LeftBehind,
+    /// The others know the node by another directory.
+    Wiped,
+}
+
+impl Out {
+    /// What clients hear.
+    pub fn refusal(self) -> &'static str {
+        match self {
+            Out::Outdated => {
+                "READONLY The data directory of this node is older than what the node had \
+                 confirmed; it takes no part in the cluster"
+            }
+            Out::Twin => {
+                "READONLY Another process runs as this node of the cluster; this one takes no part"
+            }
+            Out::LeftBehind => {
+                "READONLY This node was left behind when a survivor of the cluster went on alone; \
+                 it takes no part"
+            }
+            Out::Wiped => {
+                "READONLY The other nodes know this one by another data directory; it takes no \
+                 part in the cluster"
+            }
+        }
+    }
+}
+
+/// What is to become of the members of all groups but the first, whose these are already. It holds
+/// in one period of the primary only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub(crate) period: Period,
+    pub(crate) number: u64,
+    pub(crate) members: Members,
+    /// A learner of the first group that is to vote in all others before it does there.
+    pub(crate) voting: Option<NodeId>,
+}
+
+impl Plan {
+    /// What the members of another group than the first are to be: a learner may vote there.
+    pub(crate) fn goal_of_other(&self, own: &Members) -> Members {
+        let voting = |node: &&NodeId| own.voters.contains(node) || self.voting == Some(**node);
+        let ahead = self.members.learners.iter().filter(voting);
+        ahead.fold(self.members.clone(), |goal, node| with_voter(&goal, *node))
+    }
+}
+
+/// How far a core is with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Followed {
+    pub from: u16,
+    pub(crate) period: Period,
+    /// Of the last plan that all its groups are like.
+    pub(crate) number: u64,
+    /// Nodes that lack little of any of its groups.
+    pub(crate) near: Vec<NodeId>,
+}
+
+/// What an operator, or a node that joins, asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MembersOrder {
+    Add {
+        address: SocketAddr,
+        directory: DirectoryId,
+    },
+    Remove(NodeId),
+    Drain(NodeId),
+    Undrain(NodeId),
+    /// To this version of the cluster; to the newest that the primary's program applies if none is
+    /// named.
+    Raise(Option<Version>),
+    /// A node is found there.
+    Move(NodeId, SocketAddr),
+    /// With so many replicas of each shard; 0 for as many as before, or three.
+    Spread(u8),
+    Together,
+    Balance(bool),
+    /// Into so many shards.
+    Split(u16),
+    /// A replica of a shard goes to another node; without `from`, its lead does.
+    MoveShard {
+        shard: u16,
+        from: Option<NodeId>,
+        to: NodeId,
+    },
+}
+
+/// The longest name that the DNS has.
+const NAME_BYTES_MAX: usize = 253;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entrance {
+    /// As it was advertised; without one clients reach the node where the others do.
+    pub(crate) name: Option<String>,
+    pub(crate) port: u16,
+}
+
+impl Entrance {
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut message = self.port.to_le_bytes().to_vec();
+        message.extend_from_slice(self.name.as_deref().unwrap_or_default().as_bytes());
+        message.push(CLIENTS);
+        message
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Option<Entrance> {
+        let (port, name) = body.split_first_chunk()?;
+        let name = std::str::from_utf8(name).ok()?;
+        let is_name = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
+        let is_known = name.len() <= NAME_BYTES_MAX && name.chars().all(is_name);
+        let name = (!name.is_empty()).then(|| name.to_owned());
+        is_known.then_some(Entrance { name, port: u16::from_le_bytes(*port) })
+    }
+}
+
+/// By node.
+pub type Entrances = BTreeMap<NodeId, Entrance>;
+
+/// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`, 2: a
+/// TLS port, 4: no plain port, 8: ports of cores), the Sentinel port u16, the port u16, the name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    pub(crate) cluster_enabled: bool,
+    pub(crate) has_tls: bool,
+    /// The port of `entrance` is the TLS port.
+    pub(crate) is_tls_only: bool,
+    pub(crate) has_core_ports: bool,
+    /// 0: none.
+    pub(crate) sentinel_port: u16,
+    pub(crate) entrance: Entrance,
+}
+
+impl Announcement {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let ports = [self.sentinel_port, self.entrance.port].map(u16::to_le_bytes);
+        let name = self.entrance.name().unwrap_or_default().as_bytes();
+        let flags = u8::from(self.cluster_enabled)
+            | u8::from(self.has_tls) << 1
+            | u8::from(self.is_tls_only) << 2
+            | u8::from(self.has_core_ports) << 3;
+        [&[flags], ports.as_flattened(), name, &[ANNOUNCEMENT]].concat()
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Option<Announcement> {
+        let (&[flags, low, high], rest) = body.split_first_chunk()?;
+        Some(Announcement {
+            cluster_enabled: flags & 1 != 0,
+            has_tls: flags & 2 != 0,
+            is_tls_only: flags & 4 != 0,
+            has_core_ports: flags & 8 != 0,
+            sentinel_port: u16::from_le_bytes([low, high]),
+            entrance: Entrance::decode(rest)?,
+        })
+    }
+}
+
+/// The first core's knowledge for cluster and Sentinel clients. Empty on a node that has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outlook {
+    pub(crate) announcements: BTreeMap<NodeId, Announcement>,
+    pub(crate) tls_ports: BTreeMap<NodeId, u16>,
+    pub(crate) core_ports: BTreeMap<NodeId, base::placement::CorePorts>,
+    /// Other nodes that are linked and not silent.
+    pub(crate) heard: BTreeSet<NodeId>,
+    /// Where leaders are spread: nodes that stop or lack space, this one included.
+    pub(crate) shunned: BTreeSet<NodeId>,
+    /// Where leaders are spread: the most shards that a node holds.
+    pub(crate) held_max: u16,
+    /// With this one they are a majority of the voters.
+    pub(crate) has_majority: bool,
+    /// Rises with the term of the first shard.
+    pub(crate) epoch: u64,
+}
+
+pub(crate) fn with_voter(members: &Members, node: NodeId) -> Members {
+    let mut with = members.clone();
+    with.learners.retain(|learner| *learner != node);
+    with.voters.push(node);
+    with
+}
+
+impl MembersOrder {
+    /// For the log.
+    pub fn name(self) -> &'static str {
+        match self {
+            MembersOrder::Add { .. } => "add",
+            MembersOrder::Remove(_) => "remove",
+            MembersOrder::Drain(_) => "drain",
+            MembersOrder::Undrain(_) => "undrain",
+            MembersOrder::Move(..) => "move",
+            MembersOrder::Raise(_) => "raise-version",
+            MembersOrder::Spread(_) => "spread",
+            MembersOrder::Together => "together",
+            MembersOrder::Balance(_) => "balance",
+            MembersOrder::Split(_) => "split",
+            MembersOrder::MoveShard { .. } => "move-shard",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_announcement_has_these_bytes() {
+        let entrance = Entrance { name: Some("db".into()), port: 0x0304 };
+        let said = Announcement {
+            cluster_enabled: true,
+            has_tls: true,
+            is_tls_only: false,
+            has_core_ports: true,
+            sentinel_port: 0x0102,
+            entrance,
+        };
+        assert_eq!(said.encode(), b"\x0b\x02\x01\x04\x03db\x09");
+        assert_eq!(Announcement::decode(b"\xfb\x02\x01\x04\x03db"), Some(said));
+        assert_eq!(Announcement::decode(b"\x01\x02\x01\x04"), None);
+    }
+
+    #[test]
+    fn an_entrance_is_said_and_read() {
+        for name in [None, Some("db-1.example".into()), Some("fd00::1".into())] {
+            let entrance = Entrance { name, port: 6379 };
+            let message = entrance.encode();
+            let (kind, body) = message.split_last().unwrap();
+            assert_eq!((*kind, Entrance::decode(body)), (CLIENTS, Some(entrance)));
+        }
+        for wrong in [&b"\x01"[..], b"\x01\x02a b", b"\x01\x02a\r\nslave1:x", b"\x01\x02\xff"] {
+            assert_eq!(Entrance::decode(wrong), None, "{wrong:?}");
+        }
+        assert_eq!(Entrance::decode(&[b'a'; 300]), None);
+    }
+}

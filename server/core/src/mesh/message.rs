@@ -1,0 +1,317 @@
+//! Messages between the cores of one node. Only pointers and small values move.
+
+use std::sync::Arc;
+
+use engine::args::{ArgsBatch, OwnedArgs};
+use engine::command::spec::CommandSpec;
+use engine::keyspace::waiters::Waiter;
+use engine::keyspace::{KeyPlace, Shard};
+use engine::reply::Protocol;
+use engine::shared::SharedBytes;
+use replication::group::NodeId;
+use replication::ids::ShardId;
+use replication::release::{Report, Transaction};
+
+use super::alignment::{Alignment, State};
+use super::archive::ArchiveNews;
+use super::growth::GrowthStep;
+use super::lead::{Drained, Period, Stand, Word};
+use super::members::{Followed, GroupsHave};
+use super::news::News;
+use super::question::{Answer, Asker, Question};
+use super::scripts::ScriptNews;
+use super::spread::SpreadNews;
+use super::system::SystemNews;
+use crate::connection::publication::Publication;
+use crate::metrics::slowlog::SlowCommand;
+use base::machine::io::ConnId;
+
+pub enum Message {
+    /// Several messages of one turn, in order. None of them is a parcel.
+    Parcel(Vec<Message>),
+    /// Run commands on the receiver's shards and answer each under its ticket.
+    Run(Box<ForwardedCommands>),
+    /// Answers: released, ready to be sent.
+    Answers(Box<Answers>),
+    /// A gathering on its way through the owners, in ascending order.
+    Gather(Box<Gather>),
+    /// Shards come home. `gathering` is told when what it left in them is released.
+    Home {
+        shards: Vec<Box<Shard>>,
+        origin: u16,
+        gathering: Option<u64>,
+        /// What the open entries of those shards that it names are part of.
+        transaction: Option<Arc<Transaction>>,
+    },
+    /// What the sender's start had to write to its log is on its disk.
+    Started,
+    /// A shard of this follower was replaced by a checkpoint of the leader.
+    ShardLoaded {
+        loaded_ns: u64,
+    },
+    /// Messages of other nodes for groups of the receiver's shards.
+    GroupMessages(Box<GroupMessages>),
+    /// How the sender stands, for the first core; what that one says is next.
+    Stand(Box<Stand>),
+    Word(Box<Word>),
+    /// A lone server becomes a node.
+    Growth(Box<GrowthStep>),
+    /// Whom the sender's groups have, and how far they are with what is planned for them.
+    GroupsHave(Box<GroupsHave>),
+    Followed(Box<Followed>),
+    /// The sender has nothing under way that would keep this node from handing over the lead.
+    Drained(Box<Drained>),
+    /// The state of the sender's log.
+    Disk {
+        from: u16,
+        report: super::fitness::DiskReport,
+    },
+    /// A node has said nothing for long: its clients are let go of.
+    Silent {
+        node: NodeId,
+    },
+    /// Whether the sender, which stops, has answered all its clients.
+    Quiet {
+        from: u16,
+        quiet: bool,
+    },
+    /// The sender's parts of transactions are committed.
+    Reports(Vec<Report>),
+    /// What a gathering left in the sender's shards is released.
+    Released {
+        gathering: u64,
+    },
+    /// A shard in which a key serves a client of the receiver's that waits for it.
+    Lend(Box<Loan>),
+    /// A blocked client waits no more for these keys of the receiver's shards.
+    Forget {
+        db: u16,
+        keys: OwnedArgs,
+        waiter: Waiter,
+    },
+    /// Ends watches on keys of the receiver's shards.
+    Unwatch(Vec<UnwatchedKey>),
+    /// A command that the sender ran for the receiver's client was slow.
+    Slow {
+        conn: ConnId,
+        slow: Box<SlowCommand>,
+    },
+    /// What the sender uses of the memory that all cores share.
+    Memory {
+        from: u16,
+        report: MemoryReport,
+    },
+    /// Something for every core: settings, statistics, clients.
+    Ask {
+        from: u16,
+        ticket: u64,
+        question: Question,
+    },
+    Told {
+        ticket: u64,
+        answer: Answer,
+    },
+    /// What the sender's clients have published, for those of the receiver's that listen; and how
+    /// many bytes of the receiver's the sender has delivered.
+    Published {
+        from: u16,
+        publications: Vec<Arc<Publication>>,
+    },
+    Delivered {
+        bytes: usize,
+    },
+    /// Of tracking and MONITOR.
+    News {
+        from: u16,
+        news: Box<News>,
+    },
+    /// Who asked which nodes have something waits for no more of them.
+    WaitEnded(Asker),
+    Scripts(Box<ScriptNews>),
+    System(Box<SystemNews>),
+    Archive(Box<ArchiveNews>),
+    Spread(Box<SpreadNews>),
+}
+
+impl Message {
+    /// Whether it may not overtake commands that the sender forwarded before it.
+    pub fn stays_behind_commands(&self) -> bool {
+        use Message::{Ask, Forget, Gather, Run, Unwatch, WaitEnded};
+        matches!(self, Run(_) | Gather(_) | Forget { .. } | Unwatch(_) | Ask { .. } | WaitEnded(_))
+    }
+}
+
+/// A watch that ends.
+pub type UnwatchedKey = crate::connection::watched::WatchedKey;
+
+/// The commands of one turn for shards of one other core, in the order in which they came.
+#[derive(Default)]
+pub struct ForwardedCommands {
+    pub from: u16,
+    /// The beginning of the turn that forwarded them.
+    pub sent_ns: u64,
+    pub heads: Vec<ForwardedHead>,
+    pub words: ArgsBatch,
+}
+
+/// One forwarded command, without its words.
+#[derive(Clone, Copy)]
+pub struct ForwardedHead {
+    pub spec: &'static CommandSpec,
+    pub conn: ConnId,
+    pub ticket: u64,
+    pub shard: u16,
+    /// Of the second word, which is the key in nearly all commands.
+    pub key_place: Option<KeyPlace>,
+    pub db: u16,
+    pub protocol: Protocol,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT TRACKING holds for its keys.
+    pub is_tracked: bool,
+    /// READONLY.
+    pub reads_replica: bool,
+    /// In which it was sent.
+    pub period: Period,
+    /// Its words in the batch: number of the command and how many they are.
+    pub words: (u32, u32),
+}
+
+/// Answers to forwarded commands, for connections of one core.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Answers {
+    heads: Vec<AnswerHead>,
+    bytes: Vec<u8>,
+    /// The large strings that some of them lack, by connection and ticket.
+    pub shared: Vec<(ConnId, u64, SharedBytes)>,
+}
+
+/// An answer, and the large string that it lacks.
+pub type AnswerRef<'a> = (&'a [u8], Option<&'a SharedBytes>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct AnswerHead {
+    conn: ConnId,
+    ticket: u64,
+    len: usize,
+}
+
+impl Answers {
+    pub fn push(&mut self, conn: ConnId, ticket: u64, (answer, shared): AnswerRef<'_>) {
+        if let Some(bytes) = shared {
+            self.shared.push((conn, ticket, bytes.clone()));
+        }
+        self.heads.push(AnswerHead { conn, ticket, len: answer.len() });
+        self.bytes.extend_from_slice(answer);
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn clear(&mut self) {
+        self.heads.clear();
+        self.bytes.clear();
+        self.shared.clear();
+    }
+
+    /// Each answer with its connection and ticket, in the order in which they were pushed.
+    pub fn iter(&self) -> impl Iterator<Item = (ConnId, u64, &[u8])> {
+        let mut start = 0;
+        self.heads.iter().map(move |head| {
+            let from = start;
+            start += head.len;
+            (head.conn, head.ticket, &self.bytes[from..start])
+        })
+    }
+}
+
+pub struct Gather {
+    pub origin: u16,
+    pub id: u64,
+    /// Shards still to be collected, ascending.
+    pub wanted: Vec<u16>,
+    pub collected: Vec<Box<Shard>>,
+    /// In which it set out.
+    pub period: Period,
+    /// It could not go on: what it has goes home, and it sets out again.
+    pub is_turned_back: bool,
+    /// Leaders are spread, and a wanted shard is not served here.
+    pub has_skipped: bool,
+    /// Where leaders are spread: the end of the first lease of those that it has.
+    pub leased_until_ns: u64,
+    /// At a follower, for several shards.
+    pub alignment: Option<Box<Alignment>>,
+}
+
+impl Gather {
+    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, period: Period) -> Box<Gather> {
+        Box::new(Gather {
+            origin,
+            id,
+            wanted,
+            collected: Vec::new(),
+            period,
+            is_turned_back: false,
+            has_skipped: false,
+            leased_until_ns: u64::MAX,
+            alignment: None,
+        })
+    }
+
+    /// Whether its shards may be read together.
+    pub fn is_aligned(&self) -> bool {
+        self.alignment.as_ref().is_none_or(|alignment| alignment.state() == State::Aligned)
+    }
+}
+
+/// In the order in which they came.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct GroupMessages {
+    heads: Vec<(NodeId, ShardId, usize)>,
+    bytes: Vec<u8>,
+}
+
+impl GroupMessages {
+    pub fn push(&mut self, from: NodeId, shard: ShardId, message: &[u8]) {
+        self.heads.push((from, shard, message.len()));
+        self.bytes.extend_from_slice(message);
+    }
+
+    /// Each message with the node that sent it and its shard.
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, ShardId, &[u8])> {
+        let mut start = 0;
+        self.heads.iter().map(move |(from, shard, len)| {
+            let begin = start;
+            start += len;
+            (*from, *shard, &self.bytes[begin..start])
+        })
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
+/// What one core tells the others of itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryReport {
+    /// What its shards and clients take, garbage included.
+    pub bytes: u64,
+    /// What is deleted and not yet freed.
+    pub garbage_bytes: u64,
+    /// It has keys that the policy may take.
+    pub can_evict: bool,
+    /// Shards that it leads. Others are not in `bytes`.
+    pub led: u16,
+}
+
+/// A shard on its way to a client that waits for one of its keys.
+pub struct Loan {
+    pub(crate) shard: Box<Shard>,
+    pub(crate) db: u16,
+    pub(crate) key: Box<[u8]>,
+    pub(crate) waiter: Waiter,
+    /// In which it set out.
+    pub(crate) period: Period,
+}

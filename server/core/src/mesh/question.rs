@@ -1,0 +1,159 @@
+//! Questions and orders for every core, and their answers.
+
+use std::sync::Arc;
+
+use engine::keyspace::notices::Client;
+use replication::group::NodeId;
+
+use super::archive::ArchiveOrder;
+use super::lead::FailoverOrder;
+use super::members::MembersOrder;
+use super::scripts::RunningFunction;
+use super::system::SettingsChange;
+use crate::connection::filter::ClientFilter;
+use crate::connection::subscriptions::{Kind, Name};
+use crate::metrics::events::Event;
+use crate::metrics::histogram::Histogram;
+use crate::metrics::slowlog::SlowEntry;
+use crate::metrics::snapshot::Snapshot;
+use crate::metrics::stages::SlowPassage;
+use base::acl::log::{Entry, Refusal};
+use base::machine::founding::GrowthOrder;
+
+#[derive(Clone, Debug)]
+pub enum Question {
+    Snapshot,
+    ResetStats,
+    Clients(ClientFilter),
+    KillClients(ClientFilter),
+    /// CLIENT UNBLOCK: id, and whether the client gets an error.
+    Unblock {
+        client_id: u64,
+        error: bool,
+    },
+    /// The client with this id, for CLIENT TRACKING REDIRECT.
+    RedirectTarget(u64),
+    Settings(Vec<(String, Vec<u8>)>),
+    /// The first core answers.
+    ClusterSettings(Arc<SettingsChange>),
+    /// CONFIG REWRITE has written the file.
+    Rewritten,
+    /// Without handing over the lead first, or not.
+    Shutdown {
+        at_once: bool,
+    },
+    Failover(FailoverOrder),
+    /// Who is in the cluster is to change; the first core answers.
+    Members(MembersOrder),
+    /// Where the shards are, or where the balancer would move them.
+    Shards {
+        is_plan: bool,
+    },
+    /// How far a split of the shards is.
+    Split,
+    /// NODES GROW; the first core answers.
+    Grow(Box<GrowthOrder>),
+    /// CLIENT PAUSE, until this monotonic time.
+    Pause {
+        until_ns: u64,
+        all: bool,
+    },
+    Unpause,
+    Slowlog {
+        count: usize,
+    },
+    /// A client of another core was refused a command or a login.
+    Refused(Arc<Refusal>),
+    AclLog {
+        count: usize,
+    },
+    ResetAclLog,
+    SlowlogLen,
+    SlowStages {
+        count: usize,
+    },
+    ResetSlowlog,
+    Events,
+    /// LATENCY RESET of these events, of all if there are none.
+    ResetEvents(Vec<String>),
+    Histograms,
+    Debug(DebugSetting),
+    GiveMemoryBack,
+    /// The client of the export with this id has disconnected.
+    AbandonExport(i64),
+    KillScripts,
+    RunningFunction,
+    Archive(ArchiveOrder),
+    /// ENCRYPTION ROTATE or REWRAP; the first core answers.
+    Encryption {
+        rotates: bool,
+    },
+    /// What another core's clients listen to has changed.
+    Subscriptions(Change),
+    /// Which nodes have on stable storage what is released here now.
+    Holders(Watching),
+    /// Checkpoints of all shards; answered once they are there if `wait`.
+    Checkpoint {
+        wait: bool,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub enum Answer {
+    Done,
+    Snapshot(Box<Snapshot>),
+    /// Lines of CLIENT LIST, by client id.
+    Clients(Vec<(u64, String)>),
+    Client(Client),
+    Count(u64),
+    Function(Box<RunningFunction>),
+    AclLog(Vec<Entry>),
+    Slowlog(Vec<SlowEntry>),
+    SlowStages(Vec<SlowPassage>),
+    Events(Vec<(&'static str, Event)>),
+    Histograms(Vec<(String, Histogram)>),
+    Members(Result<(), String>),
+    Text(String),
+    /// Nodes that have what was asked about, besides those named before; whether none were.
+    Holders {
+        nodes: Vec<NodeId>,
+        first: bool,
+    },
+    /// Comes later.
+    Later,
+}
+
+/// Who is told of what took some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Asker {
+    pub core: u16,
+    pub ticket: u64,
+}
+
+/// What an asker is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Watching {
+    /// Of every node, until it says that it is enough.
+    Always,
+    /// Who has it now.
+    Once,
+    /// The same, once this core's log has it too, if there is one.
+    OnceDurable,
+}
+
+/// A wish for every core.
+#[derive(Clone, Copy, Debug)]
+pub enum DebugSetting {
+    ActiveExpire(bool),
+    ScriptsMayDebug(bool),
+    ListPackedThreshold(usize),
+}
+
+/// Subscriptions of a core's clients that have come or gone.
+#[derive(Clone, Debug)]
+pub struct Change {
+    pub core: u16,
+    pub kind: Kind,
+    pub comes: bool,
+    pub names: Arc<[Name]>,
+}

@@ -1,0 +1,108 @@
+//! The news about scripts that cores tell each other.
+
+use std::sync::Arc;
+
+use engine::args::OwnedArgs;
+use lua::{Bytecode, Sha};
+use replication::group::NodeId;
+
+use base::placement::ShardSet;
+
+#[derive(Clone, Debug)]
+pub enum ScriptNews {
+    Cached {
+        script: Arc<Script>,
+        load: Load,
+    },
+    /// Scripts up to this stamp go, at all nodes. `None`: all go, at this node.
+    Flushed {
+        stamp: Option<u64>,
+    },
+    Blocking {
+        core: u16,
+        blocks: bool,
+    },
+    Occupied(Occupation),
+    /// The home of an occupied shard needs it back.
+    Recalled(u16),
+    Vacated {
+        core: u16,
+        trip: u64,
+    },
+}
+
+/// The arrival of a script in the cache.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// Orders loads and flushes among nodes: microseconds since 1970, and above every known stamp.
+    pub stamp: u64,
+    /// It came by SCRIPT LOAD, and is never evicted.
+    pub is_pinned: bool,
+    pub source: Source,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Client,
+    /// That node has it from a client.
+    Node(NodeId),
+    /// From a node that has it from a third one.
+    Relay,
+}
+
+/// Shards that have been with a script for so long that no trip should wait for them.
+#[derive(Clone, Debug)]
+pub struct Occupation {
+    pub core: u16,
+    pub trip: u64,
+    pub shards: ShardSet,
+    pub since_ns: u64,
+    /// Otherwise a large command has them. That ends by itself, so nobody is told BUSY.
+    pub is_script: bool,
+}
+
+/// A compiled script, shared by all cores.
+pub struct Script {
+    pub sha: Sha,
+    pub source: Box<[u8]>,
+    pub flags: Flags,
+    pub code: Bytecode,
+}
+
+impl std::fmt::Debug for Script {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.sha.escape_ascii())
+    }
+}
+
+/// The first line of a script.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Flags {
+    pub has_shebang: bool,
+    pub no_writes: bool,
+    pub allow_oom: bool,
+    pub no_cluster: bool,
+}
+
+impl Flags {
+    /// False for an unknown name.
+    pub fn set(&mut self, name: &[u8]) -> bool {
+        match name {
+            b"no-writes" => self.no_writes = true,
+            b"allow-oom" => self.allow_oom = true,
+            b"no-cluster" => self.no_cluster = true,
+            // Every script may do both.
+            b"allow-stale" | b"allow-cross-slot-keys" => {}
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// A call that has outlasted its turn.
+#[derive(Clone, Debug)]
+pub struct RunningFunction {
+    pub name: Vec<u8>,
+    pub command: OwnedArgs,
+    pub duration_ms: u64,
+}

@@ -1,0 +1,231 @@
+//! Messages of a cluster whose leaders are spread, between cores and between nodes.
+//!
+//! Little-endian, and u64 unless said. A list of nodes is its length (u8) and their numbers.
+//!
+//! | message | bytes |
+//! | --- | --- |
+//! | reports | stopping u8, the zone's length u8, the zone; then any number of reports |
+//! | a report | shard u16, over u8; term, index, revision, keys, bytes, load; voters, learners |
+//! | a goal | revision u64, leader u64 (0: any), voters |
+
+use replication::group::NodeId;
+use replication::group::roster::take;
+
+use super::cuts::CutMessage;
+use super::kinds::{GOAL, REPORTS};
+use base::machine::io::ConnId;
+
+/// This node's part in the lead of a shard, as the shard's home says.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Here {
+    #[default]
+    No,
+    /// It leads, and commands wait: for a lease, for its log, or for a hand-over.
+    Holds,
+    Serves,
+}
+
+/// A node has served a shard in a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    pub node: NodeId,
+    pub term: u64,
+    pub is_over: bool,
+}
+
+/// What a leader says of its shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub shard: u16,
+    pub claim: Claim,
+    /// This entry and the one before are committed, of the claim's term, and have these members.
+    pub index: u64,
+    /// Of the group's roster.
+    pub revision: u64,
+    pub keys: u64,
+    pub bytes: u64,
+    /// Reads and changes of keys in a second.
+    pub load: u64,
+    pub voters: Vec<NodeId>,
+    pub learners: Vec<NodeId>,
+}
+
+/// What a node says of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    pub is_stopping: bool,
+    pub zone: String,
+}
+
+/// Where a shard is to be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Goal {
+    pub shard: u16,
+    /// Of the roster that it was planned with.
+    pub revision: u64,
+    pub voters: Vec<NodeId>,
+    /// `None`: any of them.
+    pub leader: Option<NodeId>,
+}
+
+pub enum SpreadNews {
+    /// From a shard's home to all cores.
+    Here(u16, Here),
+    /// From a shard's home to the first core.
+    Reports(Vec<Report>),
+    /// From the first core to all.
+    Claims(Vec<(u16, Claim)>),
+    /// From the first core to the home of shards whose groups lack this node.
+    Outside(Vec<Report>),
+    Goal(Goal),
+    /// With the node that has sent it.
+    Cut(NodeId, CutMessage),
+    /// A forwarded command was not run: its client is to ask that node.
+    Moved {
+        conn: ConnId,
+        ticket: u64,
+        slot: u16,
+        to: NodeId,
+    },
+    /// From the first core to all: the size to which each shard may grow on a loan.
+    Allowances(Vec<u64>),
+    /// Publications of another node have not all come.
+    MessagesLost,
+    /// What a gathering left in a shard may never be committed.
+    InDoubt {
+        gathering: u64,
+    },
+}
+
+impl Report {
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().chain(&self.learners).copied()
+    }
+
+    pub fn has(&self, node: NodeId) -> bool {
+        self.members().any(|member| member == node)
+    }
+
+    /// Later reports have a higher one.
+    pub fn order(&self) -> (u64, u64, bool) {
+        (self.claim.term, self.index, self.claim.is_over)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend(self.shard.to_le_bytes());
+        out.push(self.claim.is_over.into());
+        let numbers =
+            [self.claim.term, self.index, self.revision, self.keys, self.bytes, self.load];
+        out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+        put_nodes(&self.voters, out);
+        put_nodes(&self.learners, out);
+    }
+
+    fn decode(node: NodeId, rest: &mut &[u8]) -> Option<Report> {
+        let (shard, [is_over]) = (u16::from_le_bytes(take(rest)?), take(rest)?);
+        let claim = Claim { node, term: take_number(rest)?, is_over: is_over != 0 };
+        let [index, revision, keys, bytes, load] = [(); 5].map(|()| take_number(rest));
+        let (voters, learners) = (take_nodes(rest)?, take_nodes(rest)?);
+        let is_sound = voters.contains(&node) && !learners.iter().any(|it| voters.contains(it));
+        is_sound.then_some(Report {
+            shard,
+            claim,
+            index: index.filter(|index| *index > 1)?,
+            revision: revision?,
+            keys: keys?,
+            bytes: bytes?,
+            load: load?,
+            voters,
+            learners,
+        })
+    }
+}
+
+impl Status {
+    pub fn encode<'r>(&self, reports: impl Iterator<Item = &'r Report>) -> Vec<u8> {
+        let mut out = vec![self.is_stopping.into(), self.zone.len() as u8];
+        out.extend(self.zone.as_bytes());
+        reports.for_each(|report| report.encode(&mut out));
+        out.push(REPORTS);
+        out
+    }
+
+    /// The sender's status, and its reports.
+    pub fn decode(from: NodeId, mut body: &[u8]) -> Option<(Status, Vec<Report>)> {
+        let [is_stopping, length] = take(&mut body)?;
+        let (zone, mut rest) = body.split_at_checked(length.into())?;
+        let zone = String::from_utf8(zone.to_vec()).ok()?;
+        let mut reports = Vec::new();
+        while !rest.is_empty() {
+            reports.push(Report::decode(from, &mut rest)?);
+        }
+        let is_word = zone.bytes().all(|byte| byte.is_ascii_graphic());
+        is_word.then_some((Status { is_stopping: is_stopping != 0, zone }, reports))
+    }
+}
+
+impl Goal {
+    pub fn encode(&self) -> Vec<u8> {
+        let numbers = [self.revision, self.leader.map_or(0, |node| node.0)];
+        let mut out: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
+        put_nodes(&self.voters, &mut out);
+        out.push(GOAL);
+        out
+    }
+
+    pub fn decode(shard: u16, mut body: &[u8]) -> Option<Goal> {
+        let rest = &mut body;
+        let (revision, leader, voters) =
+            (take_number(rest)?, take_number(rest)?, take_nodes(rest)?);
+        let leader = (leader != 0).then_some(NodeId(leader));
+        (!voters.is_empty() && rest.is_empty()).then_some(Goal { shard, revision, voters, leader })
+    }
+}
+
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    take(rest).map(u64::from_le_bytes)
+}
+
+fn put_nodes(nodes: &[NodeId], out: &mut Vec<u8>) {
+    out.push(u8::try_from(nodes.len()).expect("a group has few members"));
+    out.extend(nodes.iter().flat_map(|node| node.0.to_le_bytes()));
+}
+
+fn take_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
+    let [count] = take(rest)?;
+    (0..count).map(|_| take_number(rest).filter(|number| *number > 0).map(NodeId)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_and_goals_are_read_back_whole_or_not_at_all() {
+        let (node, other) = (NodeId(2), NodeId(0x0103));
+        let report = Report {
+            shard: 0x0405,
+            claim: Claim { node, term: 7, is_over: true },
+            index: 8,
+            revision: 9,
+            keys: 10,
+            bytes: 11,
+            load: 12,
+            voters: vec![node],
+            learners: vec![other],
+        };
+        let status = Status { is_stopping: true, zone: "a".into() };
+        let message = status.encode([&report].into_iter());
+        assert!(message.starts_with(b"\x01\x01a\x05\x04\x01\x07\0\0\0\0\0\0\0\x08"));
+        let body = message.strip_suffix(&[REPORTS]).unwrap();
+        assert_eq!(Status::decode(node, body), Some((status, vec![report])));
+        assert_eq!(Status::decode(other, body), None, "a learner leads nothing");
+        assert!((4..body.len()).all(|end| Status::decode(node, &body[..end]).is_none()));
+
+        let goal = Goal { shard: 3, revision: 1, voters: vec![node, other], leader: Some(other) };
+        let message = goal.encode();
+        let body = message.strip_suffix(&[GOAL]).unwrap();
+        assert_eq!(Goal::decode(3, body), Some(goal));
+        assert!((0..body.len()).all(|end| Goal::decode(3, &body[..end]).is_none()));
+    }
+}

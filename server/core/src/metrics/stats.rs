@@ -1,0 +1,79 @@
+//! The counters of a core, for INFO. Summed over the cores.
+
+use replication::log::Lack;
+
+use super::errors::ErrorCounts;
+use base::acl::check::Reason;
+
+#[derive(Clone, Debug, Default)]
+pub struct CoreStats {
+    pub turns: u64,
+    pub commands: u64,
+    pub errors: ErrorCounts,
+    pub connections_received: u64,
+    pub connections_refused: u64,
+    pub clients_evicted: u64,
+    /// Clients disconnected at the limit of their query buffer, and of their output buffer.
+    pub query_limits_hit: u64,
+    pub output_limits_hit: u64,
+    /// Refusals by ACL, for each reason.
+    pub denied: [u64; Reason::NAMES.len()],
+    pub logins_delayed: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    /// The same for links with other nodes.
+    pub link_bytes_in: u64,
+    pub link_bytes_out: u64,
+    /// Receives from clients, and sends to them.
+    pub reads: u64,
+    pub writes: u64,
+    /// Commands run on another core's shard, and operations over shards of several cores.
+    pub forwarded: u64,
+    pub gathered: u64,
+    /// Messages of other nodes for shards that have no group here.
+    pub group_messages_unknown: u64,
+    /// Clients' commands that were passed on to the primary.
+    pub tunnelled_commands: u64,
+    /// Deleted elements that were freed beside the commands.
+    pub freed: u64,
+}
+
+/// For INFO and LASTSAVE.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CheckpointStats {
+    pub in_progress: u64,
+    /// Of those under way: keys written or announced, of the keys that there were.
+    pub keys_taken: u64,
+    pub keys_total: u64,
+    /// Seconds since 1970 when the last one was there.
+    pub last_unix_s: i64,
+    pub done: u64,
+    /// Those that came from other nodes.
+    pub received: u64,
+    pub failed: u64,
+    pub last_failed: bool,
+    pub bytes: u64,
+    /// Bytes of the log's segments.
+    pub log_bytes: u64,
+    /// What there is too little of to take writes.
+    pub refused_for: Option<Lack>,
+    /// The disk has not answered for long.
+    pub disk_hangs: bool,
+}
+
+impl CheckpointStats {
+    pub fn add(&mut self, other: &CheckpointStats) {
+        self.in_progress += other.in_progress;
+        self.keys_taken += other.keys_taken;
+        self.keys_total += other.keys_total;
+        self.last_unix_s = self.last_unix_s.max(other.last_unix_s);
+        self.done += other.done;
+        self.received += other.received;
+        self.failed += other.failed;
+        self.last_failed |= other.last_failed;
+        self.bytes += other.bytes;
+        self.log_bytes += other.log_bytes;
+        self.refused_for = self.refused_for.or(other.refused_for);
+        self.disk_hangs |= other.disk_hangs;
+    }
+}

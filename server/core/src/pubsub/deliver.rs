@@ -1,0 +1,224 @@
+//! Messages become bytes of the clients that listen, in the order in which they came to this core,
+//! and no more of them in a turn than it can bear: the rest waits for the next.
+//!
+//! A send costs as much as many messages. So the first messages of the queue make a round, which
+//! goes through the connections window by window: each window gets all of them before the next.
+//!
+//! Invariant: a client is in one window of a round, so it gets its messages in order.
+
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+
+use engine::reply::{Protocol, Reply};
+use replication::buggify::{self, Point};
+use smallvec::SmallVec;
+
+use super::Pubsub;
+use crate::clients::Clients;
+use crate::connection::Connection;
+use crate::connection::publication::Publication;
+use crate::connection::subscriptions::{Kind, Name};
+use crate::connection::tunnel::words::PUSH;
+use base::limits::{
+    DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX, DELIVERY_BYTES_MIN,
+    DELIVERY_ROUND_MESSAGES_MAX, DELIVERY_WINDOW_CLIENTS, IDLE_BUFFER_BYTES_MAX,
+};
+use base::machine::io::ConnId;
+
+/// One message on its way to this core's subscribers.
+#[derive(Debug)]
+pub struct Delivery {
+    publication: Arc<Publication>,
+    /// The core whose client published it.
+    from: u16,
+    number: u64,
+    /// What it meets here: its channel, and patterns.
+    topics: SmallVec<[(Kind, Name); 1]>,
+    /// How many of these have it in this window, and of the next one the last client that has.
+    done: usize,
+    after: Option<ConnId>,
+    /// The index of its first subscriber behind the windows that have it.
+    next_index: Option<u32>,
+}
+
+/// The messages that go through the connections together.
+#[derive(Default)]
+pub(super) struct Round {
+    /// Indexes of connections.
+    window: Range<u32>,
+    /// So many messages at the front of the queue are yet to come to this window. 0: no round.
+    left: usize,
+    /// Those that this window has, with subscribers behind it.
+    later: Vec<Delivery>,
+}
+
+impl Pubsub {
+    pub(super) fn begin_delivery(&mut self, from: u16, publication: Arc<Publication>) {
+        self.last_number += 1;
+        let (kind, channel) = (publication.kind, publication.channel());
+        let topics = self.directory.own_topics(kind, channel).collect();
+        let number = self.last_number;
+        let (done, after, next_index) = (0, None, None);
+        let delivery = Delivery { publication, from, number, topics, done, after, next_index };
+        self.deliveries.push_back(delivery);
+    }
+}
+
+/// What a turn may still give.
+pub(super) struct Allowance {
+    clients: usize,
+    bytes: usize,
+    window_clients: u32,
+}
+
+impl Allowance {
+    pub fn of_a_turn() -> Allowance {
+        let usual = (DELIVERED_BYTES_PER_TURN_MAX, DELIVERY_WINDOW_CLIENTS);
+        let (bytes, window_clients) = buggify::limit(Point::DeliversLittle, usual, (1, 2));
+        Allowance { clients: DELIVERED_CLIENTS_PER_TURN_MAX, bytes, window_clients }
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.clients == 0 || self.bytes == 0
+    }
+
+    /// A client that gets a send anyway may have more.
+    fn allows(&self, alone: bool) -> bool {
+        self.bytes > 0 && (self.clients > 0 || !alone)
+    }
+
+    /// Spends a message to a client, to whom nothing else is sent in this turn if `alone`.
+    pub fn spend(&mut self, bytes: usize, alone: bool) {
+        self.clients -= usize::from(alone);
+        self.bytes = self.bytes.saturating_sub(bytes.max(DELIVERY_BYTES_MIN));
+    }
+}
+
+impl Pubsub {
+    /// Gives subscribers what there is for them, as much as a turn may.
+    pub(crate) fn deliver_publications(&mut self, clients: &mut Clients) {
+        let mut allowance = Allowance::of_a_turn();
+        if self.deliveries.is_empty() {
+            return;
+        }
+        while allowance.bytes > 0
+            && let Some(mut delivery) = self.deliveries.pop_front()
+        {
+            if self.round.left == 0 {
+                self.round.left = DELIVERY_ROUND_MESSAGES_MAX.min(1 + self.deliveries.len());
+                self.round.window = 0..allowance.window_clients;
+            }
+            if !self.deliver(clients, &mut delivery, &mut allowance) {
+                self.deliveries.push_front(delivery);
+                break;
+            }
+            if delivery.next_index.is_some() {
+                self.round.later.push(delivery);
+            } else {
+                self.delivered_bytes[usize::from(delivery.from)] += delivery.publication.bytes();
+            }
+            self.round.left -= 1;
+            if self.round.left == 0 {
+                self.move_window(allowance.window_clients);
+            }
+        }
+        self.encoded.iter_mut().for_each(|encoded| {
+            encoded.clear();
+            encoded.shrink_to(IDLE_BUFFER_BYTES_MAX);
+        });
+    }
+
+    /// The messages with further subscribers go back to the front of the queue.
+    fn move_window(&mut self, window_clients: u32) {
+        let Round { window, left, later } = &mut self.round;
+        let Some(first) = later.iter().filter_map(|it| it.next_index).min() else { return };
+        (*window, *left) = (first..first.saturating_add(window_clients), later.len());
+        later.drain(..).rev().for_each(|delivery| self.deliveries.push_front(delivery));
+    }
+
+    /// Goes on with a message until the window has it. False if the turn may give no more.
+    fn deliver(
+        &mut self,
+        clients: &mut Clients,
+        delivery: &mut Delivery,
+        allowance: &mut Allowance,
+    ) -> bool {
+        let window = self.round.window.clone();
+        delivery.next_index.take_if(|index| *index < window.end);
+        if delivery.done == 0 && delivery.next_index.is_some() {
+            return true;
+        }
+        while let Some((kind, name)) = delivery.topics.get(delivery.done) {
+            self.encoded.iter_mut().for_each(Vec::clear);
+            // Whoever was there may be gone.
+            let topic = self.directory.topic(*kind, name);
+            let first = Bound::Included(ConnId { index: window.start, generation: 0 });
+            let begin = delivery.after.map_or(first, Bound::Excluded);
+            let own =
+                topic.into_iter().flat_map(|topic| topic.own.range((begin, Bound::Unbounded)));
+            for (conn, since) in own {
+                if conn.index >= window.end {
+                    let next_index = delivery.next_index.get_or_insert(conn.index);
+                    *next_index = conn.index.min(*next_index);
+                    break;
+                }
+                let Some(connection) = clients.connections.get_mut(*conn) else { continue };
+                if *since >= delivery.number || connection.closing {
+                    continue;
+                }
+                if !allowance.allows(!connection.dirty) {
+                    return false;
+                }
+                delivery.after = Some(*conn);
+                let place = usize::from(connection.protocol == Protocol::Resp3);
+                let encoded = &mut self.encoded[place];
+                if encoded.is_empty() {
+                    encode(encoded, connection.protocol, (*kind, name), &delivery.publication);
+                }
+                begin_push(connection).extend_from_slice(encoded);
+                let alone = !std::mem::replace(&mut connection.dirty, true);
+                if alone {
+                    clients.dirty.push(*conn);
+                }
+                clients.connections.note(*conn);
+                allowance.spend(encoded.len(), alone);
+            }
+            delivery.done += 1;
+            delivery.after = None;
+        }
+        delivery.done = 0;
+        true
+    }
+}
+
+/// The buffer for one message. The client is told, whatever it has asked of replies.
+pub(crate) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
+    let tunnelled = connection.is_tunnelled();
+    let (out, _) = connection.replies.begin();
+    if tunnelled {
+        out.extend_from_slice(PUSH);
+    }
+    out
+}
+
+fn encode(
+    out: &mut Vec<u8>,
+    protocol: Protocol,
+    (kind, name): (Kind, &Name),
+    publication: &Publication,
+) {
+    let mut reply = Reply::new(out, protocol);
+    match kind {
+        Kind::Pattern => {
+            reply.push(4);
+            reply.bulk(b"pmessage");
+            reply.bulk(name);
+        }
+        kind => {
+            reply.push(3);
+            reply.bulk(if kind == Kind::Shard { b"smessage" } else { b"message" });
+        }
+    }
+    reply.bulk(publication.channel());
+    reply.bulk(publication.payload());
+}

@@ -1,0 +1,109 @@
+//! Invalidations: the changes of a home's shards, matched with their readers and prefixes.
+//!
+//! Invariant: a key leaves a table only with an invalidation for its readers, except for NOLOOP.
+//! An invalidation does not wait for the release: the read that it causes does.
+
+use std::sync::Arc;
+
+use engine::hash::Hasher64;
+use engine::keyspace::notices::Client;
+use replication::fault::{Fault, is_planted};
+
+use super::Pubsub;
+use super::tracked::{Readers, Tables, Tracked};
+use crate::connection::listener::Mode;
+use crate::connection::subscriptions::Name;
+use crate::context::Context;
+use crate::mesh::news::News;
+use base::limits::{TRACKED_BYTES_MAX, UNTRACKED_PER_TURN_MAX};
+
+impl Pubsub {
+    pub(super) fn on_read(&mut self, shard: u16, hasher: &Hasher64, key: &[u8], reader: Client) {
+        let tracks = |client| self.listeners.tracking(client).is_some();
+        if tracks(reader) {
+            let table = self.tables.by_shard.entry(shard);
+            table.or_insert_with(|| Tracked::new(hasher.clone())).add(key, reader, tracks);
+            self.tables.reads += 1;
+        }
+    }
+
+    pub(super) fn on_change(&mut self, shard: u16, key: &[u8], writer: Option<Client>) {
+        for prefix in self.listeners.prefixes_of(key) {
+            let keys = self.tables.broadcast.entry(Name::clone(prefix)).or_default();
+            keys.entry(key.into()).or_insert(writer).take_if(|first| Some(*first) != writer);
+        }
+        if let Some(readers) = self.tables.by_shard.get_mut(&shard).and_then(|it| it.remove(key)) {
+            self.invalidate(readers, writer);
+        }
+    }
+
+    /// Every shard notes a flush. The first one speaks for all.
+    pub(super) fn on_flush(&mut self, context: &mut Context, shard: u16) {
+        self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
+        if shard == 0 || context.is_spread {
+            super::tell_others(context, || News::Flushed);
+            self.invalidate_everything(context.id);
+        }
+    }
+
+    /// Tells the trackers of this core.
+    pub(super) fn invalidate_everything(&mut self, core: u16) {
+        for (client, tracking) in self.listeners.trackers().filter(|(it, _)| it.core == core) {
+            self.pushes.invalidate(client, tracking, None);
+        }
+    }
+
+    /// One message for each prefix and client.
+    pub(super) fn broadcast_changes(&mut self) {
+        for (prefix, changed) in std::mem::take(&mut self.tables.broadcast) {
+            let all: Arc<[Name]> = changed.keys().cloned().collect();
+            for (client, tracking) in self.listeners.trackers_of(&prefix) {
+                let of_others = changed.iter().filter(|(_, writer)| **writer != Some(client));
+                let keys = match tracking.no_loop {
+                    true => of_others.map(|(key, _)| Name::clone(key)).collect(),
+                    false => Arc::clone(&all),
+                };
+                if !keys.is_empty() {
+                    self.pushes.invalidate(client, tracking, Some(keys));
+                }
+            }
+        }
+    }
+
+    /// Invalidates keys of tables that are over their share. Returns whether work is left.
+    pub(super) fn trim_tables(&mut self, context: &mut Context) -> bool {
+        let Tables { by_shard, discarded, reads, .. } = &mut self.tables;
+        let (budget, mut removed) = (UNTRACKED_PER_TURN_MAX + std::mem::take(reads), Vec::new());
+        discarded.pop_if(|table| table.free_slice(budget));
+        for (shard, table) in by_shard {
+            let keys_max = match context.config.tracked_keys_max {
+                0 => usize::MAX,
+                all => all.saturating_sub(usize::from(*shard)).div_ceil(context.homes.len()),
+            };
+            let bytes_max = TRACKED_BYTES_MAX / context.homes.len();
+            while (table.key_count() > keys_max || table.bytes() > bytes_max)
+                && removed.len() < budget
+                && let Some(readers) = table.remove_random(context.rng.next_u64())
+            {
+                removed.push(readers);
+            }
+        }
+        let has_more = removed.len() == budget || !discarded.is_empty();
+        if !is_planted(Fault::UntrackedSilently) {
+            removed.into_iter().for_each(|readers| self.invalidate(readers, None));
+        }
+        has_more
+    }
+
+    fn invalidate(&mut self, Readers { key, clients }: Readers, writer: Option<Client>) {
+        let keys: Arc<[Name]> = Arc::new([key]);
+        for client in clients {
+            if let Some(tracking) = self.listeners.tracking(client)
+                && tracking.mode != Mode::Broadcast
+                && !(tracking.no_loop && writer == Some(client))
+            {
+                self.pushes.invalidate(client, tracking, Some(Arc::clone(&keys)));
+            }
+        }
+    }
+}

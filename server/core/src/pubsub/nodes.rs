@@ -1,0 +1,100 @@
+//! Publishing where leaders are spread. Subscribers stay at their node, as in Redis Cluster.
+//! PUBLISH goes to all nodes, and a shard channel belongs to the leader of its slot.
+//!
+//! A message between nodes has any number of publications: the lengths of the channel and of the
+//! payload (u32 each, little-endian), then both. One without any says that the sender has dropped
+//! some.
+
+use engine::reply::Reply;
+
+use super::deliver::begin_push;
+use super::{Pubsub, tell_others};
+use crate::connection::Connection;
+use crate::connection::publication::Publication;
+use crate::connection::subscriptions::{Kind, Name};
+use crate::context::Context;
+use crate::mesh::news::News;
+use crate::mesh::question::Question;
+use base::limits::ANNOUNCED_BYTES_MAX;
+
+impl Pubsub {
+    /// A client's publication. Returns how many subscriptions of this node it meets.
+    pub(super) fn send_everywhere(
+        &mut self,
+        context: &mut Context,
+        publication: Publication,
+    ) -> u64 {
+        if context.is_spread && publication.kind == Kind::Channel {
+            let parts = [publication.channel(), publication.payload()];
+            self.outgoing.extend(parts.iter().flat_map(|part| (part.len() as u32).to_le_bytes()));
+            parts.iter().for_each(|part| self.outgoing.extend_from_slice(part));
+        }
+        self.send_publication(context, publication)
+    }
+
+    /// Publishers wait while the links have much to send.
+    pub(crate) fn set_links_busy(&mut self, are_busy: bool) {
+        self.has_room_again |= !are_busy;
+        self.awaits_links = are_busy;
+    }
+
+    /// Clients of another node have published. They cannot be held, so a backlog drops it. False
+    /// if any are lost.
+    pub(crate) fn on_node_published(&mut self, context: &mut Context, mut rest: &[u8]) -> bool {
+        let is_notice = rest.is_empty();
+        while let Some((channel, payload)) = take_publication(&mut rest) {
+            if self.undelivered_bytes > 4 * ANNOUNCED_BYTES_MAX {
+                return false;
+            }
+            self.send_publication(context, Publication::of_parts(&[channel, payload]));
+        }
+        !is_notice
+    }
+
+    /// This node leads an own shard no more. Its open events may never have happened, and nothing
+    /// will invalidate what clients have cached of it.
+    pub(crate) fn forget_shard(&mut self, context: &mut Context, shard: u16, released: &[u64]) {
+        self.publish_released(context, released);
+        let dropped = self.unreleased.queues.remove(&shard).unwrap_or_default();
+        self.unreleased.bytes -= dropped.iter().map(|(_, it)| it.bytes()).sum::<usize>();
+        self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
+        if self.listeners.tracker_count() > 0 {
+            tell_others(context, || News::Flushed);
+            self.invalidate_everything(context.id);
+            self.want_stage();
+        }
+    }
+
+    /// Ends a client's subscriptions to shard channels that have moved, and tells it.
+    pub(crate) fn end_shard_channels(
+        &mut self,
+        context: &mut Context,
+        connection: &mut Connection,
+        has_moved: impl Fn(&[u8]) -> bool,
+    ) {
+        let Some(mut own) = connection.subscriptions.take() else { return };
+        let names: Vec<Name> =
+            own.names(Kind::Shard).iter().filter(|it| has_moved(it)).cloned().collect();
+        for name in &names {
+            own.remove(Kind::Shard, name);
+            let protocol = connection.protocol;
+            let mut reply = Reply::new(begin_push(connection), protocol);
+            reply.push(3);
+            reply.bulk(b"sunsubscribe");
+            reply.bulk(name);
+            reply.count(own.shown_count(Kind::Shard));
+        }
+        connection.subscriptions = (!own.is_empty()).then_some(own);
+        if let Some(change) = self.change_own(context, connection.id, Kind::Shard, false, names) {
+            context.tell_others_of(&Question::Subscriptions(change));
+        }
+    }
+}
+
+fn take_publication<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let (&[a, b, c, d, e, f, g, h], bytes) = rest.split_first_chunk()?;
+    let (channel, bytes) = bytes.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize)?;
+    let (payload, bytes) = bytes.split_at_checked(u32::from_le_bytes([e, f, g, h]) as usize)?;
+    *rest = bytes;
+    Some((channel, payload))
+}

@@ -1,0 +1,49 @@
+//! The queues of events and pushes that have not reached their clients.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use engine::keyspace::notices::Client;
+
+use crate::connection::listener::Tracking;
+use crate::connection::publication::Publication;
+use crate::connection::subscriptions::Name;
+use crate::mesh::news::{Body, Push};
+use base::limits::DELIVERY_BYTES_MIN;
+
+#[derive(Default)]
+pub(super) struct Unreleased {
+    /// By shard; each with the index of the entry that it waits for.
+    pub queues: BTreeMap<u16, VecDeque<(u64, Publication)>>,
+    pub bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Pushes {
+    /// Made in this turn, by the core of their client.
+    pub outgoing: BTreeMap<u16, Vec<Push>>,
+    /// For this core's clients, each with the core that made it.
+    pub incoming: VecDeque<(u16, Push)>,
+}
+
+impl Pushes {
+    pub fn is_empty(&self) -> bool {
+        self.outgoing.is_empty() && self.incoming.is_empty()
+    }
+
+    pub fn add(&mut self, to: Client, body: Body, bytes: usize) {
+        let push = Push { to, body, bytes: bytes + DELIVERY_BYTES_MIN };
+        self.outgoing.entry(to.core).or_default().push(push);
+    }
+
+    pub fn invalidate(&mut self, tracker: Client, tracking: &Tracking, keys: Option<Arc<[Name]>>) {
+        let to = tracking.redirect.map_or(tracker, |(_, target)| target);
+        let names = keys.as_deref().unwrap_or_default();
+        let bytes = size_of_val(names) + names.iter().map(|key| key.len()).sum::<usize>();
+        self.add(to, Body::Invalidate { tracker, keys }, bytes);
+    }
+
+    pub fn receive(&mut self, from: u16, pushes: Vec<Push>) {
+        self.incoming.extend(pushes.into_iter().map(|push| (from, push)));
+    }
+}

@@ -1,0 +1,270 @@
+//! Catch-up from the log. What a replica elsewhere lacks and this leader has no longer in memory
+//! comes from the log on disk, as long as that has a place for it, and else from a checkpoint
+//! (`transfer`). Lives on the core of the shard.
+//!
+//! One piece of a file is read at a time, and no more bytes a second than the operator allows, of
+//! logs and checkpoints together: clients are not to feel it. What was read goes out before more is
+//! read for that replica; a piece is given to all replicas of all shards that want just this one.
+
+use replication::ids::{Index, ShardId};
+use replication::log::{KeptFor, Lack, LogIdentity, LogReader, Readable};
+
+use super::{Reading, Target};
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::replica::Replication;
+use crate::replica::shard::Replica;
+use crate::store::Store;
+use base::directory::orders::{LogPieceOrder, StorageOperation};
+use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
+use base::machine::io::Output;
+
+impl Replication {
+    /// What the group of a shard wants to be read: readers are placed where it lies.
+    pub(crate) fn note_wanted_entries(
+        &mut self,
+        context: &Context,
+        store: &Store,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        for (node, next) in replica.group.wanting_entries() {
+            let target = (shard.0, node);
+            let known = self.catch_up.readings.get_mut(&target);
+            if let Some(reading) = known.filter(|reading| reading.reader.next() == next) {
+                reading.wanted = true;
+                continue;
+            }
+            self.catch_up.readings.remove(&target);
+            if !self.links.is_linked(node) {
+                continue;
+            }
+            let reach = log_reach(context, store, shard).filter(|reach| *reach <= next);
+            let place = store.log.as_ref().and_then(|log| log.place_of(shard, next));
+            let Some(place) = place.filter(|_| reach.is_some()) else {
+                lose_entries(context, store, shard, replica);
+                replica.group.try_again(node);
+                continue;
+            };
+            let identity = LogIdentity { core: context.id, ..context.node };
+            let reader =
+                LogReader::new(identity, &context.config.encryption.keyring, shard, next, place);
+            self.catch_up.readings.insert(target, Reading { reader, wanted: true });
+            tracing::info!(
+                core = context.id,
+                shard = shard.0,
+                node = node.0,
+                entry = next.0,
+                "a node gets from the log what it lacks"
+            );
+        }
+    }
+
+    /// The log lets go of what two checkpoints of every shard have, but for what others lack: so
+    /// much as the operator allows, and all behind a checkpoint that is on its way to one, or it
+    /// would need another one once it has it. On a full disk clients' writes come first. Nothing
+    /// goes before what stands in another core's log by now is durable there.
+    pub(crate) fn release_segments(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+    ) {
+        if self.replicas.is_rebuilding() || !checkpoints.all_started() {
+            return;
+        }
+        let replicas = &self.replicas;
+        let Some(log) = &mut store.log else { return };
+        let pinned = replicas.iter().any(|(_, replica)| replica.pins_log());
+        let bytes_max = match context.config.catch_up_log_bytes {
+            _ if log.lack() == Some(Lack::Space) => 0,
+            0 => 0,
+            _ if pinned => u64::MAX,
+            bytes => checkpoints.space.limit_kept(bytes),
+        };
+        let needed_behind = |shard: ShardId| {
+            let replica = replicas.get(shard.0);
+            replica.map_or(Index(u64::MAX), |replica| replica.group.needed_by_members())
+        };
+        let kept = KeptFor { needed_behind: &needed_behind, bytes_max };
+        let archive = &context.config.archive;
+        let awaits_archive = archive.is_on()
+            && log.lack() != Some(Lack::Space)
+            && log.covered_bytes(&|shard| checkpoints.covered(shard))
+                <= checkpoints.space.limit_kept(archive.log_bytes);
+        let covered = |shard| match awaits_archive {
+            true => checkpoints.covered(shard).min(checkpoints.archiving.archived(shard)),
+            false => checkpoints.covered(shard),
+        };
+        if log.release_segments(&covered, &kept) {
+            self.for_each_replica(|_, shard, replica| lose_entries(context, store, shard, replica));
+        }
+    }
+
+    /// Once a tick: who has come far enough, or does not ask any more, has no reader.
+    pub(crate) fn tend_catch_up(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+    ) {
+        let replicas = &self.replicas;
+        let before = self.catch_up.readings.len();
+        self.catch_up.readings.retain(|(shard, node), _| {
+            replicas.get(*shard).is_some_and(|replica| replica.group.reads_for(*node))
+        });
+        if self.catch_up.readings.len() < before {
+            self.release_segments(context, store, checkpoints);
+        }
+    }
+
+    /// Reads what may be read now.
+    pub(crate) fn drive_catch_up(&mut self, context: &mut Context, store: &mut Store) {
+        let (now_ns, rate) = (context.now.mono_ns, context.config.catch_up_bytes_per_second);
+        while !self.catch_up.is_idle() && self.catch_up.pace.free_ns() <= now_ns {
+            if let Some(order) = self.catch_up.pieces.pop_front() {
+                self.catch_up.pace.spend(now_ns, rate, TRANSFER_PIECE_BYTES as u64);
+                context.outputs.push(Output::Log(StorageOperation::ReadPiece(order)));
+            } else if !self.read_log(context, store) {
+                break;
+            }
+        }
+    }
+
+    /// Begins to read the piece of the log that comes next; false if there is none.
+    fn read_log(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        while let Some(place) = self.catch_up.next_place() {
+            let Some(log) = &mut store.log else { return false };
+            match log.readable(place.0, place.1) {
+                Readable::Until(end) => {
+                    self.read_log_piece(context, store, place, end);
+                    return true;
+                }
+                Readable::In(next) => self.for_readings_at(context, place, |_, _, reading| {
+                    reading.reader.enter(next).map_err(|error| error.to_string())
+                }),
+                Readable::End | Readable::Gone => {
+                    self.for_readings_at(context, place, |_, _, reading| {
+                        let next = reading.reader.next().0;
+                        Err(format!("entry {next} is not in the log any more"))
+                    })
+                }
+            }
+        }
+        false
+    }
+
+    fn read_log_piece(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        (segment, offset): (u64, u64),
+        end: u64,
+    ) {
+        let len = (end - offset).min(CATCH_UP_PIECE_BYTES as u64) as usize;
+        let (core, directory) = (context.id, context.config.dir.clone());
+        let order = LogPieceOrder { core, segment, offset, len, end, directory };
+        if let Some(log) = &mut store.log {
+            log.hold(Some(segment));
+        }
+        self.catch_up.under_way = Some((segment, offset));
+        let rate = context.config.catch_up_bytes_per_second;
+        self.catch_up.pace.spend(context.now.mono_ns, rate, len as u64);
+        context.outputs.push(Output::Log(StorageOperation::ReadLog(Box::new(order))));
+    }
+
+    /// A piece of the log was read, or could not be.
+    pub(crate) fn on_log_read(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        order: &LogPieceOrder,
+        bytes: Result<Vec<u8>, String>,
+    ) {
+        self.catch_up.under_way = None;
+        if let Some(log) = &mut store.log {
+            log.hold(None);
+        }
+        let LogPieceOrder { segment, offset, end, .. } = *order;
+        self.for_readings_at(context, (segment, offset), |this, (shard, node), reading| {
+            let bytes = bytes.as_ref().map_err(String::clone)?;
+            let Some(replica) = this.replicas.get_mut(shard) else { return Ok(()) };
+            let group = &mut replica.group;
+            let entries = reading.reader.take(bytes, end, |index| group.term_of(index));
+            let entries = entries.map_err(|error| error.to_string())?;
+            if !entries.is_empty() {
+                reading.wanted = false;
+                let payloads = entries.iter().map(|entry| entry.payload.len() as u64);
+                this.catch_up.caught.entry(node).or_default().log_bytes += payloads.sum::<u64>();
+                group.on_entries_read(node, &entries);
+            }
+            Ok(())
+        });
+    }
+
+    /// Acts on each reader that wants what is at this place. Where that fails, its replica gets a
+    /// checkpoint.
+    fn for_readings_at(
+        &mut self,
+        context: &Context,
+        place: (u64, u64),
+        mut act: impl FnMut(&mut Self, Target, &mut Reading) -> Result<(), String>,
+    ) {
+        let readings = std::mem::take(&mut self.catch_up.readings);
+        for (target, mut reading) in readings {
+            if reading.wanted
+                && reading.reader.wants() == place
+                && let Err(error) = act(self, target, &mut reading)
+            {
+                self.give_up_reading(context, target, reading.reader.next(), &error);
+                continue;
+            }
+            self.catch_up.readings.insert(target, reading);
+        }
+    }
+
+    fn give_up_reading(
+        &mut self,
+        context: &Context,
+        (shard, node): Target,
+        next: Index,
+        error: &str,
+    ) {
+        tracing::warn!(
+            core = context.id,
+            shard,
+            node = node.0,
+            "the log of this core cannot be read for another node, which gets a checkpoint \
+             instead: {error}"
+        );
+        if let Some(replica) = self.replicas.get_mut(shard) {
+            replica.group.lose(next);
+            replica.group.try_again(node);
+        }
+    }
+}
+
+/// The first entry of a shard that may be read from the log for others.
+fn log_reach(context: &Context, store: &Store, shard: ShardId) -> Option<Index> {
+    match context.config.catch_up_log_bytes {
+        0 => None,
+        _ => store.log.as_ref()?.reach(shard, u64::MAX),
+    }
+}
+
+/// Whether the log has everything of a shard behind each checkpoint that is on its way.
+pub(crate) fn log_follows_sent(
+    context: &Context,
+    store: &Store,
+    shard: ShardId,
+    replica: &Replica,
+) -> bool {
+    let Some(least) = replica.least_sent() else { return true };
+    log_reach(context, store, shard).is_some_and(|first| first.0 <= least.0 + 1)
+}
+
+/// The group does not count on what the log has no place for.
+fn lose_entries(context: &Context, store: &Store, shard: ShardId, replica: &mut Replica) {
+    let lost = log_reach(context, store, shard).map_or(Index(u64::MAX), |first| Index(first.0 - 1));
+    replica.group.lose(lost);
+}

@@ -1,0 +1,122 @@
+//! The catch-up of a follower that lacks more than the leader has in memory, and its state.
+//!
+//! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint.
+//! - [`pace`]: its rate. [`patience`]: the delay after a failure.
+
+pub mod log;
+pub mod pace;
+pub mod patience;
+pub mod receiving;
+pub mod transfer;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use replication::checkpoint::encrypted::FileEncryptor;
+use replication::group::NodeId;
+use replication::ids::{Index, ShardId};
+use replication::log::LogReader;
+
+use crate::metrics::groups::Caught;
+use base::directory::orders::PieceOrder;
+use pace::Pace;
+
+/// A replica elsewhere: the shard, and the node.
+type Target = (u16, NodeId);
+
+struct Reading {
+    reader: LogReader,
+    /// The group wants what comes next.
+    wanted: bool,
+}
+
+/// A core's share of what brings other nodes up to date.
+#[derive(Default)]
+pub struct CatchUp {
+    pace: Pace,
+    readings: BTreeMap<Target, Reading>,
+    /// A piece of the log is being read: its segment and offset.
+    under_way: Option<(u64, u64)>,
+    /// Pieces of checkpoints whose turn has not come.
+    pieces: VecDeque<Box<PieceOrder>>,
+    /// By node, since the start.
+    caught: BTreeMap<NodeId, Caught>,
+}
+
+impl CatchUp {
+    /// A piece of a checkpoint is to be read when its turn comes; one that waits already does.
+    pub(crate) fn add_piece(&mut self, order: Box<PieceOrder>) {
+        let same =
+            |waiting: &&mut Box<PieceOrder>| (waiting.shard, waiting.to) == (order.shard, order.to);
+        match self.pieces.iter_mut().find(same) {
+            Some(waiting) => *waiting = order,
+            None => self.pieces.push_back(order),
+        }
+    }
+
+    pub fn caught(&self) -> impl Iterator<Item = (NodeId, Caught)> {
+        self.caught.iter().map(|(node, caught)| (*node, *caught))
+    }
+
+    pub(crate) fn note_checkpoint_bytes(&mut self, to: NodeId, bytes: u64) {
+        self.caught.entry(to).or_default().checkpoint_bytes += bytes;
+    }
+
+    pub(crate) fn note_checkpoint_sent(&mut self, to: NodeId) {
+        self.caught.entry(to).or_default().checkpoints += 1;
+    }
+
+    /// The earliest place in the log that a replica wants to be read.
+    fn next_place(&self) -> Option<(u64, u64)> {
+        let wanted = self.readings.values().filter(|reading| reading.wanted);
+        wanted.map(|reading| reading.reader.wants()).min()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.pieces.is_empty()
+            && (self.under_way.is_some() || self.readings.values().all(|reading| !reading.wanted))
+    }
+
+    /// When more may be read, if anything is to be.
+    pub fn next_wake_ns(&self) -> Option<u64> {
+        (!self.is_idle()).then(|| self.pace.free_ns())
+    }
+}
+
+/// The leader's side.
+pub struct Sending {
+    to: NodeId,
+    index: Index,
+    /// The message that tells of it.
+    envelope: Vec<u8>,
+    offset: u64,
+    asked_ns: u64,
+    progressed_ns: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Create,
+    Write,
+    /// Waits for the next piece.
+    Between,
+    Sync,
+    Verify,
+    Rename,
+    SyncDirectory,
+    Remove,
+}
+
+/// One at a time on a core, and no checkpoint of its own beside it.
+pub struct Receiving {
+    shard: ShardId,
+    from: NodeId,
+    index: Index,
+    size: u64,
+    stamp: u64,
+    offset: u64,
+    piece: Vec<u8>,
+    /// Size and offset above are those of the plain file.
+    encryptor: FileEncryptor,
+    step: Step,
+    heard_ns: u64,
+}

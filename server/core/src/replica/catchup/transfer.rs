@@ -1,0 +1,361 @@
+//! A checkpoint on its way to a replica that lacks more than is in memory: its file goes in pieces,
+//! each once the one before is written there ([`super::receiving`]); then the group's message that
+//! tells of it.
+
+use replication::buggify::{Point, is_taken};
+use replication::checkpoint::catalogue::file_name;
+use replication::fault::{Fault, is_planted};
+use replication::group::fetch::CatchUpWay;
+use replication::group::{Base, NodeId, Role};
+use replication::ids::{Index, ShardId};
+
+use super::Sending;
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::mesh::kinds::{
+    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, JOIN, MOVED,
+    NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SCRIPTS, SETTINGS, SPLIT,
+    SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+};
+use crate::replica::Replication;
+use crate::replica::shard::Replica;
+use crate::store::Store;
+use base::directory::orders::{Piece, PieceOrder};
+use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
+
+impl Replica {
+    /// The least entry as of which a checkpoint is on its way.
+    pub(crate) fn least_sent(&self) -> Option<Index> {
+        self.sending.iter().map(|sending| sending.index).min()
+    }
+
+    /// Whether some node got a checkpoint and lacks what the log has behind it.
+    pub(crate) fn pins_log(&self) -> bool {
+        !self.pins.is_empty()
+    }
+}
+
+impl Replication {
+    /// A message that is none of the group's.
+    pub(crate) fn on_transfer_message(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+        from: NodeId,
+        shard: ShardId,
+        message: &[u8],
+    ) {
+        let Some((kind, body)) = message.split_last() else { return };
+        if message == [REMOVED] {
+            return self.on_removed(context);
+        }
+        if matches!(*kind, FULL | FITNESS) {
+            return self.on_fitness(context, from, message);
+        }
+        if *kind == ROSTER {
+            return self.on_hearsay(context, body);
+        }
+        if *kind == JOIN {
+            return self.on_join_passed_on(context, store, body);
+        }
+        if *kind == MOVED {
+            return self.on_move_passed_on(context, store, body);
+        }
+        if *kind == CLIENTS {
+            return self.on_entrance(context, from, body);
+        }
+        if *kind == ANNOUNCEMENT {
+            return self.on_announcement(context, from, body);
+        }
+        if *kind == FLOOR {
+            return self.on_floor_message(context, (from, shard), body);
+        }
+        if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
+            return self.on_system_message(context, from, *kind, body);
+        }
+        if (REPORTS..=CUT).contains(kind) {
+            return self.on_spread_message(context, (from, shard), *kind, body);
+        }
+        if *kind == SPLIT {
+            return self.on_split_answer(from, body);
+        }
+        if *kind == TLS_PORT {
+            return self.on_tls_port(context, from, body);
+        }
+        if *kind == CORE_PORTS {
+            return self.on_core_ports(context, from, body);
+        }
+        if *kind == HAND_OVER {
+            return self.on_hand_over_asked(context, (body == [1]).then_some(from));
+        }
+        let number = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
+        match (*kind, number(0), number(8), number(16).zip(number(24))) {
+            (PIECE, Some(index), Some(size), Some((stamp, offset))) => {
+                let piece = Piece { size, stamp, bytes: body[32..].to_vec() };
+                self.on_piece(context, checkpoints, from, shard, (Index(index), offset), piece);
+            }
+            (PROGRESS, Some(index), Some(offset), _) => {
+                self.on_progress(context, from, shard, Index(index), offset);
+            }
+            _ => context.stats.group_messages_unknown += 1,
+        }
+    }
+
+    /// A checkpoint of a shard has its name.
+    pub(crate) fn note_checkpoint(&mut self, shard: u16, base: Base) {
+        if let Some(replica) = self.replicas.get_mut(shard) {
+            replica.group.offer(base.clone());
+            replica.offered = Some(base);
+        }
+    }
+
+    /// The group wants a checkpoint to go to a node, and then this message.
+    pub(crate) fn send_checkpoint(
+        &mut self,
+        context: &Context,
+        shard: ShardId,
+        replica: &mut Replica,
+        (to, index): (NodeId, Index),
+        envelope: Vec<u8>,
+    ) {
+        let now_ns = context.now.mono_ns;
+        replica.sending.retain(|sending| sending.to != to);
+        let sending =
+            Sending { to, index, envelope, offset: 0, asked_ns: now_ns, progressed_ns: now_ns };
+        self.read_piece(context, shard, &sending);
+        replica.sending.push(sending);
+        replica.pins.retain(|node| *node != to);
+        replica.pins.push(to);
+        self.catch_up.note_checkpoint_sent(to);
+        tracing::info!(
+            core = context.id,
+            shard = shard.0,
+            node = to.0,
+            "a checkpoint goes to a node"
+        );
+    }
+
+    /// Once it may be read.
+    fn read_piece(&mut self, context: &Context, shard: ShardId, sending: &Sending) {
+        let Sending { to, index, offset, .. } = *sending;
+        let (name, directory) = (file_name(shard, index), context.config.dir.clone());
+        let keyring = context.config.encryption.keyring.clone();
+        let order = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
+        self.catch_up.add_piece(order);
+    }
+
+    /// A piece was read.
+    pub(crate) fn on_piece_read(
+        &mut self,
+        context: &mut Context,
+        order: &PieceOrder,
+        piece: Result<Piece, String>,
+    ) {
+        let PieceOrder { shard, index, to, offset, .. } = *order;
+        let Some(replica) = self.replicas.get_mut(shard.0) else { return };
+        let current = |s: &&mut Sending| (s.to, s.index, s.offset) == (to, index, offset);
+        if replica.sending.iter_mut().find(current).is_none() {
+            return;
+        }
+        match piece {
+            Ok(Piece { size, stamp, mut bytes }) => {
+                if is_taken(Point::PieceRotten)
+                    && let Some(byte) = bytes.last_mut()
+                {
+                    *byte ^= 1;
+                }
+                let mut message = Vec::with_capacity(bytes.len() + 33);
+                for number in [index.0, size, stamp, offset] {
+                    message.extend_from_slice(&number.to_le_bytes());
+                }
+                message.extend_from_slice(&bytes);
+                message.push(PIECE);
+                self.catch_up.note_checkpoint_bytes(to, bytes.len() as u64);
+                if !is_taken(Point::PieceLost) {
+                    self.links.send(to, shard, &message);
+                }
+            }
+            // The piece is read again after a while, unless it turns out that the file is damaged.
+            Err(error) => {
+                let (core, shard_number, node) = (context.id, shard.0, to.0);
+                tracing::error!(
+                    core,
+                    shard = shard_number,
+                    node,
+                    "cannot read a checkpoint for a node: {error}"
+                );
+                context.verify_checkpoint(shard, index, false);
+            }
+        }
+    }
+
+    fn on_progress(
+        &mut self,
+        context: &mut Context,
+        from: NodeId,
+        shard: ShardId,
+        index: Index,
+        offset: u64,
+    ) {
+        let now_ns = context.now.mono_ns;
+        let Some(replica) = self.replicas.get_mut(shard.0) else { return };
+        let current = |sending: &Sending| sending.to == from && sending.index == index;
+        let Some(place) = replica.sending.iter().position(current) else { return };
+        if offset == NAMED {
+            let mut sending = replica.sending.swap_remove(place);
+            replica.group.on_checkpoint_sent(from, true);
+            sending.envelope.push(OF_GROUP);
+            self.links.send(from, shard, &sending.envelope);
+            return;
+        }
+        if offset == DAMAGED {
+            // It goes again, unless it turns out that it is this node's that is damaged.
+            replica.sending.swap_remove(place);
+            replica.group.on_checkpoint_sent(from, false);
+            return context.verify_checkpoint(shard, index, false);
+        }
+        // Further than it was; or back at the beginning, if the other side had to start again.
+        if offset == replica.sending[place].offset {
+            return;
+        }
+        let mut sending = replica.sending.swap_remove(place);
+        (sending.offset, sending.asked_ns, sending.progressed_ns) = (offset, now_ns, now_ns);
+        self.read_piece(context, shard, &sending);
+        if let Some(replica) = self.replicas.get_mut(shard.0) {
+            replica.sending.push(sending);
+        }
+    }
+
+    /// A checkpoint that came to another node damaged, or of which a piece could not be read, was
+    /// read here.
+    pub(crate) fn on_sent_verified(
+        &mut self,
+        context: &Context,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        index: Index,
+        result: Result<(), String>,
+    ) {
+        if !checkpoints.has(shard.0, index) {
+            // It went while it was read: there are newer ones.
+            return;
+        }
+        let (core, entry) = (context.id, index.0);
+        let Err(error) = result else {
+            return tracing::error!(
+                core,
+                shard = shard.0,
+                "the checkpoint at entry {entry} came to another node damaged, or could not be \
+                 read for it, and is sound here now"
+            );
+        };
+        tracing::error!(
+            core,
+            shard = shard.0,
+            "the checkpoint at entry {entry} is damaged: {error}; another one is made"
+        );
+        if let Some(replica) = self.replicas.get_mut(shard.0) {
+            replica.group.withdraw(index);
+            replica.offered.take_if(|base| base.index == entry);
+            for sending in replica.sending.extract_if(.., |sending| sending.index == index) {
+                replica.group.on_checkpoint_sent(sending.to, false);
+            }
+        }
+        checkpoints.distrust(shard, index);
+    }
+
+    /// Once a tick: what was lost on the way is sent again, and what leads nowhere is given up.
+    pub(crate) fn tend_transfers(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        checkpoints: &Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        let now_ns = context.now.mono_ns;
+        resign_if_stuck(context, store, checkpoints, shard, replica);
+        // A group that leads no more has forgotten whom it wanted to have one.
+        let unserved = is_planted(Fault::SendsOnlyServing) && !replica.executes();
+        if replica.group.role() != Role::Leader || unserved {
+            replica.sending.clear();
+        }
+        let mut kept = Vec::new();
+        for mut sending in std::mem::take(&mut replica.sending) {
+            let silent = now_ns > sending.progressed_ns + TRANSFER_SILENCE_NS;
+            if silent || is_taken(Point::SendingGivenUp) {
+                replica.group.on_checkpoint_sent(sending.to, false);
+                continue;
+            }
+            if now_ns > sending.asked_ns + TRANSFER_RETRY_NS {
+                sending.asked_ns = now_ns;
+                self.read_piece(context, shard, &sending);
+            }
+            kept.push(sending);
+        }
+        replica.sending = kept;
+        let (group, links) = (&replica.group, &self.links);
+        replica.pins.retain(|node| {
+            let lacks_much = group.catch_up_way(*node) >= CatchUpWay::Log;
+            group.role() == Role::Leader && links.is_linked(*node) && lacks_much
+        });
+        self.tend_receiving(context, shard, replica);
+    }
+}
+
+/// A replica lacks what is not in memory any more: it is offered the newest checkpoint, or one
+/// is made.
+pub(crate) fn offer_checkpoint(
+    context: &Context,
+    checkpoints: &mut Checkpoints,
+    shard: ShardId,
+    replica: &mut Replica,
+) {
+    let wanting: Vec<NodeId> = replica.group.wanting_checkpoint().collect();
+    let first = replica.group.first();
+    // One that does not know of a new node as a member is of no use to it.
+    let fits = |base: &Base| {
+        base.index + 1 >= first.0
+            && base.index >= replica.group.checkpoint_index_min().0
+            && wanting.iter().all(|node| base.members.contains(*node))
+    };
+    if !wanting.is_empty() && !replica.offered.as_ref().is_some_and(fits) {
+        replica.checkpoint_lacked_ns.get_or_insert(context.now.mono_ns);
+        checkpoints.ask_checkpoint_of(shard.0);
+    }
+}
+
+/// A checkpoint of memory that is ahead of what is committed counts once that is committed; and
+/// nothing is, while those that a majority needs lack a checkpoint. Then this node leads no
+/// more: its memory is read again as of what is committed, and once it is elected again it
+/// makes one of that, before it serves.
+fn resign_if_stuck(
+    context: &Context,
+    store: &Store,
+    checkpoints: &Checkpoints,
+    shard: ShardId,
+    replica: &mut Replica,
+) {
+    let Some(lacked_ns) = replica.checkpoint_lacked_ns else { return };
+    let group = &replica.group;
+    let waits = replica.executes() && group.committed() < group.last();
+    let fits = |base: &Base| base.index + 1 >= group.first().0;
+    let is_there = replica.offered.as_ref().is_some_and(fits) || !replica.sending.is_empty();
+    let comes = checkpoints.will_have(shard, store.release.point(shard));
+    if !waits || is_there || comes || group.would_commit(&group.members().voters) {
+        replica.checkpoint_lacked_ns = None;
+        return;
+    }
+    let patience_ns = RESIGN_AFTER_TIMEOUTS * context.config.election_timeout_ns();
+    if context.now.mono_ns > lacked_ns + patience_ns && !is_planted(Fault::RemovesAnyway) {
+        tracing::warn!(
+            core = context.id,
+            shard = shard.0,
+            "nothing can be committed before another node has a checkpoint, and none can be \
+             made of what is not committed: this node leads no more, to make one as of before"
+        );
+        replica.checkpoint_lacked_ns = None;
+        replica.group.resign();
+    }
+}

@@ -1,0 +1,327 @@
+//! The turn of the groups: messages of other nodes, durable writes, ticks.
+
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+use replication::group::{Entry, NodeId, Role};
+use replication::ids::{Index, Lsn, ShardId};
+use replication::link::frame::Received;
+use replication::log::LogWriter;
+
+use super::Replication;
+use super::catchup::log::log_follows_sent;
+use super::catchup::transfer::offer_checkpoint;
+use super::lead::Serving;
+use super::lead::standing::change_standing;
+use super::replicas::Replicas;
+use super::shard::Replica;
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::mesh::kinds::OF_GROUP;
+use crate::mesh::message::GroupMessages;
+use crate::store::Store;
+use base::limits::GROUP_HEARTBEAT_TICKS;
+
+impl Replication {
+    /// A message of another node for the group of a shard that is at home on this core, if there is
+    /// one. Its checksum held: what cannot be read is another program's.
+    pub(crate) fn on_group_message(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+        from: NodeId,
+        Received { shard: ShardId(shard), payload: message, block }: Received<'_>,
+    ) {
+        let Some((&OF_GROUP, bytes)) = message.split_last() else {
+            return self.on_transfer_message(
+                context,
+                store,
+                checkpoints,
+                from,
+                ShardId(shard),
+                message,
+            );
+        };
+        if self.is_group_silent(context) {
+            return;
+        }
+        let Some(replica) = self.replicas.get_mut(shard) else {
+            context.stats.group_messages_unknown += 1;
+            return;
+        };
+
+        // Clients of a shard that is served have to be told first.
+        let is_served = replica.executes();
+        let is_here = |index| checkpoints.has(shard, index) && !is_served;
+        let result = match block {
+            Some(block) => replica.group.receive_shared(&block.slice_ref(bytes), is_here),
+            None => replica.group.receive(bytes, is_here),
+        };
+        if let Err(error) = result {
+            context.stats.group_messages_unknown += 1;
+            tracing::error!(
+                core = context.id,
+                shard,
+                node = from.0,
+                "a message of a group: {error}"
+            );
+        }
+        if let Some(loss) = replica.group.loss() {
+            self.on_loss(context, ShardId(shard), loss);
+        }
+    }
+
+    /// This node has no part in the groups any more.
+    pub(crate) fn is_group_silent(&self, context: &Context) -> bool {
+        self.membership.removed || self.is_all_quiet(context)
+    }
+
+    /// The log is durable up to here: what rests on it may leave. A follower that has much to apply
+    /// says so later, and its leader waits for it: no more than what that lets be under way comes.
+    pub(crate) fn note_group_writes(&mut self, context: &Context, store: &Store, durable: Lsn) {
+        let pending_max = context.config.catch_up_memory_bytes;
+        self.for_each_writing(|this, shard, replica| {
+            // Unless it waits for what comes: an entry that says that a transaction is decided.
+            let applies = |next: &Entry| next.index <= store.release.point(shard);
+            let much = replica.pending_bytes > pending_max;
+            if much
+                && (replica.pending.front().is_some_and(applies)
+                    || is_planted(Fault::FullAwaitsMarker))
+                || is_taken(Point::DurableToldLate)
+            {
+                return true;
+            }
+            let mut last = None;
+            while let Some((_, number)) = replica.writes.front().filter(|(lsn, _)| *lsn <= durable)
+            {
+                last = Some(*number);
+                replica.writes.pop_front();
+            }
+            if let Some(number) = last {
+                replica.group.on_durable(number);
+                this.replicas.stir(shard.0);
+            }
+            !replica.writes.is_empty()
+        });
+    }
+
+    /// The first steps of the groups' turn: durable writes, the clock, commits to tell.
+    pub(crate) fn begin_driving(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+    ) {
+        let durable = store.log.as_ref().map(LogWriter::durable);
+        durable.into_iter().for_each(|durable| self.note_group_writes(context, store, durable));
+        if context.now.mono_ns >= self.replicas.clock.wake_ns() {
+            self.tick_groups(context, store, checkpoints);
+        }
+        self.tell_committed(context);
+        self.replicas.applied_bytes = 0;
+    }
+
+    /// Drives the groups that may have something to do.
+    pub(crate) fn drive_stirred(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+    ) {
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.stirred.next(&mut cursor) {
+            let Some(mut replica) = self.replicas.take_stirred(shard) else { continue };
+            self.drive_group(context, store, checkpoints, ShardId(shard), &mut replica);
+            let ticks = counting_ticks(context, &replica);
+            self.replicas.put_driven(shard, replica, ticks);
+            store.shards.set_unused(shard, !self.replicas.awake.has(shard));
+        }
+    }
+
+    fn drive_group(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        loop {
+            let mut worked = false;
+            if is_taken(Point::GroupPolledLate) {
+                self.replicas.stir(shard.0);
+                return;
+            }
+            while let Some(work) = replica.group.poll() {
+                self.carry_out(context, store, checkpoints, shard, replica, work);
+                worked = true;
+            }
+            self.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
+            worked |= change_standing(context, store, shard, replica);
+            if !worked || context.failure.is_some() {
+                break;
+            }
+        }
+        let memory_bytes = context.config.catch_up_memory_bytes;
+        // What stands behind a checkpoint that is on its way is needed once it is there.
+        if log_follows_sent(context, store, shard, replica) {
+            replica.group.forget_beyond(memory_bytes, replica.applied);
+        }
+        self.note_wanted_entries(context, store, shard, replica);
+        offer_checkpoint(context, checkpoints, shard, replica);
+        self.note_untold(context, shard.0, replica.group.has_untold());
+    }
+
+    pub(crate) fn route_group_message(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+        from: NodeId,
+        message: Received<'_>,
+    ) {
+        match context.homes.get(usize::from(message.shard.0)) {
+            Some(home) if *home != context.id => {
+                // Groups send again; what waits for a core must not grow without bound.
+                if context.mesh_pressed {
+                    self.links.stats.dropped_pressed += 1;
+                } else {
+                    context.outbox.add_group_message(*home, from, message.shard, message.payload);
+                }
+            }
+            // Also of a shard that there is not: it is counted there.
+            _ => self.on_group_message(context, store, checkpoints, from, message),
+        }
+    }
+
+    /// What links of another core brought for our shards.
+    pub(crate) fn on_group_messages(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+        messages: &GroupMessages,
+    ) {
+        for (from, shard, payload) in messages.iter() {
+            let message = Received { shard, payload, block: None };
+            self.on_group_message(context, store, checkpoints, from, message);
+        }
+    }
+
+    /// What this core's groups do as time passes. Of those for which this tick only counts nothing
+    /// is seen. Where time stands still only who leads hears of it, in case that it is not to lead
+    /// any more.
+    pub(crate) fn tick_groups(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+    ) {
+        let (silent, removed) = (self.is_group_silent(context), self.membership.removed);
+        let steady = self.is_steady(context);
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.awake.next(&mut cursor) {
+            let (clock, place) = (&self.replicas.clock, usize::from(shard));
+            if steady && !self.replicas.stirred.has(shard) && clock.due[place] > clock.ticks + 1 {
+                continue;
+            }
+            self.with_replica(shard, |this, replica| {
+                if !silent {
+                    this.replicas.clock.heard[place] += 1;
+                    if replica.group.leader().is_some_and(|leader| !this.links.is_linked(leader)) {
+                        replica.group.on_leader_unlinked();
+                    }
+                    this.excuse_silence(context, ShardId(shard), replica);
+                }
+                // Without ticks a replica that has just started neither votes nor stands.
+                let abstains = this.unmet_founder(context, replica).is_some();
+                if !silent && !abstains || removed && replica.group.role() == Role::Leader {
+                    replica.group.tick(context.lease_now_ns());
+                }
+                this.tend_transfers(context, store, checkpoints, ShardId(shard), replica);
+            });
+        }
+        let clock = &mut self.replicas.clock;
+        (clock.last_ns, clock.planned) = (context.now.mono_ns, 1);
+        clock.ticks += u64::from(!silent);
+        let looks = clock.looks();
+        self.tend_catch_up(context, store, checkpoints);
+        if !silent {
+            // Nobody is served while the leads are apart.
+            if (looks || !steady) && !self.is_spread() {
+                self.unspread_groups();
+                self.gather_leads(context, store);
+            }
+            self.mark_decided(store);
+            self.ask_for_floors(context);
+        }
+        self.spread.has_ticked = true;
+        self.drive_spread_stop(context);
+        self.drive_members(context, store, looks);
+    }
+
+    /// Heartbeats and their answers may wait behind a long message. While one is on its way, and
+    /// for an election timeout after that, the other side counts as heard.
+    fn excuse_silence(&mut self, context: &Context, shard: ShardId, replica: &mut Replica) {
+        let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
+        match group.leader() {
+            Some(_) if group.role() == Role::Leader => {
+                group.excuse_voters(|node| self.links.long_traffic(node, shard, within_ns).1);
+            }
+            Some(leader) if self.links.long_traffic(leader, shard, within_ns).0 => {
+                group.excuse_leader()
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether all is as it should be, and nothing is under way that looks at the time: steps are
+    /// due otherwise that no change of a group's own brings.
+    fn is_steady(&self, context: &Context) -> bool {
+        let serves = match self.replicas.serving {
+            Serving::Everything => true,
+            Serving::AsReplica(leader) => leader.is_some_and(|node| self.links.is_linked(node)),
+            Serving::Waits => false,
+        };
+        let quiet = self.handover.is_idle() && self.replicas.receiving.is_none();
+        let quiet = quiet && !(self.is_spread() && self.has_holds());
+        serves && quiet && !self.is_group_silent(context)
+    }
+
+    /// Decides, at the end of a turn, which tick has the next one.
+    pub(crate) fn plan_tick(&mut self, context: &Context, store: &Store) {
+        let steady = self.is_steady(context);
+        let Replicas { clock, stirred, awake, .. } = &mut self.replicas;
+        let soonest = awake.iter().map(|shard| match stirred.has(shard) {
+            true => 1,
+            false => clock.due[usize::from(shard)].saturating_sub(clock.ticks).max(1),
+        });
+        let next_look = clock.looked + GROUP_HEARTBEAT_TICKS as u64;
+        let most = next_look.saturating_sub(clock.ticks).max(1);
+        let soonest = if steady { soonest.fold(most, u64::min) } else { 1 };
+        let marks =
+            soonest > 1 && awake.iter().any(|it| store.release.may_lack_marker(ShardId(it)));
+        clock.planned = if marks { 1 } else { soonest };
+    }
+
+    pub(crate) fn note_untold(&mut self, context: &Context, shard: u16, is_untold: bool) {
+        self.replicas.telling.note(shard, is_untold, context.now.mono_ns);
+    }
+
+    pub(crate) fn tell_committed(&mut self, context: &Context) {
+        while let Some(shard) = self.replicas.telling.take_due(context.now.mono_ns) {
+            self.with_replica(shard, |_, replica| replica.group.tell_committed());
+        }
+    }
+}
+
+/// How many ticks may pass before a group has to be looked at.
+pub(crate) fn counting_ticks(context: &Context, replica: &Replica) -> u64 {
+    let is_tended = replica.checkpoint_lacked_ns.is_some()
+        || !replica.sending.is_empty()
+        || !replica.pins.is_empty();
+    match is_tended {
+        true => 0,
+        false => replica.group.counting_ticks(context.lease_now_ns()) as u64,
+    }
+}

@@ -1,0 +1,229 @@
+//! A lone server becomes the only node of a cluster while it runs (`docs/adr/0043`).
+//!
+//! ```text
+//! prepare beside the first core → hold commands → drain, and end each shard with an empty entry
+//!     → all cores idle for a whole round → node.toml → groups of one → commands go on
+//! ```
+//!
+//! An idle core can get work from one that is not. So each reports to all others, in rounds. A
+//! report follows whatever its core has sent before. After a round in which no core was busy,
+//! nothing is under way anywhere.
+//!
+//! Invariant: when `node.toml` changes, each shard's log calls all its effects decided.
+
+use std::net::SocketAddr;
+
+use engine::keyspace::Shard;
+use replication::fault::{Fault, is_planted};
+use replication::group::{GroupError, GroupStart, NodeId};
+use replication::ids::Index;
+
+use super::{Growth, Stage};
+use crate::context::Context;
+use crate::mesh::growth::{GrowthStep, IdleReport};
+use crate::mesh::lead::Lead;
+use crate::mesh::message::Message;
+use crate::mesh::question::{Answer, Asker};
+use crate::replica::Replication;
+use crate::replica::replicas::Replicas;
+use crate::store::Store;
+use base::config::cluster::Cluster;
+use base::directory::orders::StorageOperation;
+use base::limits::HANDOVER_DRAIN_NS_MAX;
+use base::machine::founding::{Founding, FoundingError, GrowthOrder, Preparation, Prepared};
+use base::machine::io::Output;
+
+impl Growth {
+    /// Whether each shard's last entry is an empty one of this attempt.
+    pub(crate) fn has_last_entries(&self, store: &Store) -> bool {
+        self.ended_at == Some(count_entries(store))
+    }
+
+    pub(crate) fn note_last_entries(&mut self, store: &Store) {
+        self.ended_at = Some(count_entries(store));
+    }
+
+    /// Sends the reports that are due. Returns whether all cores are idle for good.
+    fn report_idle(&mut self, context: &mut Context) -> bool {
+        loop {
+            let Growth { attempt, round, .. } = *self;
+            let last = self.reports.iter().filter(|r| (r.attempt, r.round + 1) == (attempt, round));
+            if round > 0 && last.clone().count() < context.config.cores {
+                return false;
+            }
+            if round > 0 && last.clone().all(|report| !report.was_busy) {
+                return true;
+            }
+            let was_busy = std::mem::take(&mut self.was_busy);
+            let report = IdleReport { attempt, round, was_busy };
+            self.reports.push(report);
+            self.is_at_rest = !was_busy;
+            self.round += 1;
+            tell_others(context, GrowthStep::Idle(report));
+        }
+    }
+}
+
+impl Replication {
+    /// NODES GROW. The first core answers once it is over.
+    pub(crate) fn order_growth(
+        &mut self,
+        context: &mut Context,
+        order: &GrowthOrder,
+        asker: Asker,
+    ) -> Answer {
+        if !context.is_coordinator() {
+            return Answer::Done;
+        }
+        if self.growth.asker.is_some() {
+            return Answer::Members(Err("the server is growing; ask again in a moment".into()));
+        }
+        let config = &context.config;
+        let listen = match config.port_to_grow(order.peer_port) {
+            _ if config.has_port_for_nodes() => None,
+            Ok(port) => Some((config.bind.clone(), port)),
+            Err(why) => return Answer::Members(Err(why)),
+        };
+        self.growth.asker = Some(asker);
+        let preparation = Box::new(Preparation { order: order.clone(), listen });
+        context.outputs.push(Output::Log(StorageOperation::PrepareGrowth(preparation)));
+        Answer::Later
+    }
+
+    /// Returns the first step, or none where the server is a node already.
+    pub(crate) fn on_growth_prepared(
+        &mut self,
+        context: &mut Context,
+        Prepared { key, address }: Prepared,
+    ) -> Result<Option<GrowthStep>, String> {
+        let config = &context.config;
+        let Some(address) = address else {
+            let keys = config.cluster.as_ref().and_then(|cluster| cluster.keys);
+            if keys.is_none_or(|keys| keys.newest != key) {
+                return Err("this server is a node of a cluster already, with another token".into());
+            }
+            // The port may have been taken at the first time.
+            listen_to_nodes(context);
+            return Ok(None);
+        };
+        if config.token_told.is_some_and(|told| told.key != key) {
+            return Err("this server was started with another --cluster-token: use that".into());
+        }
+        let (version, election_timeout_ms) = (config.applied.most, config.election_timeout_ms);
+        self.growth.founding = Some(Founding { key, address, version, election_timeout_ms });
+        Ok(Some(GrowthStep::Hold { attempt: self.growth.attempt + 1 }))
+    }
+
+    pub(crate) fn on_growth_step(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        step: GrowthStep,
+    ) {
+        let growth = &mut self.growth;
+        match step {
+            GrowthStep::Hold { attempt } => {
+                growth.reports.retain(|report| report.attempt >= attempt);
+                (growth.attempt, growth.round) = (attempt, 0);
+                (growth.was_busy, growth.ended_at) = (true, None);
+                self.handover.held_since_ns = context.now.mono_ns;
+                return self.handover.enter(Stage::Growing);
+            }
+            GrowthStep::Idle(report) => return growth.reports.push(report),
+            GrowthStep::Resume => {}
+            GrowthStep::Founded(founding) => {
+                if let Err(error) = self.start_groups(context, store, &founding) {
+                    context.failure = Some(format!("cannot become a node: {error}"));
+                }
+            }
+        }
+        self.growth.is_at_rest = false;
+        self.handover.enter(Stage::Idle);
+        context.was_pressed = true;
+    }
+
+    /// Ends a turn in which commands are held. The first core returns the outcome in the end.
+    pub(crate) fn drive_growth(
+        &mut self,
+        context: &mut Context,
+        is_idle: bool,
+    ) -> Option<Result<Founding, String>> {
+        self.growth.was_busy |= !is_idle;
+        self.growth.is_at_rest &= is_idle;
+        let all_idle =
+            is_idle && (self.growth.report_idle(context) || is_planted(Fault::GrowsUndrained));
+        let founding = self.growth.founding?;
+        if context.draining {
+            return Some(Err("the server stops".into()));
+        }
+        if all_idle {
+            return Some(store_founding(context, &founding).map(|()| founding));
+        }
+        let is_late = context.now.mono_ns >= self.handover.held_since_ns + HANDOVER_DRAIN_NS_MAX;
+        let why = "writes did not end within a second. Is the disk full or slow? If not, ask again";
+        is_late.then(|| Err(why.into()))
+    }
+
+    /// Each shard gets a group behind its last entry. Commands wait until this node leads all.
+    fn start_groups(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        founding: &Founding,
+    ) -> Result<(), GroupError> {
+        let node = NodeId(context.node.node);
+        let cluster = Cluster::grown(context.node.cluster, node, founding);
+        let start = |held: &Shard| {
+            (held.id(), GroupStart::behind_lone(Index(held.open_index() - 1), cluster.members()))
+        };
+        let groups = store.shards.held().map(start).collect();
+        let counts = (store.shards.count(), context.config.cores);
+        let (tick_ns, seed) = (context.config.group_tick_ns(), context.rng.next_u64());
+        self.replicas = Replicas::new(node, counts, groups, tick_ns, seed)?;
+        self.replicas.lead = Lead { leader: Some(node), is_own: true, ..Lead::default() };
+        for replica in self.replicas.by_shard.iter_mut().flatten() {
+            replica.group.campaign()?;
+        }
+        context.config.grow(cluster);
+        context.settings = context.config.engine_settings();
+        self.links.found_cluster(founding, context.host.link_credential() != Ok(None));
+        self.renew_watches(store);
+        self.begin_membership(context);
+        listen_to_nodes(context);
+        Ok(())
+    }
+}
+
+pub(crate) fn tell_others(context: &mut Context, step: GrowthStep) {
+    for core in context.other_cores() {
+        context.outbox.send(core, Message::Growth(Box::new(step)));
+    }
+}
+
+/// The one step after which a start finds a node.
+fn store_founding(context: &mut Context, founding: &Founding) -> Result<(), String> {
+    // CONFIG SET may have come in between.
+    context.config.port_to_grow(Some(founding.address.port()))?;
+    context.host.link_credential()?;
+    context.host.acquaintances().found_cluster(founding).map_err(|error| match error {
+        FoundingError::Unchanged(error) => format!("cannot write node.toml: {error}"),
+        FoundingError::InDoubt(error) => {
+            let why = format!("node.toml may or may not be written: {error}; the server stops");
+            context.outputs.push(Output::Fail(why.clone()));
+            why
+        }
+    })?;
+    tracing::info!(peers = %founding.address, "this server is the first node of a cluster now");
+    Ok(())
+}
+
+fn listen_to_nodes(context: &mut Context) {
+    let config = &context.config;
+    let addresses = config.bind.iter().map(|ip| SocketAddr::new(*ip, config.peer_port)).collect();
+    context.outputs.push(Output::ListenToNodes { addresses });
+}
+
+/// Grows with each entry of a shard in hand.
+fn count_entries(store: &Store) -> u64 {
+    store.shards.held().map(Shard::open_index).sum()
+}

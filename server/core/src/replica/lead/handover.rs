@@ -1,0 +1,395 @@
+//! A planned hand-over of the lead, for FAILOVER and for the stop of a node that leads: clients'
+//! commands wait, what was executed is committed and its replies leave, another node is told to
+//! stand for election, and clients hear from then on that this node follows. No write is lost, and
+//! of none that was executed the client does not know.
+//!
+//! ```text
+//! Approaching ─ a follower lacks little → Draining ─ all is out, it lacks nothing → Transferring
+//! Transferring ─ another node leads → done; for a stop: Lingering → the node stops
+//!              └ not in time → TakingBack: this node gets itself elected, and goes on
+//! ```
+//!
+//! The first core decides, the others do as it says ([`Step`]): all groups of the node go to one
+//! node, at once, when every core has nothing under way any more. Until then the leases hold, and
+//! giving up costs nothing; once the word to stand for election is given there is none in this term
+//! (`Group::hand_over`). A core that has said that it is drained begins nothing until the first one
+//! lets it.
+
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+use replication::group::{NodeId, Role};
+use replication::ids::ShardId;
+
+use super::Stage;
+use crate::context::{COORDINATOR, Context};
+use crate::mesh::kinds::HAND_OVER;
+use crate::mesh::lead::{Drained, FailoverOrder, Step, Word};
+use crate::mesh::message::Message;
+use crate::mesh::question::Question;
+use crate::replica::Replication;
+use crate::replica::shard::Replica;
+use crate::store::Store;
+use base::limits::{
+    HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
+    HANDOVER_SYNC_NS_MAX,
+};
+
+impl Replication {
+    /// SIGTERM or SHUTDOWN: a node that leads hands over first, if another one is there, unless it
+    /// must stop at once or was told so before.
+    pub(crate) fn begin_stop(&mut self, context: &mut Context, at_once: bool) {
+        context.host.note_stop_asked();
+        let again = std::mem::replace(&mut self.handover.stops, true);
+        if at_once || again || !self.replicas.is_grouped() {
+            self.drain(context);
+        } else if self.is_spread() {
+            self.begin_spread_stop(context);
+        } else if !context.is_coordinator() {
+            // The first core was told too, and says what comes of it.
+            self.stop_if_let(context);
+        } else if !self.leads_groups() || self.candidates(context).next().is_none() {
+            self.step_all(context, &Step::Stop);
+        } else if self.handover.is_idle() {
+            self.handover.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
+        }
+    }
+
+    /// This node is to lead nothing any more.
+    pub(crate) fn hand_over_all(&mut self, context: &Context) {
+        self.handover.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
+    }
+
+    /// Commands wait, and the period ends once nothing is in doubt.
+    pub(crate) fn drain_for_spread(&mut self, context: &mut Context) {
+        self.handover.for_spread = true;
+        self.handover.drained.clear();
+        self.step_all(context, &Step::Hold { hold: self.handover.hold + 1 });
+    }
+
+    /// Leaders are spread, and this core has handed over what it could.
+    pub(crate) fn linger(&mut self, context: &mut Context) {
+        self.handover.enter(lingering(context));
+        if context.is_coordinator() {
+            context.tell_others(&Word::HandOver(Step::Stop));
+        }
+    }
+
+    /// What FAILOVER asks for.
+    pub fn obey_failover(&mut self, context: &mut Context, order: FailoverOrder) {
+        if !context.is_coordinator() || self.is_spread() {
+            return;
+        }
+        match order {
+            FailoverOrder::Begin { to, sync_ns_max } if self.handover.is_idle() => {
+                let most_ns = sync_ns_max.unwrap_or(HANDOVER_SYNC_NS_MAX);
+                self.handover.begin(to, context.now.mono_ns.saturating_add(most_ns));
+            }
+            FailoverOrder::Begin { .. } => {}
+            FailoverOrder::Abort if matches!(self.handover.stage, Stage::Approaching { .. }) => {
+                self.end_handover(context, "aborted");
+            }
+            FailoverOrder::Abort => {}
+        }
+    }
+
+    /// CLUSTER FAILOVER and SENTINEL FAILOVER, at any core of any node. The request may get lost.
+    pub(crate) fn ask_hand_over(&mut self, context: &mut Context, leader: NodeId, to_self: bool) {
+        if leader.0 != context.node.node {
+            self.links.send(leader, ShardId(0), &[u8::from(to_self), HAND_OVER]);
+            return;
+        }
+        let order = FailoverOrder::Begin { to: None, sync_ns_max: None };
+        context.tell_others_of(&Question::Failover(order));
+        self.obey_failover(context, order);
+    }
+
+    pub(crate) fn on_hand_over_asked(&mut self, context: &mut Context, to: Option<NodeId>) {
+        let is_wanted = |node| to.is_none_or(|to| to == node) && self.is_willing(context, node);
+        if self.leads_groups() && self.candidates(context).any(is_wanted) {
+            self.obey_failover(context, FailoverOrder::Begin { to, sync_ns_max: None });
+        }
+    }
+
+    /// What the first core says of a hand-over.
+    pub(crate) fn on_handover_step(&mut self, context: &mut Context, step: Step) {
+        match step {
+            Step::Hold { hold } => {
+                self.handover.hold = hold;
+                self.handover.said = None;
+                self.handover.held_since_ns = context.now.mono_ns;
+                let until_ns =
+                    context.now.mono_ns + self.drain_ns_max(context, HANDOVER_DRAIN_NS_MAX);
+                self.handover.enter(Stage::Draining { until_ns });
+            }
+            Step::Resume { why } => self.end_handover(context, why),
+            Step::Transfer { to } => self.transfer(context, to),
+            Step::Stop => {
+                self.handover.lets_stop = true;
+                self.stop_if_let(context);
+            }
+        }
+    }
+
+    fn stop_if_let(&mut self, context: &mut Context) {
+        let lets = self.handover.lets_stop
+            && self.handover.is_idle()
+            && self.spread.stop_until_ns.is_none();
+        if self.handover.stops && lets {
+            self.drain(context);
+        }
+    }
+
+    fn step_all(&mut self, context: &mut Context, step: &Step) {
+        context.tell_others(&Word::HandOver(step.clone()));
+        self.on_handover_step(context, step.clone());
+    }
+
+    /// Whether this node serves clients as leader of all groups.
+    fn leads_groups(&self) -> bool {
+        self.replicas.is_open
+    }
+
+    /// Other nodes that are there and may lead. One that joins has no vote yet.
+    pub(crate) fn candidates(&self, context: &Context) -> impl Iterator<Item = NodeId> {
+        let votes = |node: &NodeId| {
+            let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
+            groups.all(|group| group.members().voters.contains(node))
+        };
+        let others = self.other_nodes().map(|(node, _)| node);
+        let there =
+            others.filter(|node| self.links.is_linked(*node) && self.may_lead(context, *node));
+        there.filter(votes)
+    }
+
+    fn is_wanted(&self, context: &Context, node: NodeId) -> bool {
+        self.handover.target.is_none_or(|target| target == node) && self.is_willing(context, node)
+    }
+
+    /// How many entries a node lacks of that of this core's groups of which it lacks most.
+    fn lag_of(&self, node: NodeId) -> Option<u64> {
+        let of_groups = self.replicas.iter().map(|(_, replica)| replica.group.lag_of(node));
+        Some(of_groups.collect::<Option<Vec<u64>>>()?.into_iter().max().unwrap_or(0))
+    }
+
+    /// How many entries the node lacks that can take over soonest.
+    fn closest_follower(&self, context: &Context) -> Option<u64> {
+        let wanted = self.candidates(context).filter(|node| self.is_wanted(context, *node));
+        wanted.filter_map(|node| self.lag_of(node)).min()
+    }
+
+    /// Takes the next step that is due. `is_drained`: nothing is under way on this core.
+    pub(crate) fn drive_handover(&mut self, context: &mut Context, is_drained: bool) {
+        let now_ns = context.now.mono_ns;
+
+        match self.handover.stage {
+            Stage::Idle | Stage::Growing => {}
+            Stage::Approaching { until_ns } => match self.closest_follower(context) {
+                Some(lag) if lag <= HANDOVER_CLOSE_ENTRIES => {
+                    self.handover.drained.clear();
+                    self.step_all(context, &Step::Hold { hold: self.handover.hold + 1 });
+                }
+                _ if now_ns >= until_ns => {
+                    self.end_handover(context, "no node came close enough in time")
+                }
+                _ => {}
+            },
+            Stage::Draining { until_ns } => {
+                self.say_if_drained(context, is_drained);
+                let until_ns = match is_taken(Point::HandoverGivenUp) {
+                    true => now_ns,
+                    false => until_ns,
+                };
+                if context.is_coordinator()
+                    && !self.transfer_if_drained(context)
+                    && now_ns >= until_ns
+                {
+                    let why = "what was under way did not end in time";
+                    self.step_all(context, &Step::Resume { why });
+                }
+            }
+            Stage::Transferring { to, until_ns } => {
+                if self.follows_other(context) {
+                    self.on_handed_over(context);
+                } else if now_ns >= until_ns || is_taken(Point::HandoverTakenBack) {
+                    tracing::warn!(core = context.id, node = to.0, "it has not taken the lead");
+                    self.take_back(context);
+                }
+            }
+            Stage::TakingBack { until_ns } => {
+                if self.follows_other(context) {
+                    self.on_handed_over(context);
+                } else if self.leads_groups() && self.holds_all_leases(context)
+                    || now_ns >= until_ns
+                {
+                    self.end_handover(context, "the other node did not take the lead in time");
+                }
+            }
+            Stage::Lingering { until_ns, quiet_ns, bytes_in } => {
+                let said = context.stats.bytes_in;
+                if said != bytes_in {
+                    let quiet_ns = now_ns + HANDOVER_QUIET_NS;
+                    self.handover.stage = Stage::Lingering { until_ns, quiet_ns, bytes_in: said };
+                } else if now_ns >= quiet_ns.min(until_ns) {
+                    self.handover.stage = Stage::Idle;
+                    self.drain(context);
+                }
+            }
+        }
+    }
+
+    /// Tells the first core once this one has nothing under way, and which nodes lack nothing.
+    fn say_if_drained(&mut self, context: &mut Context, is_drained: bool) {
+        if !is_drained && !is_planted(Fault::HandoverUndrained) {
+            return;
+        }
+        let ready: Vec<NodeId> =
+            self.candidates(context).filter(|node| self.lag_of(*node) == Some(0)).collect();
+        if self.handover.said.as_ref() == Some(&ready) {
+            return;
+        }
+        self.handover.said = Some(ready.clone());
+        let drained = Drained { from: context.id, hold: self.handover.hold, ready };
+        match context.is_coordinator() {
+            true => self.note_drained(drained),
+            false => context.outbox.send(COORDINATOR, Message::Drained(Box::new(drained))),
+        }
+    }
+
+    /// A core has nothing under way, and begins nothing.
+    pub(crate) fn note_drained(&mut self, drained: Drained) {
+        if drained.hold == self.handover.hold {
+            self.handover.drained.retain(|other| other.from != drained.from);
+            self.handover.drained.push(drained);
+        }
+    }
+
+    /// Gives the word to the node that is to lead, if it lacks nothing and nothing is under way on
+    /// any core.
+    fn transfer_if_drained(&mut self, context: &mut Context) -> bool {
+        let drained = &self.handover.drained;
+        if self.handover.for_spread {
+            self.replicas.resigns = drained.len() == context.config.cores;
+            self.handover.wants_turn |= self.replicas.resigns;
+            return self.replicas.resigns;
+        }
+        let is_ready = |node: &NodeId| drained.iter().all(|core| core.ready.contains(node));
+        let to = match drained.len() == context.config.cores {
+            true => {
+                drained[0].ready.iter().find(|it| self.is_wanted(context, **it) && is_ready(it))
+            }
+            false => None,
+        };
+        let Some(&to) = to else { return false };
+        self.step_all(context, &Step::Transfer { to });
+        true
+    }
+
+    fn transfer(&mut self, context: &Context, to: NodeId) {
+        self.replicas.handed_over = !is_planted(Fault::LeasesToldKept);
+        let shards: Vec<u16> = self.replicas.iter().map(|(shard, _)| shard).collect();
+        for shard in shards {
+            if let Some(replica) = self.replicas.get_mut(shard)
+                && replica.group.role() == Role::Leader
+            {
+                replica.group.hand_over(to);
+            }
+        }
+        let until_ns = context.now.mono_ns + context.config.election_timeout_ns();
+        self.handover.enter(Stage::Transferring { to, until_ns });
+
+        let waited_ns = context.now.mono_ns.saturating_sub(self.handover.held_since_ns);
+        let waited_us = waited_ns / 1000;
+        tracing::info!(core = context.id, node = to.0, waited_us, "the lead is handed over");
+    }
+
+    /// This node is not the primary any more, in the middle of it.
+    pub(crate) fn leave_handover(&mut self, context: &mut Context) {
+        match self.handover.stage {
+            // What the first core says of those that were drained comes yet.
+            Stage::Draining { .. } if self.handover.said.is_some() && !context.is_coordinator() => {
+            }
+            Stage::Approaching { .. } | Stage::Draining { .. } => {
+                let why =
+                    if self.handover.for_spread { SPREADS } else { "the lead was lost before" };
+                match context.is_coordinator() {
+                    true => self.step_all(context, &Step::Resume { why }),
+                    false => self.end_handover(context, why),
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether another node is known to lead each group.
+    fn follows_other(&self, context: &Context) -> bool {
+        let lead = match context.is_coordinator() {
+            true => self.first_lead(),
+            false => self.replicas.lead,
+        };
+        lead.leader.is_some_and(|leader| leader.0 != context.node.node)
+            && self.replicas.iter().all(|(_, replica)| {
+                replica.group.role() == Role::Follower && replica.group.leader().is_some()
+            })
+    }
+
+    fn take_back(&mut self, context: &mut Context) {
+        if self.handover.stops {
+            return self.end_handover(context, "the other node did not take the lead in time");
+        }
+        let until_ns = context.now.mono_ns + context.config.election_timeout_ns();
+        let shards: Vec<u16> = self.replicas.iter().map(|(shard, _)| shard).collect();
+        for shard in shards {
+            if let Some(replica) = self.replicas.get_mut(shard) {
+                replica.group.take_back();
+            }
+        }
+        self.handover.enter(Stage::TakingBack { until_ns });
+    }
+
+    fn on_handed_over(&mut self, context: &mut Context) {
+        let waited_ns = context.now.mono_ns.saturating_sub(self.handover.held_since_ns);
+        let waited_us = waited_ns / 1000;
+        tracing::info!(core = context.id, waited_us, "another node leads");
+        self.handover.last = Some("done");
+        self.handover.done_count += 1;
+        self.handover.target = None;
+        self.handover.enter(if self.handover.stops { lingering(context) } else { Stage::Idle });
+        if self.handover.stops && context.is_coordinator() {
+            context.tell_others(&Word::HandOver(Step::Stop));
+        }
+        // Those whose commands have waited.
+        context.was_pressed = true;
+    }
+
+    /// It has failed, or was called off.
+    fn end_handover(&mut self, context: &mut Context, why: &'static str) {
+        if why != SPREADS {
+            let stops = self.handover.stops;
+            tracing::warn!(core = context.id, stops, why, "the lead is not handed over");
+        }
+        self.handover.last = Some(why);
+        self.handover.target = None;
+        self.handover.enter(Stage::Idle);
+        context.was_pressed = true;
+        match self.handover.stops && context.is_coordinator() {
+            true => self.step_all(context, &Step::Stop),
+            false => self.stop_if_let(context),
+        }
+    }
+}
+
+const SPREADS: &str = "the layout changes";
+
+fn lingering(context: &Context) -> Stage {
+    Stage::Lingering {
+        until_ns: context.now.mono_ns + HANDOVER_LINGER_NS_MAX,
+        quiet_ns: context.now.mono_ns + HANDOVER_QUIET_NS,
+        bytes_in: context.stats.bytes_in,
+    }
+}
+
+/// All that is in the shard's log is committed and decided.
+pub(crate) fn is_settled(store: &Store, shard: u16, replica: &Replica) -> bool {
+    let last = replica.group.last();
+    replica.group.committed() == last && store.release.point(ShardId(shard)) == last
+}

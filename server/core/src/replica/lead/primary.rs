@@ -1,0 +1,364 @@
+//! One node leads all shards and serves all clients: the primary, which is who leads the first
+//! shard. Any replica may come to lead any group; the leads are brought together, and
+//! nothing is served until one node has them all and has settled what the one before left open of
+//! transactions over several shards. It ends for all shards at once too: who has lost one cannot
+//! carry out what needs several.
+//!
+//! Each core does so with its own groups, as [`super::coordinator`] says; a core that has lost one
+//! tells all others.
+
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+use replication::group::payload::{encode_marker, encode_void};
+use replication::group::{NodeId, Role};
+use replication::ids::{Index, ShardId};
+
+use super::LogSeen;
+use super::standing::follow_index;
+use crate::checkpoint::Checkpoints;
+use crate::context::{COORDINATOR, Context};
+use crate::mesh::lead::{Period, Ready, Stand, Word};
+use crate::mesh::message::Message;
+use crate::replica::Replication;
+use crate::replica::shard::{Replica, Standing};
+use crate::store::Store;
+use base::limits::GROUP_EARLY_REPORTS_MAX;
+
+impl Replication {
+    /// What the first core, or one whose period has ended, says.
+    pub(crate) fn on_word(&mut self, context: &mut Context, store: &mut Store, word: Word) {
+        match word {
+            Word::Settle { number, cuts } => self.settle_open(context, store, number, &cuts),
+            Word::Begin { period, number } => self.begin_period(context, store, period, number),
+            Word::Open { period } => self.on_open(context, period),
+            Word::Ended { period } => self.replicas.ended = self.replicas.ended.max(period),
+            Word::Leased { period, until_ns } if period == self.replicas.period => {
+                self.replicas.others_leased_until_ns = until_ns;
+            }
+            Word::Leased { .. } => {}
+            Word::Lead(lead) => self.replicas.lead = lead,
+            Word::Around(around) => self.on_around(context, *around),
+            Word::Plan(plan) => self.on_plan(*plan),
+            Word::Linked(node) => self.links.hurry(node),
+            Word::Removed => self.on_removed(context),
+            Word::Out(why) => self.on_out(why),
+            Word::HandOver(step) => self.on_handover_step(context, step),
+            Word::AllQuiet => self.on_all_quiet(),
+            Word::HeardShards(count) => self.on_split_decided(context, count),
+            Word::StopForSplit => self.stop_for_split(context),
+        }
+    }
+
+    pub(crate) fn on_open(&mut self, context: &Context, period: Period) {
+        if self.replicas.period == period {
+            self.replicas.is_open = true;
+            tracing::info!(core = context.id, node = context.node.node, "this node is the primary");
+        }
+    }
+
+    /// Tells the first core how this one stands, if that is news. Returns whether it has asked for
+    /// leases meanwhile, so that there is something to send.
+    pub(crate) fn say_stand(&mut self, context: &mut Context, store: &Store) -> bool {
+        let (seen, sought) = self.see_ready(context, store);
+        let leased_until_ns = self.leased_until_ns();
+        let told = &mut self.replicas.told;
+        let same_logs = match (&told.ready, &seen) {
+            (None, None) => true,
+            (Some((_, told)), Some(seen)) => told == seen,
+            _ => false,
+        };
+        let same = told.once && told.period == self.replicas.period && same_logs;
+        let leads = seen.is_some() || self.replicas.period.is_primary();
+        let news_ns = told.leased_until_ns.saturating_add(context.config.group_tick_ns());
+        if same && !(leads && leased_until_ns > news_ns) {
+            return sought;
+        }
+        if !same_logs {
+            told.last_number += 1;
+            told.ready = seen.map(|seen| (told.last_number, seen));
+        }
+        (told.period, told.leased_until_ns, told.once) =
+            (self.replicas.period, leased_until_ns, true);
+        let number = told.ready.as_ref().map(|(number, _)| *number);
+        let ready = number.map(|number| Ready {
+            number,
+            is_caught_up: self.is_caught_up(),
+            is_everywhere: self.is_everywhere_for_split(),
+            logs: self.own_logs(store),
+        });
+        let stand =
+            Stand { from: context.id, period: self.replicas.period, ready, leased_until_ns };
+        match context.is_coordinator() {
+            true => self.on_stand(stand),
+            false => context.outbox.send(COORDINATOR, Message::Stand(Box::new(stand))),
+        }
+        sought
+    }
+
+    /// The state of this core's logs, if it leads every group, is known to lead it still, and
+    /// everything in them is committed, the first entries of its own terms included. One that has
+    /// been replaced in a group and has not heard of it may lack parts of transactions, and must
+    /// not void the others. Says too whether that was asked just now.
+    fn see_ready(&mut self, context: &Context, store: &Store) -> (Option<Vec<LogSeen>>, bool) {
+        if self.replicas.period.is_primary() || self.is_spread() || !self.leads_all(store) {
+            return (None, false);
+        }
+        if is_planted(Fault::ServesAtOnce) {
+            return (Some(Vec::new()), false);
+        }
+        if !self.holds_all_leases(context) {
+            return (None, self.seek_leases(context));
+        }
+        let is_everywhere = self.is_everywhere_for_split();
+        let seen = |(shard, replica): (u16, &Replica)| {
+            let point = store.release.point(ShardId(shard));
+            let (term, last) = (replica.group.term().0, replica.group.last());
+            (shard, term, last, point, replica.applied, replica.pending.len(), is_everywhere)
+        };
+        (Some(self.replicas.iter().map(seen).collect()), false)
+    }
+
+    fn own_logs(&self, store: &Store) -> Vec<(u16, replication::release::takeover::Log)> {
+        if is_planted(Fault::ServesAtOnce) {
+            return Vec::new();
+        }
+        let replicas = self.replicas.iter();
+        replicas
+            .map(|(shard, replica)| {
+                (shard, store.release.log(ShardId(shard), replica.group.last()))
+            })
+            .collect()
+    }
+
+    fn is_caught_up(&self) -> bool {
+        is_planted(Fault::ServesAtOnce)
+            || self.replicas.iter().all(|(_, replica)| {
+                replica.pending.is_empty() && replica.applied == replica.group.last()
+            })
+    }
+
+    fn leads_all(&self, store: &Store) -> bool {
+        self.replicas.iter().all(|(shard, replica)| {
+            let all = replica.group.handed_out() == replica.group.last();
+            let leads = match replica.standing {
+                Standing::Elected { .. } => store.shards.holds(usize::from(shard)),
+                // What is open in its log is to be settled before its memory comes back.
+                Standing::Aside => replica.group.role() == Role::Leader,
+                _ => false,
+            };
+            let is_together = !replica.group.members().roster.layout.is_spread();
+            leads
+                && (all || is_planted(Fault::ServesAtOnce))
+                && replica.group.accepts()
+                && is_together
+        })
+    }
+
+    pub(crate) fn holds_all_leases(&self, context: &Context) -> bool {
+        context.lease_now_ns() < self.replicas.overall().leased_until_ns
+    }
+
+    /// When the first of this core's leases ends.
+    pub(crate) fn leased_until_ns(&self) -> u64 {
+        match is_planted(Fault::ServesAtOnce) {
+            true => u64::MAX,
+            false => self.replicas.overall().leased_until_ns,
+        }
+    }
+
+    fn seek_leases(&mut self, context: &Context) -> bool {
+        let mut asked = false;
+        self.for_each_replica(|_, _, replica| {
+            let held = replica.group.holds_lease(context.lease_now_ns());
+            asked |= !held && replica.group.seek_lease(context.lease_now_ns());
+        });
+        asked
+    }
+
+    /// Whether the logs are as the first core was told under this number.
+    fn is_as_told(&mut self, context: &Context, store: &Store, number: u64) -> bool {
+        let (seen, _) = self.see_ready(context, store);
+        let told = self.replicas.told.ready.as_ref();
+        told.is_some_and(|(told, logs)| *told == number && seen.as_ref() == Some(logs))
+    }
+
+    /// Decides the transactions that stand open: whole ones take effect, and the logs are voided
+    /// from the first on that is not.
+    fn settle_open(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        number: u64,
+        cuts: &[Option<Index>],
+    ) {
+        if !self.is_as_told(context, store, number) {
+            // The first core waits for news.
+            self.replicas.told.once = false;
+            return;
+        }
+        self.for_each_replica(|_, shard, replica| {
+            let cut = cuts[usize::from(shard.0)];
+            let before = cut.map(|cut| cut.0 - 1);
+            store.release.decide_through(shard, Index(before.unwrap_or(u64::MAX)));
+            let Some(cut) = cut else { return };
+            tracing::warn!(
+                core = context.id,
+                shard = shard.0,
+                from = cut.0,
+                through = replica.group.last().0,
+                "entries that were never acknowledged are voided: other parts of their \
+                 transactions are missing"
+            );
+            // If it cannot be appended, the lead is lost, and that is news.
+            let _ = replica.group.propose(encode_void(cut));
+        });
+        self.release_decided(context, store);
+        self.replicas.told.once = false;
+    }
+
+    /// Each shard begins with a marker: entries behind it are looked for by later takeovers, others
+    /// are not. So nothing is executed where it cannot be appended.
+    fn begin_period(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        period: Period,
+        number: u64,
+    ) {
+        let can = period > self.replicas.ended
+            && (self.is_as_told(context, store, number) || is_planted(Fault::ServesAtOnce))
+            && self.is_caught_up();
+        if !can {
+            self.replicas.period = period.next();
+            context.tell_others(&Word::Ended { period });
+            self.say_stand(context, store);
+            return;
+        }
+        self.replicas.period = period;
+        self.replicas.is_open = false;
+        self.replicas.handed_over = false;
+        self.replicas.others_leased_until_ns = 0;
+        store.release.begin_deciding();
+        self.for_each_replica(|this, shard, replica| {
+            this.begin_serving(context, store, shard, replica);
+            if store.shards.count() > 1 {
+                replica.refused = !propose_marker(store, shard, replica);
+            }
+            store.release.note_served(shard);
+        });
+        self.say_stand(context, store);
+    }
+
+    /// This node leads no more. Returns whether it has handed over, so that nothing is in doubt.
+    pub(crate) fn leave_period(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        tell: bool,
+    ) -> bool {
+        let period = self.replicas.period;
+        self.replicas.period = period.next();
+        (self.replicas.is_open, self.replicas.resigns) = (false, false);
+        if tell {
+            context.tell_others(&Word::Ended { period });
+        }
+        self.handover.has_drained()
+            && !self.replicas.iter().any(|(shard, _)| store.is_ahead(ShardId(shard)))
+    }
+
+    /// Drops what was executed and may never be committed. All replicas follow from here on.
+    pub(crate) fn follow_again(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+    ) {
+        store.gate.forget_all();
+        store.transactions.forget_open();
+        store.touched.clear();
+        store.release.limit_early(GROUP_EARLY_REPORTS_MAX);
+        self.for_each_replica(|this, shard, replica| {
+            this.stop_serving(context, store, checkpoints, shard, replica)
+        });
+        self.for_each_replica(|this, shard, replica| {
+            let undecided = replica.group.committed_behind(replica.applied);
+            this.take_committed(context, store, shard, replica, undecided);
+        });
+    }
+
+    /// Once a tick: followers of a shard that is quiet hear that its last transaction is decided.
+    pub(crate) fn mark_decided(&mut self, store: &mut Store) {
+        let late = is_taken(Point::MarkerLate) || is_planted(Fault::MarkerUnsaid);
+        if self.handover.has_drained() || late {
+            return;
+        }
+        let mut cursor = 0;
+        while let Some(shard) = self.replicas.awake.next(&mut cursor) {
+            let quiet = |held: &engine::keyspace::Shard| held.effects.is_empty();
+            if store.release.lacks_marker(ShardId(shard))
+                && store.shards.get(usize::from(shard)).is_some_and(quiet)
+            {
+                self.with_replica(shard, |_, replica| {
+                    if replica.executes() {
+                        propose_marker(store, ShardId(shard), replica);
+                    }
+                });
+            }
+        }
+    }
+
+    /// Now and then: who leads a group hands it to who leads the first one, and who leads that
+    /// stands for election where nobody leads.
+    pub(crate) fn gather_leads(&mut self, context: &Context, store: &Store) {
+        let lead = self.replicas.lead;
+        let own = NodeId(context.node.node);
+        // Who is out of the first group already hears of no primary: any other node will do.
+        let out = self.is_out(context);
+        let any = || self.candidates(context).next().filter(|_| out);
+        let Some(primary) = lead.leader.filter(|_| !out).or_else(any) else { return };
+        let elsewhere = primary != own;
+        let is_meant = |replica: &Replica| match elsewhere {
+            true => lead.is_apart && replica.group.role() == Role::Leader,
+            false => replica.group.lacks_leader(),
+        };
+        for shard in 0..store.shards.count() as u16 {
+            if !self.replicas.get(shard).is_some_and(is_meant) {
+                continue;
+            }
+            self.with_replica(shard, |this, replica| {
+                let group = &mut replica.group;
+                if elsewhere {
+                    // Not before it has everything: meanwhile nothing new comes. Nor while a core
+                    // of this node could still answer by this lease.
+                    let last = group.last();
+                    if group.progress().any(|has| has == (primary, last)) {
+                        group.hand_over(primary);
+                    }
+                } else if this.may_lead(context, own)
+                    && let Err(error) = group.campaign()
+                {
+                    tracing::warn!(core = context.id, shard, "standing for election: {error}");
+                }
+            });
+        }
+    }
+}
+
+/// Whether it was appended.
+pub(crate) fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Replica) -> bool {
+    let decided = store.release.point(shard);
+    let appended = replica.group.propose(encode_marker(decided)).is_ok();
+    if appended {
+        store.release.note_marked(shard, decided);
+    }
+    follow_index(store, shard, replica);
+    appended
+}
+
+impl Replica {
+    /// It serves, and has lost what it needs for that.
+    pub(crate) fn has_lost(&self) -> bool {
+        let Standing::Serving { term } = self.standing else { return true };
+        self.group.role() != Role::Leader || self.group.term() != term || self.refused
+    }
+}

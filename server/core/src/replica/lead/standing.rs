@@ -1,0 +1,297 @@
+//! A replica follows, is elected, serves, loses its term.
+//!
+//! ```text
+//! Following ─ elected → Elected ─ all shards are, and everything is applied → Serving
+//! Elected   ─ term lost → Following
+//! Serving   ─ a term lost, all committed → Following
+//!           ├ what was executed is in the log → Aside ─ it is decided → Following
+//!           │                                        └ it will not be → Rebuilding
+//!           ├ otherwise → Rebuilding ─ memory read again → Following
+//!           └ another core has the shard in hand → Away ─ it is back → Following or Rebuilding
+//! ```
+//!
+//! [`super::primary`] has the steps that all shards take together.
+
+use engine::keyspace::Shard;
+use replication::fault::{Fault, is_planted};
+use replication::group::{Base, Role};
+use replication::ids::{Index, Lsn, ShardId, Term};
+
+use super::aside::look_at_aside;
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::replica::Replication;
+use crate::replica::members::versions::follow_version;
+use crate::replica::shard::{Replica, Standing};
+use crate::replica::work::note_end;
+use crate::store::Store;
+use base::directory::identity::Identity;
+use base::directory::orders::{RebuildOrder, Rebuilt, StorageOperation};
+use base::machine::io::Output;
+
+impl Replication {
+    pub(crate) fn begin_serving(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        let term = replica.group.term();
+        replica.standing = Standing::Serving { term };
+        self.replicas.set_executing(shard.0, true);
+        replica.refused = false;
+        if !self.is_spread() {
+            replica.dependencies.clear();
+        }
+        follow_index(store, shard, replica);
+        follow_version(context, store, shard.0, replica);
+        let (core, shard, node) = (context.id, shard.0, context.node.node);
+        tracing::info!(core, shard, node, term = term.0, "this node leads");
+    }
+
+    /// What was executed and may never be committed goes. What was committed and is not decided is
+    /// taken as by a follower, once all shards have come to this.
+    pub(crate) fn stop_serving(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        let point = store.release.point(shard);
+        replica.applied = point;
+        replica.dependencies.truncate(Index(point.0 + 1));
+        // What was refused is not in the log.
+        let has_all = !std::mem::take(&mut replica.refused);
+        let served = match replica.standing {
+            Standing::Serving { term } if has_all => Some(term),
+            _ => None,
+        };
+        self.replicas.set_executing(shard.0, false);
+        store.touched.retain(|touched| *touched != shard.0);
+        store.release.reset(shard, point);
+        match store.shards.holds(usize::from(shard.0)) {
+            true => self.check_memory(context, store, checkpoints, shard, replica, served),
+            false => replica.standing = Standing::Away,
+        }
+    }
+
+    /// Memory that has served is here: as of what is applied, or it goes. `served`: the term in
+    /// which it has, if the log has all that it did.
+    fn check_memory(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+        served: Option<Term>,
+    ) {
+        let point = replica.applied;
+        let held = store.shards.get(usize::from(shard.0));
+        let dirty =
+            held.is_none_or(|held| held.open_index() > point.0 + 1 || !held.effects.is_empty());
+        let (core, term) = (context.id, replica.group.term().0);
+        tracing::info!(core, shard = shard.0, term, dirty, "this node leads no more");
+        if !dirty || is_planted(Fault::EffectsKept) {
+            replica.standing = Standing::Following;
+            return;
+        }
+        if served.is_some_and(|served| {
+            self.put_aside(context, store, checkpoints, shard, replica, served)
+        }) {
+            return;
+        }
+        self.throw_away(context, store, checkpoints, shard, point);
+        let after = store.log.as_ref().map_or(Lsn(0), |log| log.appended());
+        replica.standing = Standing::Rebuilding { after, ordered: false };
+    }
+
+    /// Whether what an operation of another core did with a shard that it had in hand counts.
+    pub(crate) fn is_of_this_period(&self, shard: &Shard) -> bool {
+        let standing = self.replicas.get(shard.id()).map(|replica| replica.standing);
+        !matches!(standing, Some(Standing::Away | Standing::Aside | Standing::Rebuilding { .. }))
+    }
+
+    /// A shard is back for which that is not so.
+    pub(crate) fn receive_shard(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: Box<Shard>,
+    ) {
+        let id = shard.id();
+        if self.replicas.lacks_memory(id) {
+            // Another node's checkpoint has come for it.
+            return store.bury(context, shard);
+        }
+        store.shards.put(shard);
+        self.with_replica(id, |this, replica| {
+            this.check_memory(context, store, checkpoints, ShardId(id), replica, None)
+        });
+    }
+
+    /// The shard's state becomes that of a checkpoint that another node has sent: memory is read
+    /// from it, once the log says so.
+    pub(crate) fn install(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+        base: &Base,
+    ) {
+        let (index, term) = (Index(base.index), Term(base.term));
+        let Some(log) = &mut store.log else { return };
+        log.append_members(shard, (term, index), &base.members, true);
+        let after = log.appended();
+        replica.pending.clear();
+        replica.pending_bytes = 0;
+        replica.applied = index;
+        store.release.reset(shard, index);
+        if let Some(held) = replica.aside.take() {
+            store.bury(context, held.into_shard());
+        }
+        self.throw_away(context, store, checkpoints, shard, index);
+        replica.standing = Standing::Rebuilding { after, ordered: false };
+        tracing::info!(core = context.id, shard = shard.0, index = base.index, "a checkpoint came");
+    }
+
+    /// A shard's memory goes, in slices; what rests on it ends.
+    pub(crate) fn throw_away(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        point: Index,
+    ) {
+        if let Some(held) = self.take_memory(store, checkpoints, shard, point) {
+            store.bury(context, held);
+        }
+    }
+
+    /// A shard's memory is no more for anybody to use; what rests on it ends.
+    pub(crate) fn take_memory(
+        &mut self,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        point: Index,
+    ) -> Option<Box<Shard>> {
+        if let Some(round) = &mut checkpoints.round
+            && round.shard() == shard.0
+        {
+            round.lose_shard();
+        }
+        let place = usize::from(shard.0);
+        store.released[place] = point.0;
+        self.replicas.thrown_away.push(shard.0);
+        store.shards.take(place)
+    }
+
+    /// The memory of a shard has been read again, as of this entry.
+    pub(crate) fn on_rebuilt(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        shard: u16,
+        through: Index,
+        result: Result<Rebuilt, String>,
+    ) {
+        let Some(replica) = self.replicas.get_mut(shard) else { return };
+        let awaited = matches!(replica.standing, Standing::Rebuilding { ordered: true, .. });
+        if !awaited || replica.applied != through {
+            // A checkpoint came meanwhile, and what is in it is being read.
+            return;
+        }
+        let Rebuilt { shard: held, ended } = match result {
+            Ok(rebuilt) => rebuilt,
+            Err(message) => return context.fail_replica(ShardId(shard), &message),
+        };
+        replica.standing = Standing::Following;
+        // What came since was noted beside what was not known then.
+        store.release.resume_ended(ShardId(shard), ended);
+        for entry in &replica.pending {
+            note_end(&mut store.release, ShardId(shard), entry);
+        }
+        store.shards.put(held);
+        tracing::info!(core = context.id, shard, "the shard's memory is read again");
+    }
+}
+
+/// Takes the next step that is due. Returns whether there was one.
+pub(crate) fn change_standing(
+    context: &mut Context,
+    store: &mut Store,
+    shard: ShardId,
+    replica: &mut Replica,
+) -> bool {
+    let (role, term) = (replica.group.role(), replica.group.term());
+    let leads = role == Role::Leader;
+    match replica.standing {
+        Standing::Following if leads => {
+            replica.standing = Standing::Elected { term };
+            true
+        }
+        Standing::Elected { term: elected } if !leads || term != elected => {
+            replica.standing = Standing::Following;
+            true
+        }
+        // What another leader has appended is not what was executed here.
+        Standing::Serving { term: served } if leads && term == served => {
+            follow_index(store, shard, replica);
+            follow_version(context, store, shard.0, replica);
+            false
+        }
+        Standing::Rebuilding { after, ordered: false }
+            if (!replica.is_out || is_planted(Fault::OutIgnored)) && store.is_durable(after) =>
+        {
+            replica.standing = Standing::Rebuilding { after, ordered: true };
+            let through = replica.applied;
+            let order = Box::new(rebuild_order(context, store, shard, through));
+            context.outputs.push(Output::Log(StorageOperation::Rebuild(order)));
+            false
+        }
+        Standing::Aside => look_at_aside(context, store, shard, replica),
+        Standing::Following
+        | Standing::Elected { .. }
+        | Standing::Serving { .. }
+        | Standing::Away
+        | Standing::Rebuilding { .. } => false,
+    }
+}
+
+/// The next entry comes behind those that the group itself has appended.
+pub(crate) fn follow_index(store: &mut Store, shard: ShardId, replica: &Replica) {
+    if let Some(held) = store.shards.get_mut(usize::from(shard.0))
+        && held.effects.is_empty()
+        && !is_planted(Fault::OwnEntryUncounted)
+    {
+        held.continue_at(replica.group.last().0 + 1);
+    }
+}
+
+pub(crate) fn rebuild_order(
+    context: &Context,
+    store: &Store,
+    shard: ShardId,
+    through: Index,
+) -> RebuildOrder {
+    let identity = Identity {
+        cluster: context.node.cluster,
+        node: context.node.node,
+        shards: store.shards.count(),
+        voters: vec![context.node.node],
+        keyring: context.config.encryption.keyring.clone(),
+        ..Identity::default()
+    };
+    let (settings, hasher) = (context.settings.clone(), store.shards.hasher());
+    let directory = context.config.dir.clone();
+    let applied = context.config.applied;
+    RebuildOrder { shard, through, directory, identity, settings, hasher, applied }
+}

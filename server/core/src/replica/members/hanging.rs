@@ -1,0 +1,56 @@
+//! A disk that does not answer: a volume that is frozen, or storage on a network that stands still.
+//! Nothing fails, so who leads would go on leading and acknowledge nothing. It gives up the lead:
+//! the others can go on. Lives on each core, for its own log.
+
+use replication::group::Role;
+use replication::log::LogWriter;
+
+use super::Hanging;
+use crate::context::Context;
+use crate::replica::Replication;
+use crate::store::Store;
+use base::limits::DISK_LOOKS_MAX;
+
+impl Replication {
+    /// Whether what was written before has been for long on its way to the disk.
+    pub(crate) fn is_disk_hanging(&self) -> bool {
+        self.membership.hanging.looks > DISK_LOOKS_MAX
+    }
+
+    /// Now and then, while something is on its way there.
+    pub(crate) fn look_for_answers(&mut self, context: &Context, store: &Store) {
+        let Some(log) = &store.log else { return };
+        let (seen, waits) = ((log.durable(), log.ended_writes()), awaits_disk(log));
+        let hanging = &mut self.membership.hanging;
+        if !waits || seen != hanging.seen {
+            let before = std::mem::replace(hanging, Hanging { seen, looks: 0 });
+            if before.looks > DISK_LOOKS_MAX {
+                tracing::info!(core = context.id, "the disk answers again");
+            }
+            return;
+        }
+        hanging.looks += 1;
+        if hanging.looks <= DISK_LOOKS_MAX {
+            return;
+        }
+        if hanging.looks == DISK_LOOKS_MAX + 1 {
+            let directory = context.config.dir.display();
+            tracing::error!(
+                core = context.id,
+                %directory,
+                "the disk has not answered for seconds: what is written waits for it. In a cluster \
+                 another node is to lead"
+            );
+        }
+        self.for_each_replica(|_, _, replica| {
+            if replica.group.role() == Role::Leader {
+                replica.group.resign();
+            }
+        });
+    }
+}
+
+/// One that lacks space is not waited for.
+pub(crate) fn awaits_disk(log: &LogWriter) -> bool {
+    log.appended() > log.durable() && log.lack().is_none()
+}

@@ -1,0 +1,336 @@
+//! An operator's orders about the nodes, and machines that ask to join. An order only begins a
+//! change; [`super::plan`] carries it out.
+
+use std::net::SocketAddr;
+
+use replication::group::roster::{
+    Duty, Known, Roster, Split, decode_address, encode_address, take,
+};
+use replication::group::{Members, NodeId};
+use replication::link::hello::DirectoryId;
+use replication::link::meeting::{self, Welcome};
+use replication::version::Version;
+
+use super::plan::{FIRST, is_growing, without};
+use crate::context::Context;
+use crate::mesh::kinds::JOIN;
+use crate::mesh::members::MembersOrder;
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
+use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
+use crate::store::Store;
+use base::config::cluster::{Cluster, NODES_MAX};
+
+impl Replication {
+    /// Begins what was asked for; the rest follows by itself. Returns the node that it is about.
+    pub fn obey_members(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        order: MembersOrder,
+    ) -> Result<NodeId, String> {
+        if matches!(order, MembersOrder::Split(_)) && !self.replicas.is_grouped() {
+            return Err("a lone server splits at a start with a larger --shards".into());
+        }
+        self.check_primary()?;
+        let members = self.members_of_first(context).ok_or("this node has no cluster")?;
+        if let MembersOrder::MoveShard { shard, from, to } = order {
+            return self.order_move(context, shard, from, to).map(|()| to);
+        }
+        let (goal, node) = self.goal_of_order(context, &members, order)?;
+        if goal == members {
+            return Ok(node);
+        }
+        if members.roster.layout.split != Split::None {
+            return Err("the shards are being split; ask again in a moment".into());
+        }
+        if let Some(known) = members.roster.nodes.iter().find(|of| of.duty == Duty::Leaving)
+            && order != MembersOrder::Undrain(known.node)
+        {
+            return Err(format!("node {} is being removed; one at a time", known.node.0));
+        }
+        if !self.is_followed() || !self.change_first(store, &goal) {
+            return Err("another change is under way; ask again in a moment".into());
+        }
+        self.membership.split.failure = None;
+        tracing::info!(
+            core = context.id,
+            change = order.name(),
+            node = node.0,
+            "the members change"
+        );
+        Ok(node)
+    }
+
+    /// The first group's members after an order, and the node that it is about.
+    fn goal_of_order(
+        &self,
+        context: &Context,
+        members: &Members,
+        order: MembersOrder,
+    ) -> Result<(Members, NodeId), String> {
+        let (mut goal, own) = (members.clone(), NodeId(context.node.node));
+        let node = match order {
+            MembersOrder::Add { address, directory } => {
+                let mut known = members.roster.nodes.iter();
+                if let Some(known) = known.find(|known| known.directory == directory) {
+                    return Ok((goal, known.node));
+                }
+                self.check_join(context, members, address)?;
+                let node = goal.roster.add(address, directory);
+                goal.learners.push(node);
+                node
+            }
+            MembersOrder::Remove(node) => {
+                self.check_removal(context, members, node)?;
+                known_of(&mut goal.roster, node)?.duty = Duty::Leaving;
+                node
+            }
+            MembersOrder::Drain(node) => {
+                self.check_others_lead(context, members, node)?;
+                known_of(&mut goal.roster, node)?.duty = Duty::Drained;
+                node
+            }
+            MembersOrder::Undrain(node) => {
+                known_of(&mut goal.roster, node)?.duty = Duty::Full;
+                node
+            }
+            MembersOrder::Move(node, address) => {
+                known_of(&mut goal.roster, node)?.address = address;
+                node
+            }
+            MembersOrder::Raise(asked) => {
+                goal.roster.version = self.check_raise(context, &members.roster, asked)?;
+                own
+            }
+            MembersOrder::Spread(replicas) => {
+                goal.roster.layout = self.check_spread(context, members, replicas)?;
+                own
+            }
+            MembersOrder::Together => {
+                goal.roster.layout = self.check_together(members)?;
+                own
+            }
+            MembersOrder::Split(count) => {
+                goal.roster.layout = self.check_split(context, members, count)?;
+                own
+            }
+            MembersOrder::Balance(_) if !self.is_spread() => {
+                return Err("leaders are together: there is nothing to balance".into());
+            }
+            MembersOrder::Balance(is_on) => {
+                goal.roster.layout.is_balanced = is_on;
+                own
+            }
+            MembersOrder::MoveShard { to, .. } => to,
+        };
+        Ok((goal, node))
+    }
+
+    /// A node that wants to join has asked here, and another one leads: that one hears of it.
+    pub(crate) fn pass_on_join(&mut self, address: SocketAddr, directory: DirectoryId) {
+        if let Serving::AsReplica(Some(leader)) = self.replicas.serving {
+            let mut message = directory.0.to_vec();
+            encode_address(&address, &mut message);
+            message.push(JOIN);
+            self.links.send(leader, FIRST, &message);
+        }
+    }
+
+    /// Another node was asked.
+    pub(crate) fn on_join_passed_on(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        message: &[u8],
+    ) {
+        let mut rest = message;
+        let directory = take(&mut rest).map(DirectoryId);
+        if let (Some(directory), Some(address)) = (directory, decode_address(&mut rest)) {
+            // It asks again until it is in, and hears why not from whom it asks.
+            let _ = self.obey_members(context, store, MembersOrder::Add { address, directory });
+        }
+    }
+
+    fn check_primary(&self) -> Result<(), String> {
+        match self.replicas.serving {
+            _ if !self.replicas.is_grouped() => Err("this node is not part of a cluster".into()),
+            Serving::Everything if self.handover.is_idle() => Ok(()),
+            Serving::AsReplica(Some(NodeId(node))) => {
+                Err(format!("this node follows node {node}; ask that one"))
+            }
+            _ => Err("no node leads at the moment; ask again in a moment".into()),
+        }
+    }
+
+    /// Refuses a new machine at this address. Every node can tell that.
+    fn check_join(
+        &self,
+        context: &Context,
+        members: &Members,
+        address: SocketAddr,
+    ) -> Result<(), String> {
+        if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
+            let node = known.node.0;
+            return Err(format!(
+                "node {node} is at {address}, with another data directory. If that is lost, take \
+                 the node out first: remove-node {node}"
+            ));
+        }
+        let most = if members.roster.layout.is_spread() { SPREAD_NODES_MAX } else { NODES_MAX };
+        if members.roster.nodes.len() >= most {
+            return Err(format!("a cluster has {most} nodes at most"));
+        }
+        if members.roster.nodes.len() >= NARROW_NODES_MAX && members.roster.version < Version::WIDE
+        {
+            return Err(format!(
+                "more than {NARROW_NODES_MAX} nodes need version 7 of the cluster. Upgrade all \
+                 nodes, then run quoring-ctl raise-version"
+            ));
+        }
+        match members.learners[..] {
+            [second] if is_growing(context, members) && self.is_near(second) => Ok(()),
+            [.., node] => Err(format!("node {} is joining; one at a time", node.0)),
+            [] => Ok(()),
+        }
+    }
+
+    fn check_removal(
+        &self,
+        context: &Context,
+        members: &Members,
+        node: NodeId,
+    ) -> Result<(), String> {
+        let rest = without(members, node);
+        if rest.voters.is_empty() {
+            return Err(format!("node {} is the last one", node.0));
+        }
+        if let Some(shard) = self.shards_down().next() {
+            return Err(format!(
+                "shard {shard} has no leader, and a removal changes every shard. Start a majority \
+                 of its replicas first"
+            ));
+        }
+        if !self.has_majority(&rest) {
+            let own = NodeId(context.node.node);
+            let there = |voter: &&NodeId| **voter == own || self.links.is_linked(**voter);
+            let (count, all) = (rest.voters.iter().filter(there).count(), rest.voters.len());
+            return Err(match count * 2 > all {
+                true => "the other nodes lack too much for that now; ask again in a moment".into(),
+                false => format!(
+                    "without node {} only {count} of {all} nodes would be there, which is no \
+                     majority: nothing could be acknowledged. Start the others first",
+                    node.0
+                ),
+            });
+        }
+        // Without one that is lost nobody leads who did not before.
+        let is_there = node.0 == context.node.node || self.links.is_linked(node);
+        match members.voters.contains(&node) && is_there {
+            true => self.check_others_lead(context, members, node),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether somebody may lead and is there, if not this node.
+    fn check_others_lead(
+        &self,
+        context: &Context,
+        members: &Members,
+        node: NodeId,
+    ) -> Result<(), String> {
+        let own = NodeId(context.node.node);
+        let can = |voter: &NodeId| {
+            *voter != node
+                && (*voter == own || self.links.is_linked(*voter))
+                && self.may_lead(context, *voter)
+        };
+        match members.voters.iter().any(can) {
+            true => Ok(()),
+            false => Err(format!("no other node than {} may lead and is there", node.0)),
+        }
+    }
+
+    /// The number that a directory has in this cluster.
+    pub fn number_of(&self, directory: DirectoryId) -> Option<NodeId> {
+        let nodes = &self.roster().nodes;
+        let known = nodes.iter().find(|known| match known.directory == DirectoryId::default() {
+            true => self.links.directory_of(known.node) == Some(directory),
+            false => known.directory == directory,
+        });
+        known.map(|known| known.node)
+    }
+
+    /// What a node with this directory starts with, if it has a number in this cluster.
+    pub fn welcome(&self, context: &Context, directory: DirectoryId) -> Option<Cluster> {
+        let (node, of) = (self.number_of(directory)?, context.config.cluster.as_ref()?);
+        let nodes = self.roster().nodes.iter();
+        let nodes = nodes.map(|known| (known.node, known.address)).collect();
+        let (founders, lost) = (of.founders.clone(), of.lost.clone());
+        let (founded, epoch) = (of.founded, of.epoch);
+        let keys = of.keys;
+        Some(Cluster { keys, founders, founded, epoch, lost, ..Cluster::of(of.id, node, nodes) })
+    }
+
+    /// A machine without a number asks at the port for nodes.
+    pub(crate) fn answer_meeting(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        question: &meeting::Question,
+    ) -> meeting::Answer {
+        let shards = context.homes.len() as u16;
+        if question.shards != 0 && question.shards != shards {
+            let asked = question.shards;
+            return meeting::Answer::Wait(format!(
+                "the cluster has {shards} shards, not {asked}: leave out --shards"
+            ));
+        }
+        let own_ms = context.config.election_timeout_ms as u16;
+        if let Some(why) = question.differs_in_timeout(own_ms) {
+            return meeting::Answer::Wait(why);
+        }
+        if let Some(why) = question.lacks_version(self.roster().version) {
+            return meeting::Answer::Wait(why);
+        }
+        if let Some(of) = self.welcome(context, question.directory) {
+            return meeting::Answer::Welcome(Welcome {
+                node: of.node,
+                epoch: of.epoch,
+                shards,
+                founded: of.founded,
+                founders: of.founders,
+                lost: of.lost,
+                roster: self.roster().clone(),
+            });
+        }
+        if self.shares_settings(context)
+            && let Some(refusal) = self.settings.screen_joiner(context, question.means)
+        {
+            return refusal;
+        }
+        let (address, directory) = (question.address, question.directory);
+        match self.obey_members(context, store, MembersOrder::Add { address, directory }) {
+            Ok(NodeId(node)) => meeting::Answer::Wait(format!("it becomes node {node}")),
+            Err(why) => {
+                self.pass_on_join(address, directory);
+                let is_new = |members: &Members| {
+                    members.roster.nodes.iter().all(|known| known.directory != directory)
+                };
+                let members = self.members_of_first(context).filter(is_new);
+                let why = members
+                    .and_then(|members| self.check_join(context, &members, address).err())
+                    .unwrap_or(why);
+                meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
+            }
+        }
+    }
+}
+
+fn known_of(roster: &mut Roster, node: NodeId) -> Result<&mut Known, String> {
+    let last = roster.last_node;
+    roster.get_mut(node).ok_or_else(|| match node.0 <= last {
+        true => format!("node {} was removed", node.0),
+        false => format!("there is no node {}", node.0),
+    })
+}

@@ -1,0 +1,312 @@
+//! The nodes of the cluster come and go (`docs/adr/0014`). The members of the first shard's group
+//! are the plan; the primary changes them by one node at a time, and brings the other groups after
+//! it. Nothing else is kept: what is left to do is seen from what the groups' members are.
+//!
+//! ```text
+//! added: learner of the first group → of all → close in all → votes in all others → in the first
+//! to go: marked → leads nothing → out of the first group → out of all
+//! ```
+//!
+//! Invariant: who votes in the first group votes in all. Its leader must be able to lead all.
+//! Where leaders are spread only the first group changes here, and the balancer does the rest.
+
+use replication::fault::{Fault, is_planted};
+use replication::group::roster::{Duty, Layout, Leaders, Split};
+use replication::group::{Members, NodeId};
+use replication::ids::ShardId;
+use replication::link::hello::DirectoryId;
+use replication::version::Version;
+
+use super::peers::roster_of;
+use crate::context::{COORDINATOR, Context};
+use crate::mesh::lead::Word;
+use crate::mesh::members::{Followed, Plan, with_voter};
+use crate::mesh::message::Message;
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
+use crate::replica::lead::standing::follow_index;
+use crate::replica::shard::Replica;
+use crate::store::Store;
+use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
+use base::placement::add_shard;
+
+impl Replication {
+    /// With each tick that has a turn, on every core: as long as this node is the primary, its
+    /// groups' members become what they are to be.
+    pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
+        self.drive_peers(context, store);
+        self.drive_split(context);
+        let acts = self.replicas.serving == Serving::Everything && !self.is_group_silent(context);
+        if !acts || !self.handover.is_idle() {
+            return;
+        }
+        if self.is_spread() {
+            if context.is_coordinator() && self.spread.is_wanted {
+                self.take_next_step(context, store);
+                self.balance(context);
+            }
+            return;
+        }
+        if self.is_as_planned(context) && !looks {
+            return;
+        }
+        if context.is_coordinator() {
+            self.make_plan(context, None);
+        }
+        self.follow_plan(context, store);
+        if context.is_coordinator() && self.is_followed() {
+            self.take_next_step(context, store);
+        }
+    }
+
+    /// The first core's word on what is to be, if it is another than before.
+    fn make_plan(&mut self, context: &mut Context, voting: Option<NodeId>) {
+        let Some(members) = self.first_members().cloned() else { return };
+        let (period, before) = (self.replicas.period, self.membership.plan.as_ref());
+        let of_period = before.filter(|plan| plan.period == period);
+        let voting = voting.or(of_period.and_then(|plan| plan.voting));
+        let voting = voting.filter(|node| members.learners.contains(node));
+        if of_period.is_some_and(|plan| plan.members == members && plan.voting == voting) {
+            return;
+        }
+        let number = before.map_or(0, |plan| plan.number) + 1;
+        let plan = Plan { period, number, members, voting };
+        context.tell_others(&Word::Plan(Box::new(plan.clone())));
+        self.membership.plan = Some(plan);
+    }
+
+    pub(crate) fn on_plan(&mut self, plan: Plan) {
+        self.membership.plan = Some(plan);
+    }
+
+    /// Brings this core's groups a step nearer to what is planned, and tells how far they are.
+    fn follow_plan(&mut self, context: &mut Context, store: &mut Store) {
+        let Some(plan) = self.membership.plan.take() else { return };
+        if plan.period == self.replicas.period {
+            let mut along = true;
+            for shard in (0..store.shards.count() as u16).filter(|shard| *shard != FIRST.0) {
+                let Some(replica) = self.replicas.get(shard) else { continue };
+                let members = replica.group.members();
+                let goal = plan.goal_of_other(members);
+                if !members.is_as(&goal) {
+                    along = false;
+                    self.with_replica(shard, |_, replica| {
+                        change_members(store, ShardId(shard), replica, &goal);
+                    });
+                }
+            }
+            let nodes = plan.members.voters.iter().chain(&plan.members.learners);
+            let near = nodes.copied().filter(|node| self.is_near_here(context, *node)).collect();
+            let place = usize::from(context.id);
+            let before = self.membership.followed[place].as_ref().map_or(0, |own| own.number);
+            let number = if along { plan.number } else { before };
+            let followed = Followed { from: context.id, period: plan.period, number, near };
+            if self.membership.followed[place].as_ref() != Some(&followed) {
+                if !context.is_coordinator() {
+                    let message = Message::Followed(Box::new(followed.clone()));
+                    context.outbox.send(COORDINATOR, message);
+                }
+                self.membership.followed[place] = Some(followed);
+            }
+        }
+        self.membership.plan = Some(plan);
+    }
+
+    pub(crate) fn on_followed(&mut self, followed: Followed) {
+        let place = usize::from(followed.from);
+        self.membership.followed[place] = Some(followed);
+    }
+
+    /// Whether this core has nothing to do until a plan changes, as far as it knows: it looks only
+    /// now and then.
+    fn is_as_planned(&self, context: &Context) -> bool {
+        let own = self.membership.followed[usize::from(context.id)].as_ref();
+        let plan = self.membership.plan.as_ref().filter(|plan| plan.voting.is_none());
+        plan.is_some_and(|plan| {
+            plan.period == self.replicas.period
+                && own.is_some_and(|own| (own.period, own.number) == (plan.period, plan.number))
+        })
+    }
+
+    /// Whether all groups of all cores are as the first one, and as it is now.
+    pub(super) fn is_followed(&self) -> bool {
+        if self.is_spread() {
+            // Each leader follows by itself.
+            return self.first_members().is_some_and(|first| first.roster == *self.roster());
+        }
+        let Some(plan) = &self.membership.plan else { return false };
+        let follows =
+            |own: &Followed| own.period == self.replicas.period && own.number == plan.number;
+        let all = self.membership.followed.iter();
+        plan.period == self.replicas.period
+            && self.first_members() == Some(&plan.members)
+            && all.into_iter().all(|own| own.as_ref().is_some_and(follows))
+    }
+
+    /// Whether a node lacks little of any group; where leaders are spread, of the first.
+    pub(super) fn is_near(&self, node: NodeId) -> bool {
+        if let Some(first) = self.replicas.get(FIRST.0).filter(|_| self.is_spread()) {
+            return first.group.leader() == Some(node)
+                || self.links.is_linked(node)
+                    && first.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
+        }
+        let near = |own: &Followed| own.period == self.replicas.period && own.near.contains(&node);
+        self.membership.followed.iter().all(|own| own.as_ref().is_some_and(near))
+    }
+
+    fn is_near_here(&self, context: &Context, node: NodeId) -> bool {
+        let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
+        node.0 == context.node.node
+            || self.links.is_linked(node)
+                && groups.all(|group| group.is_close(node, HANDOVER_CLOSE_ENTRIES))
+    }
+
+    /// The first group's members change by what is due, if anything is.
+    fn take_next_step(&mut self, context: &mut Context, store: &mut Store) {
+        let Some(members) = self.members_of_first(context) else { return };
+        let own = NodeId(context.node.node);
+        let Layout { leaders, split, .. } = members.roster.layout;
+        if leaders == Leaders::Spreading || split != Split::None {
+            let is_due = split == Split::None || self.has_split_votes(context, store);
+            if is_due && context.now.mono_ns >= self.membership.next_drain_ns {
+                self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
+                self.drain_for_spread(context);
+            }
+            return;
+        }
+        let leaving = members.roster.nodes.iter().find(|known| known.duty == Duty::Leaving);
+        if let Some(known) = leaving.filter(|known| known.node != own) {
+            let without = without(&members, known.node);
+            let is_free = !self.is_spread() || self.is_followed() && self.is_emptied(known.node);
+            if is_free && self.has_majority(&without) {
+                self.change_first(store, &without);
+            }
+            // Its shards may have to wait for a node that joins.
+            if !self.is_spread() {
+                return;
+            }
+        }
+        let hands_over = !self.may_lead(context, own) && !self.is_spread();
+        if hands_over && context.now.mono_ns >= self.membership.next_drain_ns {
+            self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
+            if self.candidates(context).next().is_some() {
+                self.hand_over_all(context);
+            }
+            return;
+        }
+        if self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal)) {
+            return;
+        }
+        let voting = self.membership.plan.as_ref().and_then(|plan| plan.voting);
+        match voting.filter(|_| !self.is_spread()) {
+            Some(node) if self.is_near(node) => {
+                self.change_first(store, &with_voter(&members, node));
+            }
+            Some(_) => {}
+            None => {
+                let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
+                let ready = near.next();
+                match ready.filter(|_| near.next().is_some() || !is_growing(context, &members)) {
+                    Some(node) if self.is_spread() => {
+                        self.change_first(store, &with_voter(&members, node));
+                    }
+                    Some(node) => self.make_plan(context, Some(node)),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// The members with the keys of linked nodes pinned, if that is news (`docs/adr/0048`).
+    fn with_pins(&self, context: &Context, members: &Members) -> Option<Members> {
+        if members.roster.version < Version::CLOSED {
+            return None;
+        }
+        let mut goal = members.clone();
+        for known in &mut goal.roster.nodes {
+            known.key = match known.node.0 == context.node.node {
+                // A survivor that went on alone may have lost its key.
+                true => context.host.link_credential().ok()??.key().or(known.key),
+                false => known.key.or_else(|| self.links.credential_of(known.node)?.key()),
+            };
+        }
+        (goal != *members).then_some(goal)
+    }
+
+    pub(super) fn first_members(&self) -> Option<&Members> {
+        self.replicas.get(FIRST.0).map(|first| first.group.members())
+    }
+
+    /// The members of the first group, with the roster that holds and all that is known of it: what
+    /// a change begins with.
+    pub(super) fn members_of_first(&self, context: &Context) -> Option<Members> {
+        let first = self.replicas.get(FIRST.0)?;
+        let mut members = first.group.members().clone();
+        members.roster = roster_of(context, first);
+        for known in &mut members.roster.nodes {
+            if known.directory == DirectoryId::default() {
+                known.directory = self.links.directory_of(known.node).unwrap_or_default();
+            }
+        }
+        Some(members)
+    }
+
+    pub(super) fn change_first(&mut self, store: &mut Store, goal: &Members) -> bool {
+        let Some(mut replica) = self.replicas.take(FIRST.0) else { return false };
+        let mut goal = goal.clone();
+        let layout = &mut goal.roster.layout;
+        layout.revision += u64::from(*layout != Layout::default());
+        let changed = change_members(store, FIRST, &mut replica, &goal);
+        self.replicas.put(FIRST.0, replica);
+        changed
+    }
+
+    /// Whether those of these voters that lack little are a majority of them. One that would have
+    /// to get a checkpoint first does not count: there may be none without it to commit what that
+    /// has.
+    pub(super) fn has_majority(&self, members: &Members) -> bool {
+        let near = members.voters.iter().filter(|node| self.is_near(**node)).count();
+        near * 2 > members.voters.len() || is_planted(Fault::RemovesAnyway)
+    }
+}
+
+/// Proposes the next step towards these members, if it would be taken now. Returns whether it
+/// was.
+pub(crate) fn change_members(
+    store: &mut Store,
+    shard: ShardId,
+    replica: &mut Replica,
+    goal: &Members,
+) -> bool {
+    // It takes the next index: nothing may be collected for that, here or elsewhere.
+    let held = store.shards.get(usize::from(shard.0));
+    let quiet = held.is_some_and(|held| held.effects.is_empty());
+    let goes_on = replica.group.would_commit(&goal.voters) || is_planted(Fault::RemovesAnyway);
+    let is_due = goes_on && replica.group.can_change() && replica.executes() && !replica.refused;
+    if is_due && held.is_none() {
+        add_shard(&mut store.away.recalled, shard.0);
+    }
+    if !quiet || !is_due {
+        return false;
+    }
+    let proposed = replica.group.step_to(&goal.voters, &goal.learners, &goal.roster).is_ok();
+    follow_index(store, shard, replica);
+    proposed
+}
+
+/// The plan is what its members are.
+pub(super) const FIRST: ShardId = ShardId(0);
+
+pub(super) fn without(members: &Members, node: NodeId) -> Members {
+    let mut rest = members.clone();
+    rest.voters.retain(|voter| *voter != node);
+    rest.learners.retain(|learner| *learner != node);
+    rest.roster.remove(node);
+    rest
+}
+
+/// Whether the only voter began as a lone server. Two voters would be weaker than this one, so the
+/// second node waits for the third.
+pub(super) fn is_growing(context: &Context, members: &Members) -> bool {
+    context.config.has_grown() && members.voters.len() == 1
+}

@@ -1,0 +1,104 @@
+//! The latency of a core's log, and the verdict that a node's disk is slow. Pure.
+
+use replication::ids::Lsn;
+
+use super::limits::{
+    SLOW_FACTOR, SLOW_HOLD_DOUBLINGS_MAX, SLOW_HOLD_NS_MIN, SLOW_LATENCY_US_MIN, SLOW_PERIODS_MIN,
+    SLOW_TURN_NS_MAX,
+};
+use base::limits::GOSSIP_NS;
+
+pub fn is_far_slower(own_us: u32, other_us: u32) -> bool {
+    own_us >= SLOW_LATENCY_US_MIN && own_us / SLOW_FACTOR >= other_us
+}
+
+/// Times one record after the other, from its turn until it is durable.
+#[derive(Default)]
+pub struct LatencyMeter {
+    awaited: Option<Lsn>,
+    waited_ns: u64,
+    turn_ended_ns: u64,
+    /// Of the waits in this period.
+    sum_us: u64,
+    sum_of_squares: u64,
+    period_ends_ns: u64,
+    latency_us: Option<u32>,
+}
+
+impl LatencyMeter {
+    /// A long turn counts as a short one: a busy core notices late that the disk has answered.
+    #[inline]
+    pub fn on_turn(&mut self, (began_ns, ended_ns): (u64, u64), durable: Lsn, appended: Lsn) {
+        if let Some(awaited) = self.awaited {
+            self.waited_ns += began_ns.saturating_sub(self.turn_ended_ns)
+                + ended_ns.saturating_sub(began_ns).min(SLOW_TURN_NS_MAX);
+            if durable >= awaited {
+                self.add_wait();
+                (self.awaited, self.waited_ns) = (None, 0);
+            }
+        }
+        self.awaited = self.awaited.or((appended > durable).then_some(appended));
+        self.turn_ended_ns = ended_ns;
+    }
+
+    /// The mean of the last period, weighted by time: quick writes between stalls do not hide them.
+    pub fn latency_us(&mut self, now_ns: u64) -> Option<u32> {
+        if now_ns >= self.period_ends_ns {
+            self.add_wait();
+            let mean_us = self.sum_of_squares.checked_div(self.sum_us);
+            self.latency_us = mean_us.map(|us| us.try_into().unwrap_or(u32::MAX));
+            (self.sum_us, self.sum_of_squares, self.period_ends_ns) = (0, 0, now_ns + GOSSIP_NS);
+        }
+        self.latency_us
+    }
+
+    fn add_wait(&mut self) {
+        let us = self.waited_ns / 1000;
+        self.sum_us += us;
+        self.sum_of_squares = self.sum_of_squares.saturating_add(us.saturating_mul(us));
+    }
+}
+
+/// Each verdict lasts twice as long as the one before, in case the lead itself slows a disk.
+#[derive(Default)]
+pub struct Slowness {
+    periods: u32,
+    verdicts: u32,
+    until_ns: u64,
+}
+
+impl Slowness {
+    /// Once for each period with writes.
+    pub fn note(&mut self, now_ns: u64, is_slower: bool) {
+        self.periods = if is_slower { self.periods + 1 } else { 0 };
+        if self.periods >= SLOW_PERIODS_MIN {
+            self.verdicts += u32::from(!self.holds(now_ns));
+            let doublings = (self.verdicts - 1).min(SLOW_HOLD_DOUBLINGS_MAX);
+            self.until_ns = now_ns + (SLOW_HOLD_NS_MIN << doublings);
+        }
+    }
+
+    pub fn holds(&self, now_ns: u64) -> bool {
+        now_ns < self.until_ns
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each record is durable two turns later.
+    fn is_slow(turn_ms: u64, sleep_ms: u64) -> bool {
+        let mut meter = LatencyMeter::default();
+        for turn in 0..10 {
+            let began_ns = turn * (turn_ms + sleep_ms) * 1_000_000;
+            meter.on_turn((began_ns, began_ns + turn_ms * 1_000_000), Lsn(turn), Lsn(turn + 2));
+        }
+        is_far_slower(meter.latency_us(0).unwrap(), 500)
+    }
+
+    #[test]
+    fn busy_core_is_not_taken_for_a_slow_disk() {
+        assert!(is_slow(0, 100) && !is_slow(100, 0));
+    }
+}

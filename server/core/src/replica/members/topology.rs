@@ -1,0 +1,300 @@
+//! The cluster as cluster clients and Sentinel clients see it. Every core can make the view by
+//! itself, so a storm of reconnecting clients sends no message between cores.
+//!
+//! A node is in the view once it has announced itself. Older programs never do.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use engine::slot::{SLOT_COUNT, first_slot_of, shard_of_slot};
+use replication::group::NodeId;
+
+use crate::context::Context;
+use crate::mesh::members::{Announcement, Entrance};
+use crate::replica::Replication;
+use crate::replica::lead::Serving;
+use base::limits::CORES_MAX;
+use base::placement::{CorePorts, home_of};
+
+/// An id has the core above the node's number: room for a million nodes and 4,095 cores.
+const CORE_SHIFT: u32 = 20;
+
+/// An epoch has the roster's revision above the term, since terms begin anew at a split.
+const EPOCH_SHIFT: u32 = 16;
+
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    pub node: NodeId,
+    /// Never empty.
+    pub host: String,
+    /// The one of the next two that suits the client, or else the only one.
+    pub port: u16,
+    pub plain_port: Option<u16>,
+    pub tls_port: Option<u16>,
+    pub peer_port: u16,
+    /// 0: none.
+    pub sentinel_port: u16,
+    /// The node speaks the cluster protocol, at a port that suits the client.
+    pub cluster_enabled: bool,
+    pub is_up: bool,
+    /// Of the node.
+    pub core_ports: Option<CorePorts>,
+    /// The ports above are those of this core, or else the node's.
+    pub core: Option<u16>,
+}
+
+pub struct Topology {
+    /// By number; this node is one of them.
+    pub endpoints: Vec<Endpoint>,
+    pub own: Endpoint,
+    /// During an election, the leader before it.
+    pub leader: Option<Endpoint>,
+    /// By shard, where leaders are spread: its last known leader.
+    pub shard_leaders: Option<Vec<Option<NodeId>>>,
+    /// No election is under way.
+    pub is_led: bool,
+    pub has_majority: bool,
+    /// Slots whose commands get CLUSTERDOWN.
+    pub slots_down: u32,
+    pub epoch: u64,
+    /// 32 hexadecimal digits.
+    cluster_id: String,
+}
+
+impl Endpoint {
+    /// As a client sees it that has reached this node at `local`, with or without TLS.
+    pub(crate) fn seen_from(mut self, context: &Context, local: SocketAddr) -> Endpoint {
+        let is_tls = context.config.is_tls_port(local.port());
+        match if is_tls { self.tls_port } else { self.plain_port } {
+            Some(port) => self.port = port,
+            None => self.cluster_enabled = false,
+        }
+        self
+    }
+
+    /// A node's endpoint for one of its cores. It is the node's own if cores have no ports.
+    pub(crate) fn of_core(&self, core: u16) -> Endpoint {
+        let Some(ports) = self.core_ports else { return self.clone() };
+        let shift = |port| ports.port_of(core, port);
+        Endpoint {
+            port: shift(self.port),
+            plain_port: self.plain_port.map(shift),
+            tls_port: self.tls_port.map(shift),
+            core: Some(core),
+            ..self.clone()
+        }
+    }
+
+    /// The same for the core that has a slot.
+    pub(crate) fn of_slot(&self, slot: u16, shard_count: usize) -> Endpoint {
+        self.of_core(home_of(shard_of_slot(slot, shard_count), shard_count, self.core_count()))
+    }
+
+    /// As clients see it.
+    pub(crate) fn core_count(&self) -> usize {
+        self.core_ports.map_or(1, |ports| ports.cores.into())
+    }
+}
+
+impl Topology {
+    /// 40 hexadecimal digits that stay for the life of the node's directory.
+    pub fn id_of(&self, endpoint: &Endpoint) -> String {
+        let core = endpoint.core.map_or(0, |core| u32::from(core) + 1);
+        format!("{:08x}{}", endpoint.node.0 as u32 ^ core << CORE_SHIFT, self.cluster_id)
+    }
+
+    /// Of a master with its replicas, by its first slot.
+    pub fn shard_id(&self, first_slot: u16) -> String {
+        format!("{}{first_slot:08x}", self.cluster_id)
+    }
+
+    /// All endpoints except one.
+    pub fn beside(&self, one: &Endpoint) -> impl Iterator<Item = &Endpoint> + Clone {
+        self.endpoints.iter().filter(|endpoint| endpoint.node != one.node)
+    }
+}
+
+impl Replication {
+    /// `local` is the address at which the client has reached this node.
+    pub(crate) fn topology(&self, context: &Context, local: SocketAddr) -> Topology {
+        let (node, is_alone) = (NodeId(context.node.node), !self.replicas.is_grouped());
+        let mut own = self.endpoint(context, node).unwrap_or_else(|| {
+            let address = SocketAddr::new(local.ip(), context.config.peer_port);
+            own_endpoint(context, address)
+        });
+        if own.port == 0 {
+            own.plain_port = Some(local.port());
+        }
+        let own = own.seen_from(context, local);
+        let others = self.other_nodes().filter_map(|(node, _)| self.endpoint(context, node));
+        let others = others.map(|other| other.seen_from(context, local));
+        let mut endpoints: Vec<Endpoint> = others.chain([own.clone()]).collect();
+        endpoints.sort_by_key(|endpoint| endpoint.node);
+        let leader = if is_alone { Some(node) } else { self.membership.last_leader };
+        let outlook = &self.membership.around.outlook;
+        let has_majority =
+            !self.takes_no_part() && (outlook.has_majority || self.leader(context).is_some());
+        let slots_of = |shard: u16| {
+            let [first, end] =
+                [shard, shard + 1].map(|it| first_slot_of(it.into(), context.homes.len()));
+            u32::from(end - first)
+        };
+        Topology {
+            slots_down: match () {
+                () if self.is_spread() && !self.takes_no_part() => {
+                    self.shards_down().map(slots_of).sum()
+                }
+                () if has_majority => 0,
+                () => SLOT_COUNT,
+            },
+            leader: endpoints.iter().find(|endpoint| Some(endpoint.node) == leader).cloned(),
+            shard_leaders: self.is_spread().then(|| {
+                self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
+            }),
+            endpoints,
+            own,
+            is_led: self.leader(context).is_some(),
+            has_majority,
+            epoch: outlook.epoch,
+            cluster_id: match context.public_id() {
+                0 => context.config.run_id[..32].into(),
+                cluster => format!("{cluster:032x}"),
+            },
+        }
+    }
+
+    /// `None` for a node that has not announced itself, and for a server without peers.
+    pub(crate) fn endpoint(&self, context: &Context, node: NodeId) -> Option<Endpoint> {
+        let around = &self.membership.around;
+        let address = *around.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
+        if node.0 == context.node.node {
+            return Some(own_endpoint(context, address));
+        }
+        let said = around.outlook.announcements.get(&node)?.clone();
+        let tls_port = around.outlook.tls_ports.get(&node).copied().filter(|_| said.has_tls);
+        let core_ports = around.outlook.core_ports.get(&node).filter(|_| said.has_core_ports);
+        let is_up = around.outlook.heard.contains(&node);
+        let core_ports = core_ports.copied();
+        Some(Endpoint { core_ports, ..endpoint_of(node, said, tls_port, address, is_up) })
+    }
+
+    /// Returns the former leader and the new one, if the lead has moved since the last call.
+    pub(crate) fn note_leader(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
+        let new = self.leader(context).filter(|_| self.replicas.serving != Serving::Waits)?;
+        let former = self.membership.last_leader.replace(new)?;
+        (former != new).then_some((former, new))
+    }
+
+    pub(crate) fn on_announcement(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
+        let is_wanted = keeps_outlook(context) && self.membership.peers.contains_key(&from);
+        if let Some(said) = Announcement::decode(body).filter(|_| is_wanted) {
+            let before = self.membership.outlook.announcements.insert(from, said.clone());
+            // The next tick would do for a node that is known and heard.
+            if before != Some(said) || !self.is_heard_by_first(from) {
+                self.refresh_outlook(context);
+            }
+        }
+    }
+
+    /// It counts with the announcement that follows.
+    pub(crate) fn on_tls_port(&mut self, context: &Context, from: NodeId, body: &[u8]) {
+        if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
+            self.membership.outlook.tls_ports.insert(from, u16::from_le_bytes(*port));
+        }
+    }
+
+    /// As [`Replication::on_tls_port`].
+    pub(crate) fn on_core_ports(&mut self, context: &Context, from: NodeId, body: &[u8]) {
+        let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| keeps_outlook(context)) else {
+            return;
+        };
+        let ports =
+            CorePorts { cores: u16::from_le_bytes([a, b]), step: u16::from_le_bytes([c, d]) };
+        if (1..=CORES_MAX).contains(&ports.cores.into()) {
+            self.membership.outlook.core_ports.insert(from, ports);
+        }
+    }
+
+    /// Once a tick.
+    pub(super) fn refresh_outlook(&mut self, context: &mut Context) {
+        let first = self.replicas.iter().next().filter(|_| keeps_outlook(context));
+        let Some((_, first)) = first else { return };
+        let others = self.other_nodes().map(|(node, _)| node);
+        let heard: BTreeSet<NodeId> = others.filter(|node| self.links.is_heard(*node)).collect();
+        let voters = &first.group.members().voters;
+        let is_there = |node: &&NodeId| node.0 == context.node.node || heard.contains(node);
+        let shunned = self.shunned(context);
+        let outlook = &mut self.membership.outlook;
+        outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
+        (outlook.shunned, outlook.held_max) = (shunned, self.spread.held_max);
+        let revision = first.group.members().roster.layout.revision;
+        (outlook.heard, outlook.epoch) = (heard, (revision << EPOCH_SHIFT) + first.group.term().0);
+        outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
+        outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
+        outlook.core_ports.retain(|node, _| self.membership.peers.contains_key(node));
+        if *outlook != self.membership.around.outlook {
+            self.tell_around(context);
+        }
+    }
+}
+
+pub(super) fn own_announcement(context: &Context) -> Announcement {
+    let (config, discovery) = (&context.config, &context.config.discovery);
+    let name = Some(discovery.announced_host.as_str()).filter(|host| !host.is_empty());
+    let name = name.or(config.advertised_name()).map(str::to_owned);
+    let port = if discovery.announced_port == 0 { config.port } else { discovery.announced_port };
+    let port = own_tls_port(context).filter(|_| config.is_tls_only()).unwrap_or(port);
+    Announcement {
+        has_tls: config.tls.port != 0,
+        is_tls_only: config.is_tls_only(),
+        has_core_ports: discovery.has_core_ports,
+        cluster_enabled: discovery.cluster_enabled,
+        sentinel_port: discovery.sentinel_port,
+        entrance: Entrance { name, port },
+    }
+}
+
+/// On a node without a plain port, `cluster-announce-port` can only mean the TLS port.
+pub(super) fn own_tls_port(context: &Context) -> Option<u16> {
+    let (config, tls) = (&context.config, &context.config.tls);
+    let only = if config.is_tls_only() { config.discovery.announced_port } else { 0 };
+    [tls.announced_port, only, tls.port].into_iter().find(|port| *port != 0 && tls.port != 0)
+}
+
+fn keeps_outlook(context: &Context) -> bool {
+    let discovery = &context.config.discovery;
+    context.is_coordinator() && (discovery.cluster_enabled || discovery.sentinel_port != 0)
+}
+
+fn own_endpoint(context: &Context, address: SocketAddr) -> Endpoint {
+    let (node, said) = (NodeId(context.node.node), own_announcement(context));
+    let core_ports = context.config.core_ports();
+    Endpoint { core_ports, ..endpoint_of(node, said, own_tls_port(context), address, true) }
+}
+
+/// `address` is the one for other nodes.
+fn endpoint_of(
+    node: NodeId,
+    said: Announcement,
+    tls_port: Option<u16>,
+    address: SocketAddr,
+    is_up: bool,
+) -> Endpoint {
+    let Announcement { cluster_enabled, sentinel_port, entrance: Entrance { name, port }, .. } =
+        said;
+    let plain_port = Some(port).filter(|_| !said.is_tls_only);
+    let host = name.unwrap_or_else(|| address.ip().to_canonical().to_string());
+    Endpoint {
+        node,
+        host,
+        port,
+        plain_port,
+        tls_port,
+        peer_port: address.port(),
+        sentinel_port,
+        cluster_enabled,
+        is_up,
+        core_ports: None,
+        core: None,
+    }
+}

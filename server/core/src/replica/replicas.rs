@@ -1,0 +1,328 @@
+//! The replicas of a core's shards, and which of them have something to do: with many shards most
+//! turns touch few, and looking at each costs more than all else that an idle cluster does.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+
+use engine::keyspace::ShardBits;
+use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
+
+use super::catchup::Receiving;
+use super::catchup::patience::Patience;
+use super::clock::Clock;
+use super::dependencies::Dependencies;
+use super::lead::{Coordinator, Serving, Told};
+use super::shard::{Replica, Standing};
+use super::telling::Telling;
+use crate::mesh::lead::{Lead, Period};
+use base::limits::{
+    GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS, GROUP_MESSAGE_BYTES_MAX,
+    GROUP_MESSAGES_IN_FLIGHT_MAX,
+};
+
+/// The replicas of a core.
+#[derive(Default)]
+pub struct Replicas {
+    /// The node has peers. A core of it may have no shard.
+    is_grouped: bool,
+    /// Each shard has a leader of its own. Then `serving` is about the first shard alone.
+    pub(crate) is_spread: bool,
+    /// While that is so: the shards whose groups were driven since the flows looked.
+    pub(crate) driven: Vec<u16>,
+    /// The primary is to end its period, so that leaders can be spread.
+    pub(crate) resigns: bool,
+    /// By shard; of other cores' none.
+    pub(crate) by_shard: Vec<Option<Box<Replica>>>,
+    /// By shard: whether its replica may have changed since its group was driven, or waits for what
+    /// no change of its own brings.
+    pub(crate) stirred: ShardBits,
+    /// All that are not dormant. Those that are stirred are among them.
+    pub(crate) awake: ShardBits,
+    /// The groups' clock.
+    pub(crate) clock: Clock,
+    pub(crate) telling: Telling,
+    /// By shard: whether its group has written what is not known to be durable.
+    pub(crate) writing: ShardBits,
+    /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
+    /// which is taken out while its group is driven.
+    executing: Vec<bool>,
+    /// What all replicas together allow, unless one may have changed since that was looked at.
+    overall: Cell<Option<Overall>>,
+    /// Whether the node is the primary, and whether all its cores are.
+    pub(crate) period: Period,
+    pub(crate) is_open: bool,
+    /// The leads were handed over in this period: what was said of leases is void.
+    pub(crate) handed_over: bool,
+    /// A core has told that this one, or what was before it, is over.
+    pub(crate) ended: Period,
+    /// All cores hold their leases until then, as the first one says.
+    pub(crate) others_leased_until_ns: u64,
+    /// Which node leads, as the first core says.
+    pub(crate) lead: Lead,
+    /// What the first one was told.
+    pub(crate) told: Told,
+    /// What the first one knows of all.
+    pub(crate) coordinator: Coordinator,
+    /// Bytes of entries that this turn has applied, of all shards.
+    pub(crate) applied_bytes: usize,
+    /// Shards whose next entry is large, and how many such entries threads apply now.
+    pub(crate) large_next: Vec<u16>,
+    pub(crate) applying: usize,
+    /// Shards whose memory was thrown away in this turn.
+    pub(crate) thrown_away: Vec<u16>,
+    /// A checkpoint that comes from another node.
+    pub(crate) receiving: Option<Receiving>,
+    /// Before none is taken, as the last one failed here.
+    pub(crate) patience: Patience,
+    /// What clients may do in this turn.
+    pub(crate) serving: Serving,
+}
+
+/// What matters of all replicas together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Overall {
+    /// All execute, and their groups are led from here.
+    pub serves: bool,
+    /// One has lost what it needs for that.
+    pub has_lost: bool,
+    /// When the first of the leases ends; zero where one is missing.
+    pub leased_until_ns: u64,
+    /// The most bytes that a leader has appended and not committed.
+    pub uncommitted_bytes: usize,
+}
+
+impl Replicas {
+    pub fn new(
+        node: NodeId,
+        (shard_count, cores): (usize, usize),
+        groups: Vec<(u16, GroupStart)>,
+        tick_ns: u64,
+        seed: u64,
+    ) -> Result<Replicas, GroupError> {
+        let mut by_shard: Vec<Option<Box<Replica>>> = Vec::new();
+        by_shard.resize_with(shard_count, || None);
+        for (shard, start) in groups {
+            let applied = start.applied;
+            let patience_ticks = if shard == 0 { 0 } else { GROUP_ELECTION_TICKS };
+            let config = GroupConfig { tick_ns, patience_ticks, ..CONFIG };
+            let group = Group::new(node, config, start, seed ^ u64::from(shard) << 32)?;
+            by_shard[usize::from(shard)] = Some(Box::new(Replica {
+                group,
+                standing: Standing::Following,
+                writes: VecDeque::new(),
+                applied,
+                applied_ns: 0,
+                pending: VecDeque::new(),
+                pending_bytes: 0,
+                dependencies: Dependencies::recovered(applied),
+                refused: false,
+                is_out: false,
+                aside: None,
+                offered: None,
+                checkpoint_lacked_ns: None,
+                sending: Vec::new(),
+                pins: Vec::new(),
+                voids: 0,
+            }));
+        }
+        let mut clock = Clock::new(shard_count, tick_ns);
+        let mut awake = ShardBits::new(shard_count);
+        for shard in (0..shard_count).filter(|shard| by_shard[*shard].is_some()) {
+            clock.set_due(shard, 0);
+            awake.set(shard as u16, true);
+        }
+        Ok(Replicas {
+            is_grouped: true,
+            by_shard,
+            stirred: ShardBits::full(shard_count),
+            awake,
+            clock,
+            telling: Telling::new(shard_count),
+            writing: ShardBits::new(shard_count),
+            executing: vec![false; shard_count],
+            coordinator: Coordinator::new(cores),
+            ..Replicas::default()
+        })
+    }
+
+    /// Whether the shards have replicas on other nodes.
+    #[inline]
+    pub fn is_grouped(&self) -> bool {
+        self.is_grouped
+    }
+
+    /// Whether a shard's memory has what clients' commands did, ahead of what is committed.
+    pub(crate) fn executes(&self, shard: u16) -> bool {
+        self.executing.get(usize::from(shard)).is_none_or(|executing| *executing)
+    }
+
+    /// An operation takes a shard's memory along, or brings it back.
+    pub(crate) fn note_out(&mut self, shard: u16, is_out: bool) {
+        if let Some(replica) = self.get_mut(shard) {
+            replica.is_out = is_out;
+        }
+    }
+
+    pub(crate) fn set_executing(&mut self, shard: u16, executing: bool) {
+        self.executing[usize::from(shard)] = executing;
+        self.stir(shard);
+    }
+
+    pub fn get(&self, shard: u16) -> Option<&Replica> {
+        self.by_shard.get(usize::from(shard))?.as_deref()
+    }
+
+    pub(crate) fn get_mut(&mut self, shard: u16) -> Option<&mut Replica> {
+        if usize::from(shard) < self.by_shard.len() {
+            self.stir(shard);
+        }
+        let replica = self.by_shard.get_mut(usize::from(shard))?.as_deref_mut()?;
+        replica.group.pass(self.clock.hear(usize::from(shard)));
+        Some(replica)
+    }
+
+    /// Takes a replica out, to be put back at once.
+    pub(crate) fn take(&mut self, shard: u16) -> Option<Box<Replica>> {
+        self.overall.set(None);
+        self.lift(usize::from(shard))
+    }
+
+    pub(super) fn lift(&mut self, shard: usize) -> Option<Box<Replica>> {
+        let mut replica = self.by_shard.get_mut(shard)?.take()?;
+        replica.group.pass(self.clock.hear(shard));
+        Some(replica)
+    }
+
+    pub(crate) fn put(&mut self, shard: u16, replica: Box<Replica>) {
+        self.by_shard[usize::from(shard)] = Some(replica);
+        self.stir(shard);
+    }
+
+    /// As [`Replicas::take`], to drive its group.
+    pub(crate) fn take_stirred(&mut self, shard: u16) -> Option<Box<Replica>> {
+        self.stirred.set(shard, false);
+        self.take(shard)
+    }
+
+    /// Puts a replica back whose group was driven, and only counts for so many ticks.
+    pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64) {
+        self.driven.extend(self.is_spread.then_some(shard));
+        let is_stirred = self.stirred.has(shard) || replica.waits();
+        self.stirred.set(shard, is_stirred);
+        self.awake.set(shard, is_stirred || !self.is_spread || !replica.is_dormant());
+        let shard = usize::from(shard);
+        self.clock.set_due(shard, ticks);
+        self.by_shard[shard] = Some(replica);
+        self.overall.set(None);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u16, &Replica)> {
+        let numbered = self.by_shard.iter().enumerate();
+        numbered.filter_map(|(shard, replica)| Some((shard as u16, replica.as_deref()?)))
+    }
+
+    /// Without the dormant ones, which are most in a large cluster: for what every turn asks.
+    pub(crate) fn iter_awake(&self) -> impl Iterator<Item = (u16, &Replica)> {
+        self.awake.iter().filter_map(|shard| Some((shard, self.get(shard)?)))
+    }
+
+    /// Counts the ticks that have passed since the last turn.
+    pub fn count_ticks(&mut self, now_ns: u64) {
+        self.clock.count(now_ns);
+    }
+
+    /// When the groups want their next tick, or have something to say.
+    pub fn next_wake_ns(&self) -> Option<u64> {
+        let tick_ns = self.is_grouped().then(|| self.clock.wake_ns());
+        tick_ns.into_iter().chain(self.telling.wake_ns()).min()
+    }
+
+    /// Whether checkpoints are on their way to other nodes.
+    pub fn is_sending(&self) -> bool {
+        self.iter_awake().any(|(_, replica)| !replica.sending.is_empty())
+    }
+
+    /// Whether a shard's memory is being read again, or may have to be.
+    pub(crate) fn lacks_memory(&self, shard: u16) -> bool {
+        let standing = self.get(shard).map(|replica| replica.standing);
+        matches!(standing, Some(Standing::Aside | Standing::Rebuilding { .. }))
+    }
+
+    /// Whether memory is being read again, so that nothing on the disk may go.
+    pub fn is_rebuilding(&self) -> bool {
+        self.rebuilding().next().is_some()
+    }
+
+    pub(crate) fn rebuilding(&self) -> impl Iterator<Item = (u16, &Replica)> {
+        self.iter_awake().filter(|(_, it)| matches!(it.standing, Standing::Rebuilding { .. }))
+    }
+
+    /// A shard's group is to be driven in this turn, or in the next one.
+    pub(crate) fn stir(&mut self, shard: u16) {
+        self.stirred.set(shard, true);
+        self.awake.set(shard, true);
+        self.overall.set(None);
+    }
+
+    /// A shard's group has written what will be durable later.
+    pub(crate) fn note_write(&mut self, shard: u16) {
+        self.writing.set(shard, true);
+    }
+
+    pub(crate) fn overall(&self) -> Overall {
+        self.overall.get().unwrap_or_else(|| {
+            let overall = self.look_at_all();
+            self.overall.set(Some(overall));
+            overall
+        })
+    }
+
+    fn look_at_all(&self) -> Overall {
+        let none = Overall {
+            serves: true,
+            has_lost: false,
+            leased_until_ns: u64::MAX,
+            uncommitted_bytes: 0,
+        };
+        self.iter_awake().fold(none, |all, (_, replica)| {
+            let group = &replica.group;
+            Overall {
+                serves: all.serves && replica.executes() && group.role() == Role::Leader,
+                has_lost: all.has_lost || replica.has_lost(),
+                leased_until_ns: all.leased_until_ns.min(group.leased_until_ns()),
+                uncommitted_bytes: all.uncommitted_bytes.max(group.uncommitted_bytes()),
+            }
+        })
+    }
+}
+
+impl Replica {
+    /// Other nodes have the shard. No tick concerns it, and only a message can change that.
+    fn is_dormant(&self) -> bool {
+        self.group.is_bystander()
+            && self.standing == Standing::Following
+            && self.writes.is_empty()
+            && self.sending.is_empty()
+            && self.pins.is_empty()
+    }
+
+    /// Whether it may have something to do that no change of its own brings: the other shards
+    /// decide what is to be applied, and the log becomes durable.
+    fn waits(&self) -> bool {
+        let awaits_memory = matches!(self.standing, Standing::Aside | Standing::Rebuilding { .. });
+        !self.pending.is_empty() || awaits_memory
+    }
+}
+
+const CONFIG: GroupConfig = GroupConfig {
+    // As an operator has it.
+    tick_ns: 0,
+    heartbeat_ticks: GROUP_HEARTBEAT_TICKS,
+    election_ticks: GROUP_ELECTION_TICKS,
+    patience_ticks: 0,
+    message_bytes_max: GROUP_MESSAGE_BYTES_MAX,
+    messages_in_flight_max: GROUP_MESSAGES_IN_FLIGHT_MAX,
+    // What is executed must be appended; commands wait before there is too much (`serving`). With
+    // the largest number it would not be counted.
+    uncommitted_bytes_max: u64::MAX - 1,
+};

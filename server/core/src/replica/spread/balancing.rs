@@ -1,0 +1,210 @@
+//! The rounds of the balancer, and an operator's moves. They run on the first core of the first
+//! shard's leader, and keep nothing that its successor needs.
+
+use replication::group::NodeId;
+use replication::group::roster::{Duty, Known};
+use replication::ids::ShardId;
+
+use super::Move;
+use super::balancer::{Balancer, Node};
+use super::limits::{BALANCE_PERIOD_NS, LEAD_MOVE_NS_MAX, MOVES_MAX};
+use super::reports::tell;
+use crate::context::Context;
+use crate::mesh::spread::{Goal, Report, SpreadNews};
+use crate::replica::Replication;
+use base::limits::GOSSIP_NS;
+
+/// Moves that a dry run lists at most.
+const PLANNED_MAX: usize = 4 * MOVES_MAX;
+
+impl Replication {
+    /// With each tick of a leader of the first shard.
+    pub(crate) fn balance(&mut self, context: &mut Context) {
+        let (now_ns, layout) = (context.now.mono_ns, self.roster().layout);
+        if now_ns < self.spread.next_round_ns {
+            return;
+        }
+        self.spread.next_round_ns = now_ns + BALANCE_PERIOD_NS;
+        let Some(mut balancer) = self.balancer(context) else { return };
+        let mut moves = std::mem::take(&mut self.spread.moves);
+        moves.retain(|_, it| self.goes_on(context, it, balancer.replicas()));
+        moves.values().for_each(|it| balancer.assume(&it.goal));
+        while moves.len() < MOVES_MAX
+            && let Some(goal) = balancer.next(layout.is_balanced, layout.revision)
+        {
+            let (voters, leader) = (list(&goal.voters), goal.leader.map(|node| node.0));
+            tracing::info!(shard = goal.shard, voters, leader, "a shard moves");
+            moves.insert(goal.shard, Move { goal, began_ns: now_ns, told: None });
+        }
+        for it in moves.values_mut() {
+            self.tell_goal(context, it);
+        }
+        self.spread.moves = moves;
+    }
+
+    /// Another node leads the first shard.
+    pub(crate) fn forget_moves(&mut self) {
+        self.spread.moves.clear();
+    }
+
+    /// `None` until every shard has reported, and every node that is there has named its zone.
+    fn balancer(&self, context: &Context) -> Option<Balancer> {
+        let reports: Option<Vec<&Report>> = self.spread.known.iter().map(Option::as_ref).collect();
+        let voters = &self.replicas.get(0)?.group.members().voters;
+        let node = |known: &Known| {
+            let (id, is_up) = (known.node, self.is_up(context, known.node));
+            let zone = self.zone_of(context, id).or((!is_up).then_some(""))?.into();
+            let takes_replicas =
+                voters.contains(&id) && !self.membership.around.outlook.shunned.contains(&id);
+            let (is_leaving, may_lead) =
+                (known.duty == Duty::Leaving, self.is_willing(context, id));
+            Some(Node { id, zone, is_up, is_leaving, takes_replicas, may_lead })
+        };
+        let nodes = self.roster().nodes.iter().map(node).collect::<Option<_>>()?;
+        Some(Balancer::new(nodes, &reports?, self.roster().layout.replicas.into()))
+    }
+
+    fn is_up(&self, context: &Context, node: NodeId) -> bool {
+        node.0 == context.node.node || self.links.is_heard(node)
+    }
+
+    pub(crate) fn zone_of<'a>(&'a self, context: &'a Context, node: NodeId) -> Option<&'a str> {
+        match node.0 == context.node.node {
+            true => Some(&context.config.discovery.zone),
+            false => self.spread.statuses.get(&node).map(|status| status.zone.as_str()),
+        }
+    }
+
+    /// False for a move that is done, or that cannot be done any more.
+    fn goes_on(
+        &self,
+        context: &Context,
+        Move { goal, began_ns, .. }: &Move,
+        replicas: usize,
+    ) -> bool {
+        let Some(report) = self.report_of(goal.shard) else { return false };
+        let is_placed = report.voters == goal.voters && report.learners.is_empty();
+        let may_come = |node: &NodeId| {
+            let stays = self.roster().get(*node).is_some_and(|it| it.duty != Duty::Leaving);
+            let is_full = self.membership.around.outlook.shunned.contains(node);
+            stays && (report.voters.contains(node) || self.is_up(context, *node) && !is_full)
+        };
+        let awaits_leader = goal.leader.is_some_and(|node| {
+            node != report.claim.node && self.is_up(context, node) && self.is_willing(context, node)
+        });
+        let copies = goal.voters.iter().any(|node| !report.voters.contains(node));
+        let is_in_time = copies || context.now.mono_ns < began_ns + LEAD_MOVE_NS_MAX;
+        (goal.shard == 0
+            || (replicas.min(report.voters.len())..=replicas).contains(&goal.voters.len()))
+            && goal.voters.iter().all(may_come)
+            && is_in_time
+            && (!is_placed || awaits_leader)
+    }
+
+    fn tell_goal(&mut self, context: &mut Context, it: &mut Move) {
+        let (now_ns, revision) = (context.now.mono_ns, self.roster().layout.revision);
+        let Some(report) = self.report_of(it.goal.shard) else { return };
+        if it.goal.voters.iter().any(|node| !report.voters.contains(node)) {
+            // The time for the hand-over counts from the end of the copy.
+            it.began_ns = now_ns;
+        }
+        let claim = report.claim;
+        let is_told = it
+            .told
+            .is_some_and(|(term, at_ns)| term == claim.term && now_ns < at_ns + GOSSIP_NS / 2);
+        if is_told && it.goal.revision == revision {
+            return;
+        }
+        (it.goal.revision, it.told) = (revision, Some((claim.term, now_ns)));
+        if claim.node.0 == context.node.node {
+            let home = context.homes[usize::from(it.goal.shard)];
+            tell(context, home, SpreadNews::Goal(it.goal.clone()));
+        } else {
+            self.links.send(claim.node, ShardId(it.goal.shard), &it.goal.encode());
+        }
+    }
+
+    pub(crate) fn report_of(&self, shard: u16) -> Option<&Report> {
+        self.spread.known.get(usize::from(shard))?.as_ref()
+    }
+
+    pub(crate) fn goal_of(&self, shard: u16) -> Option<&Goal> {
+        self.spread.moves.get(&shard).map(|it| &it.goal)
+    }
+
+    /// The moves that the balancer would begin next, were it on.
+    pub(crate) fn plan_moves(&self, context: &Context) -> Option<Vec<Goal>> {
+        let mut balancer = self.balancer(context)?.without_pace();
+        self.spread.moves.values().for_each(|it| balancer.assume(&it.goal));
+        Some(std::iter::from_fn(|| balancer.next(true, 0)).take(PLANNED_MAX).collect())
+    }
+
+    /// Whether a node is known to have no replica except of the first shard.
+    pub(crate) fn is_emptied(&self, node: NodeId) -> bool {
+        let revision = self.roster().layout.revision;
+        // A group with this roster takes the node as a member no more.
+        let lacks = |report: &Report| !report.has(node) && report.revision == revision;
+        self.spread.known.iter().skip(1).all(|report| report.as_ref().is_some_and(lacks))
+    }
+
+    /// An operator moves a replica, or with `from` unnamed the lead.
+    pub(crate) fn order_move(
+        &mut self,
+        context: &Context,
+        shard: u16,
+        from: Option<NodeId>,
+        to: NodeId,
+    ) -> Result<(), String> {
+        let count = self.spread.known.len();
+        let report = match self.report_of(shard) {
+            _ if !self.is_spread() => {
+                return Err("leaders are together: every node has every shard".into());
+            }
+            _ if usize::from(shard) >= count => {
+                return Err(format!("the shards are 0 to {}", count - 1));
+            }
+            _ if self.goal_of(shard).is_some() => {
+                return Err(format!("shard {shard} is moving; ask again in a moment"));
+            }
+            Some(report) => report,
+            None => return Err(format!("shard {shard} has no leader; ask again in a moment")),
+        };
+        let known = self.roster().get(to).ok_or(format!("there is no node {}", to.0))?;
+        let has = |node: NodeId| report.voters.contains(&node);
+        let refusal = match from {
+            _ if !self.is_up(context, to) => format!("node {} is down", to.0),
+            _ if known.duty == Duty::Leaving => format!("node {} is being removed", to.0),
+            _ if self.membership.around.outlook.shunned.contains(&to) => {
+                format!("node {} stops, or its disk is full", to.0)
+            }
+            Some(_) if shard == 0 => "shard 0 is on every node".into(),
+            Some(from) if !has(from) => format!("node {} has no replica of shard {shard}", from.0),
+            Some(_) if has(to) => format!("node {} has a replica of shard {shard} already", to.0),
+            None if !has(to) => format!("node {} has no replica of shard {shard}", to.0),
+            None if !self.may_lead(context, to) => format!("node {} is drained", to.0),
+            None => self
+                .why_passed_over(to)
+                .map_or(String::new(), |why| format!("node {} is unfit to lead: {why}", to.0)),
+            _ => String::new(),
+        };
+        if !refusal.is_empty() {
+            return Err(refusal);
+        }
+        let swap = |node: &NodeId| if Some(*node) == from { to } else { *node };
+        let mut voters: Vec<NodeId> = report.voters.iter().map(swap).collect();
+        voters.sort_unstable();
+        if from.is_some() && self.balancer(context).is_some_and(|it| it.lacks_zones(&voters)) {
+            return Err(format!("shard {shard} would have fewer zones than it can have"));
+        }
+        let leader = from.is_none_or(|from| from == report.claim.node).then_some(to);
+        let goal = Goal { shard, revision: 0, voters, leader };
+        self.spread.moves.insert(shard, Move { goal, began_ns: context.now.mono_ns, told: None });
+        self.spread.next_round_ns = 0;
+        Ok(())
+    }
+}
+
+/// The numbers of nodes, with commas.
+pub fn list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,219 @@
+//! Leaders tell all nodes of their shards: at each change, and once a second. Reports pass through
+//! the first core of both nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::keyspace::Shard;
+use engine::limits::DATABASE_COUNT;
+use replication::group::NodeId;
+use replication::ids::ShardId;
+
+use crate::context::{COORDINATOR, Context};
+use crate::mesh::cuts::CutMessage;
+use crate::mesh::fitness::Unfit;
+use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY};
+use crate::mesh::message::Message;
+use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
+use crate::replica::Replication;
+use crate::replica::lead::primary::propose_marker;
+use crate::replica::shard::Replica;
+use crate::store::Store;
+use base::limits::GOSSIP_NS;
+
+impl Replication {
+    /// Notes the members of a shard that is served, if they are news.
+    pub(super) fn keep_members(&mut self, shard: u16, context: &Context, replica: &Replica) {
+        let (members, tenure) =
+            (replica.group.members(), &mut self.spread.tenures[usize::from(shard)]);
+        if !tenure.report.as_ref().is_some_and(|report| is_of(report, replica)) {
+            let (node, term) = (NodeId(context.node.node), replica.group.term().0);
+            let [keys, bytes, load] =
+                tenure.report.as_ref().map_or([0; 3], |it| [it.keys, it.bytes, it.load]);
+            tenure.report = Some(Report {
+                shard,
+                claim: Claim { node, term, is_over: false },
+                index: tenure.report.as_ref().map_or(0, |before| before.index),
+                revision: members.roster.layout.revision,
+                keys,
+                bytes,
+                load,
+                voters: members.voters.clone(),
+                learners: members.learners.clone(),
+            });
+            // A node that has left may have all entries so far, and drops its log only behind them.
+            (tenure.since, tenure.due_ns) = (replica.group.last().0, 0);
+        }
+    }
+
+    /// Makes the report of a shard that is served, if one is due. Returns whether an entry was
+    /// proposed for it.
+    pub(super) fn keep_report(&mut self, context: &Context, store: &mut Store, shard: u16) -> bool {
+        let (place, now_ns) = (usize::from(shard), context.now.mono_ns);
+        let is_known = |replica| {
+            self.spread.tenures[place].report.as_ref().is_some_and(|it| is_of(it, replica))
+        };
+        if !self.replicas.get(shard).is_some_and(is_known) {
+            self.with_replica(shard, |this, replica| this.keep_members(shard, context, replica));
+        }
+        let (tenure, held) = (&mut self.spread.tenures[place], store.shards.get(place));
+        let (Some(replica), Some(report)) = (self.replicas.get(shard), &mut tenure.report) else {
+            return false;
+        };
+        if replica.group.last().0 == tenure.since {
+            let is_quiet = held.is_some_and(|held| held.effects.is_empty()) && !replica.refused;
+            let mut is_proposed = false;
+            if is_quiet && replica.group.accepts() {
+                self.with_replica(shard, |_, replica| {
+                    is_proposed = propose_marker(store, ShardId(shard), replica);
+                });
+            }
+            return is_proposed;
+        }
+        if now_ns >= tenure.due_ns && replica.applied.0 > tenure.since {
+            (report.index, tenure.due_ns) = (replica.applied.0, now_ns + GOSSIP_NS);
+            if let Some(held) = held {
+                measure(held, report, &mut tenure.counted, now_ns);
+            }
+            self.spread.reports.push(report.clone());
+        }
+        false
+    }
+
+    /// Ends the turn of this core's reports.
+    pub(crate) fn send_reports(&mut self, context: &mut Context) {
+        if !self.spread.reports.is_empty() {
+            let reports = std::mem::take(&mut self.spread.reports);
+            tell(context, COORDINATOR, SpreadNews::Reports(reports));
+        }
+    }
+
+    /// A core of this node has reported. Mere figures wait for the next gossip.
+    pub(crate) fn on_own_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
+        let is_news = |new: &&Report| {
+            !self.report_of(new.shard).is_some_and(|known| {
+                (known.claim, known.revision, &known.voters, &known.learners)
+                    == (new.claim, new.revision, &new.voters, &new.learners)
+            })
+        };
+        let news: Vec<&Report> = reports.iter().filter(is_news).collect();
+        if !news.is_empty() {
+            self.send_to_all(&self.own_status(context).encode(news.into_iter()));
+        }
+        self.take_reports(context, reports);
+    }
+
+    /// The node's status with all its reports: to one that was just linked, or else to all.
+    pub(crate) fn say_status(&mut self, context: &Context, to: Option<NodeId>) {
+        if self.is_spread() {
+            let is_own = |report: &&Report| report.claim.node.0 == context.node.node;
+            let reports = self.spread.known.iter().flatten().filter(is_own);
+            let message = self.own_status(context).encode(reports);
+            match to {
+                Some(node) => _ = self.links.send(node, ShardId(0), &message),
+                None => self.send_to_all(&message),
+            }
+        }
+    }
+
+    pub(super) fn own_status(&self, context: &Context) -> Status {
+        Status { is_stopping: self.handover.stops(), zone: context.config.discovery.zone.clone() }
+    }
+
+    /// Reports, a goal, a step of a cut or publications of another node.
+    pub(crate) fn on_spread_message(
+        &mut self,
+        context: &mut Context,
+        (from, shard): (NodeId, ShardId),
+        kind: u8,
+        body: &[u8],
+    ) {
+        let is_read = match kind {
+            GOAL => Goal::decode(shard.0, body).map(|goal| self.on_goal(context, goal)),
+            READY => body.first().map(|says| self.on_ready(context, (from, shard), *says != 0)),
+            CUT => CutMessage::decode(body)
+                .map(|message| tell(context, context.id, SpreadNews::Cut(from, message))),
+            PUBLISHED => self.is_spread().then(|| self.spread.published.push(body.to_vec())),
+            _ => Status::decode(from, body).filter(|_| context.is_coordinator()).map(
+                |(status, reports)| {
+                    self.spread.statuses.insert(from, status);
+                    self.take_reports(context, reports);
+                },
+            ),
+        };
+        context.stats.group_messages_unknown += u64::from(is_read.is_none() && kind != PUBLISHED);
+    }
+
+    fn take_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
+        let (mut claims, mut outside) = (Vec::new(), BTreeMap::<u16, Vec<Report>>::new());
+        let mut has_moved = false;
+        for report in reports {
+            let place = usize::from(report.shard);
+            let Some(known) = self.spread.known.get_mut(place) else { continue };
+            if known.as_ref().is_some_and(|known| known.order() > report.order()) {
+                continue;
+            }
+            if known.as_ref().is_none_or(|known| known.claim != report.claim) {
+                claims.push((report.shard, report.claim));
+            }
+            if !report.has(NodeId(context.node.node)) && !report.claim.is_over && place != 0 {
+                outside.entry(context.homes[place]).or_default().push(report.clone());
+            }
+            if known.as_ref().is_none_or(|known| !known.members().eq(report.members())) {
+                let held = &mut self.spread.held;
+                report.members().for_each(|node| *held.entry(node).or_default() += 1);
+                let before = known.iter().flat_map(Report::members);
+                before.for_each(|node| *held.entry(node).or_default() -= 1);
+                has_moved = true;
+            }
+            *known = Some(report);
+        }
+        if has_moved {
+            self.spread.held.retain(|_, count| *count > 0);
+            self.spread.held_max = self.spread.held.values().copied().max().unwrap_or(0);
+        }
+        for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
+            tell(context, core, SpreadNews::Claims(claims.clone()));
+        }
+        for (home, reports) in outside {
+            tell(context, home, SpreadNews::Outside(reports));
+        }
+    }
+
+    /// On the first core: the nodes that stop, or lack space.
+    pub(crate) fn shunned(&self, context: &Context) -> BTreeSet<NodeId> {
+        let stops = |node| self.spread.statuses.get(&node).is_some_and(|it| it.is_stopping);
+        let is_full = |node| self.unfitness(node) == Some(Unfit::DiskFull);
+        let others = self.other_nodes().map(|(node, _)| node);
+        let others = others.filter(|node| stops(*node) || is_full(*node));
+        let is_own = self.handover.stops() || is_full(NodeId(context.node.node));
+        let all = others.chain(is_own.then_some(NodeId(context.node.node)));
+        all.filter(|_| self.is_spread()).collect()
+    }
+}
+
+/// News for this core wait until the flows take them.
+pub(crate) fn tell(context: &mut Context, core: u16, news: SpreadNews) {
+    match core == context.id {
+        true => context.own_news.push(news),
+        false => context.outbox.send(core, Message::Spread(Box::new(news))),
+    }
+}
+
+fn is_of(report: &Report, replica: &Replica) -> bool {
+    let members = replica.group.members();
+    (&report.voters, &report.learners, report.revision)
+        == (&members.voters, &members.learners, members.roster.layout.revision)
+}
+
+fn measure(held: &Shard, report: &mut Report, counted: &mut (u64, u64), now_ns: u64) {
+    report.keys = (0..DATABASE_COUNT as u16).map(|db| held.database(db).len() as u64).sum();
+    report.bytes = held.memory_bytes().saturating_sub(held.garbage_bytes()) as u64;
+    let count = held.stats.hits + held.stats.misses + held.stats.changes;
+    let passed_ms = now_ns.saturating_sub(counted.1) / 1_000_000;
+    if counted.1 == 0 || passed_ms >= GOSSIP_NS / 2_000_000 {
+        let rate = count.saturating_sub(counted.0).saturating_mul(1000) / passed_ms.max(1);
+        // An average over some seconds: a burst moves no shard.
+        report.load = if counted.1 == 0 { 0 } else { (3 * report.load + rate) / 4 };
+        *counted = (count, now_ns);
+    }
+}

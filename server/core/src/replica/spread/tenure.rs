@@ -1,0 +1,269 @@
+//! The lead of one shard at its home, where leaders are spread.
+//!
+//! ```text
+//! elected ─ its log says that leaders are spread, and is applied → served
+//! served ─ a node lacks little → held ─ all is committed, that node has it → handed over
+//!                                     └ not in time → served
+//! ```
+//!
+//! Invariant: a shard is served alone only behind a roster in its own log that says so.
+
+use replication::fault::{Fault, is_planted};
+use replication::group::{NodeId, Role};
+use replication::ids::ShardId;
+
+use super::limits::{HOLD_NS_MIN, READY_NS_MAX, READY_PENDING_BYTES_MAX};
+use super::{Hold, Tenure};
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::mesh::kinds::READY;
+use crate::mesh::spread::Here;
+use crate::replica::Replication;
+use crate::replica::lead::handover::is_settled;
+use crate::replica::lead::primary::propose_marker;
+use crate::replica::shard::{Replica, Standing};
+use crate::store::Store;
+use base::limits::{HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX};
+use base::placement::add_shard;
+
+impl Replication {
+    /// Whether a shard that is served has lost its lead, or gives it up.
+    pub(crate) fn must_end(&self, context: &Context, store: &Store, shard: u16) -> bool {
+        let Some(replica) = self.replicas.get(shard).filter(|_| self.replicas.executes(shard))
+        else {
+            return false;
+        };
+        let gives_up = match self.spread.tenures[usize::from(shard)].hold {
+            Some(Hold::Draining { to: None, until_ns }) => {
+                is_drained(store, shard, replica) || context.now.mono_ns >= until_ns
+            }
+            _ => false,
+        };
+        replica.has_lost() || gives_up
+    }
+
+    /// The replica follows from here on. Its clients have been told.
+    pub(crate) fn end_tenure(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: u16,
+    ) {
+        let tenure = std::mem::take(&mut self.spread.tenures[usize::from(shard)]);
+        if let Some(mut report) = tenure.report.filter(|report| report.index > 0) {
+            report.claim.is_over = true;
+            self.spread.reports.push(report);
+        }
+        self.with_replica(shard, |this, replica| {
+            this.stop_serving(context, store, checkpoints, ShardId(shard), replica);
+            let undecided = replica.group.committed_behind(replica.applied);
+            this.take_committed(context, store, ShardId(shard), replica, undecided);
+        });
+    }
+
+    /// The next step of a shard whose group was driven. Returns whether there was one.
+    pub(crate) fn advance_tenure(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        shard: u16,
+    ) -> bool {
+        match self.replicas.get(shard) {
+            Some(replica) if replica.executes() => {
+                self.advance_hold(context, store, shard) | self.keep_report(context, store, shard)
+            }
+            Some(replica) if replica.group.role() == Role::Leader && self.spread.is_wanted => {
+                self.advance_elected(context, store, shard)
+            }
+            _ => false,
+        }
+    }
+
+    /// What an own shard's commands may do now, and until when its lease holds.
+    pub(crate) fn see_here(&self, shard: u16) -> (Here, u64) {
+        let Some(replica) = self.replicas.get(shard) else { return (Here::No, 0) };
+        if !replica.executes() {
+            let comes = replica.group.role() == Role::Leader && self.spread.is_wanted;
+            return (if comes { Here::Holds } else { Here::No }, 0);
+        }
+        let until_ns = replica.group.leased_until_ns();
+        let is_held = self.spread.tenures[usize::from(shard)].hold.is_some();
+        (
+            if is_held || self.spread.checked_ns >= until_ns { Here::Holds } else { Here::Serves },
+            until_ns,
+        )
+    }
+
+    fn advance_elected(&mut self, context: &mut Context, store: &mut Store, shard: u16) -> bool {
+        let Some(replica) = self.replicas.get(shard) else { return false };
+        let (group, id) = (&replica.group, ShardId(shard));
+        let (last, own) = (group.last(), group.members().roster.layout);
+        // A log of a later time than this node knows may have open transactions.
+        let is_of_now = own.is_spread() || own.revision < self.roster().layout.revision;
+        if group.handed_out() != last || !group.can_change() || !is_of_now {
+            return false;
+        }
+        if store.release.point(id) < last {
+            store.release.decide_through(id, last);
+            self.release_decided(context, store);
+            self.replicas.stir(shard);
+            return store.release.point(id) == last;
+        }
+        let is_applied = matches!(replica.standing, Standing::Elected { .. })
+            && replica.applied == last
+            && store.shards.holds(shard.into());
+        let mut acted = false;
+        if !own.is_spread() {
+            // Followers learn from the marker that nothing before it is open.
+            self.with_replica(shard, |this, replica| {
+                let marker = replication::group::payload::encode_marker(last);
+                acted = replica.group.propose(marker).is_ok() && this.renew_roster(replica);
+            });
+        } else if is_applied {
+            self.spread.tenures[usize::from(shard)] = Tenure::default();
+            self.with_replica(shard, |this, replica| {
+                this.begin_serving(context, store, id, replica);
+                this.keep_members(shard, context, replica);
+                replica.refused = !propose_marker(store, id, replica);
+                store.release.note_served(id);
+                replica.group.seek_lease(context.lease_now_ns());
+                acted = !replica.refused;
+            });
+        }
+        acted
+    }
+
+    /// Proposes the first shard's roster to a group that does not execute.
+    pub(crate) fn renew_roster(&self, replica: &mut Replica) -> bool {
+        let members = replica.group.members().clone();
+        replica.group.step_to(&members.voters, &members.learners, self.roster()).is_ok()
+    }
+
+    fn advance_hold(&mut self, context: &Context, store: &Store, shard: u16) -> bool {
+        let (now_ns, tenure) = (context.now.mono_ns, &mut self.spread.tenures[usize::from(shard)]);
+        let Some(replica) = self.replicas.get(shard) else { return false };
+        match tenure.hold {
+            None if !self.spread.is_wanted => {
+                let until_ns = now_ns + HANDOVER_DRAIN_NS_MAX;
+                tenure.hold = Some(Hold::Draining { to: None, until_ns });
+                self.replicas.stir(shard);
+                true
+            }
+            Some(Hold::Draining { to: Some(to), until_ns }) => {
+                let is_ready =
+                    is_drained(store, shard, replica) || is_planted(Fault::HandoverUndrained);
+                if is_ready && replica.group.lag_of(to) == Some(0) {
+                    tenure.hold = Some(Hold::Transferring);
+                    self.with_replica(shard, |_, replica| replica.group.hand_over(to));
+                    self.handover.done_count += 1;
+                    tracing::info!(
+                        core = context.id,
+                        shard,
+                        node = to.0,
+                        "the lead is handed over"
+                    );
+                    return true;
+                }
+                if now_ns >= until_ns {
+                    tenure.not_before_ns = now_ns + 4 * hold_ns(tenure.failures);
+                    (tenure.hold, tenure.failures) = (None, tenure.failures + 1);
+                }
+                false
+            }
+            _ => false,
+        }
+    }
+
+    /// Holds a shard's commands, if one of these nodes could take its lead now.
+    pub(super) fn begin_hold(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        shard: u16,
+        to: &[NodeId],
+    ) {
+        let least_ns = self.drain_ns_max(context, 0);
+        let close: Vec<NodeId> =
+            to.iter().copied().filter(|node| self.is_ready(context, shard, *node)).collect();
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let (now_ns, tenure) = (context.now.mono_ns, &mut self.spread.tenures[usize::from(shard)]);
+        if close.is_empty() || now_ns < tenure.not_before_ns || !replica.group.can_change() {
+            return;
+        }
+        // The shards of a node go to different ones, and so do the tries of a shard.
+        let to = close[(usize::from(shard) + tenure.failures as usize) % close.len()];
+        let most_ns = hold_ns(tenure.failures).max(least_ns);
+        tenure.hold = Some(Hold::Draining { to: Some(to), until_ns: now_ns + most_ns });
+        if most_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_out {
+            add_shard(&mut store.away.recalled, shard);
+        }
+        self.replicas.stir(shard);
+    }
+
+    /// Whether a member lacks little of the log, and has the shard in memory. A checkpoint that has
+    /// just come may take seconds to be read. Unless that is known, the member is asked.
+    pub(super) fn is_ready(&mut self, context: &Context, shard: u16, node: NodeId) -> bool {
+        let is_close = |replica: &Replica| replica.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
+        if !self.replicas.get(shard).is_some_and(is_close) {
+            return false;
+        }
+        let ready = &mut self.spread.tenures[usize::from(shard)].ready;
+        ready.retain(|(_, until_ns)| context.now.mono_ns < *until_ns);
+        let is_ready = ready.iter().any(|(ready, _)| *ready == node);
+        if !is_ready {
+            self.links.send(node, ShardId(shard), &[0, READY]);
+        }
+        is_ready
+    }
+
+    /// The question of a leader, or the answer of a follower.
+    pub(super) fn on_ready(
+        &mut self,
+        context: &Context,
+        (from, shard): (NodeId, ShardId),
+        is_answer: bool,
+    ) {
+        let Some(replica) = self.replicas.get(shard.0) else { return };
+        let has_memory = replica.standing == Standing::Following
+            && !replica.group.is_vacant()
+            && replica.pending_bytes <= READY_PENDING_BYTES_MAX;
+        if is_answer {
+            let ready = &mut self.spread.tenures[usize::from(shard.0)].ready;
+            ready.retain(|(node, _)| *node != from);
+            ready.push((from, context.now.mono_ns + READY_NS_MAX));
+            // With a long election timeout the next tick comes too late for it.
+            self.spread.has_ticked = true;
+        } else if has_memory && self.is_spread() && !self.handover.stops() {
+            self.links.send(from, shard, &[1, READY]);
+        }
+    }
+
+    /// The other voters of a shard that are there and may lead.
+    pub(super) fn successors(&self, context: &Context, replica: &Replica) -> Vec<NodeId> {
+        let voters = replica.group.members().voters.iter().copied();
+        let is_there =
+            |node: &NodeId| self.links.is_linked(*node) && self.roster().get(*node).is_some();
+        let (willing, unfit): (Vec<NodeId>, _) = voters
+            .filter(|node| is_there(node) && self.is_eligible(context, *node))
+            .partition(|node| self.is_willing(context, *node));
+        let must_leave = !self.is_eligible(context, NodeId(context.node.node));
+        if willing.is_empty() && must_leave { unfit } else { willing }
+    }
+
+    /// Whether a deadline of a shard's lead is near, so that every tick has to look.
+    pub(crate) fn has_holds(&self) -> bool {
+        let holds = |(shard, _)| self.spread.here(shard) == Here::Holds;
+        self.spread.stop_until_ns.is_some() || self.replicas.iter_awake().any(holds)
+    }
+}
+
+fn hold_ns(failures: u32) -> u64 {
+    (HOLD_NS_MIN << failures.min(16)).min(HANDOVER_DRAIN_NS_MAX)
+}
+
+/// The shard is at home, and all that it has executed is committed.
+fn is_drained(store: &Store, shard: u16, replica: &Replica) -> bool {
+    let is_quiet = store.shards.get(shard.into()).is_some_and(|held| held.effects.is_empty());
+    is_quiet && !replica.is_out && is_settled(store, shard, replica)
+}

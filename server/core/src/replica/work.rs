@@ -1,0 +1,282 @@
+//! The work that a group asks for: records for the core's log, messages for the other nodes, and
+//! committed entries for the shard's memory.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::effect::apply::apply_batch;
+use engine::keyspace::Shard;
+use replication::buggify::{self, Point};
+use replication::fault::{Fault, is_planted};
+use replication::group::payload::{content, decided, to_record};
+use replication::group::{Entry, Envelope, Work};
+use replication::ids::{Index, ShardId};
+use replication::release::Release;
+use replication::release::resolve::Content;
+
+use super::Replication;
+use super::shard::{Replica, bytes_of};
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::mesh::kinds::OF_GROUP;
+use crate::store::Store;
+use base::limits::APPLIED_BYTES_PER_TURN_MAX;
+
+impl Replication {
+    pub(crate) fn carry_out(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+        mut work: Work,
+    ) {
+        if !self.takes_versions(context, shard, replica, &work) {
+            return;
+        }
+        if let Some(base) = &work.install {
+            self.install(context, store, checkpoints, shard, replica, base);
+            self.note_loaded(context, replica);
+        }
+        self.membership.changed |= !work.members.is_empty() || work.install.is_some();
+        self.write_work(context, store, checkpoints, shard, replica, &work);
+        for envelope in work.messages.drain(..) {
+            self.send_envelope(context, shard, replica, envelope);
+        }
+        // Records that call an entry decided stand behind what its members are then.
+        for (term, index, members) in &work.members {
+            if let Some(log) = &mut store.log {
+                log.append_members(shard, (*term, *index), members, false);
+            }
+        }
+        if is_planted(Fault::AppliesUncommitted) {
+            self.take_committed(context, store, shard, replica, work.entries);
+        }
+        self.take_committed(context, store, shard, replica, work.committed);
+    }
+
+    fn send_envelope(
+        &mut self,
+        context: &mut Context,
+        shard: ShardId,
+        replica: &mut Replica,
+        Envelope { to, mut bytes, long_entry, is_heartbeat, checkpoint }: Envelope,
+    ) {
+        if let Some(index) = checkpoint {
+            return self.send_checkpoint(context, shard, replica, (to, index), bytes);
+        }
+        if long_entry.is_some() || context.is_long_entry(bytes.len()) {
+            let end = Bytes::from_static(&[OF_GROUP]);
+            self.links.send_pieces(to, shard, &[bytes.into(), long_entry.unwrap_or_default(), end]);
+            return;
+        }
+        bytes.push(OF_GROUP);
+        match is_heartbeat {
+            true => self.links.send_unordered(to, shard, &bytes),
+            false => self.links.send(to, shard, &bytes),
+        };
+    }
+
+    fn write_work(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &mut Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+        work: &Work,
+    ) {
+        let Some(log) = &mut store.log else { return };
+        if let Some(vote) = work.vote {
+            log.append_vote(shard, vote);
+        }
+        let decided = store.release.point(shard);
+        for entry in &work.entries {
+            let decided = match is_planted(Fault::DecidedAhead) {
+                false => decided,
+                true => Index(entry.index.0 - 1),
+            };
+            let Some(record) = to_record(entry, shard, decided) else {
+                return context.fail_replica(shard, "an entry of another node is malformed");
+            };
+            let least_bytes = context.config.checkpoint_log_bytes;
+            checkpoints.note_logged(shard.0, record.payload.len(), least_bytes);
+            match context.is_long_entry(record.payload.len()) {
+                true => log.append_shared_group_entry(record, &entry.payload),
+                false => log.append_group_entry(record),
+            };
+        }
+        if work.must_write() {
+            replica.writes.push_back((log.appended(), work.number));
+            self.replicas.note_write(shard.0);
+        }
+    }
+
+    /// Entries are committed: what that decides is released.
+    pub(crate) fn take_committed(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        shard: ShardId,
+        replica: &mut Replica,
+        committed: Vec<Entry>,
+    ) {
+        let Some(last) = committed.last().map(|entry| entry.index) else { return };
+        let executed = replica.executes();
+        let mut marked = Index(0);
+        if !executed {
+            let applied = replica.applied;
+            for entry in committed.into_iter().filter(|entry| entry.index > applied) {
+                marked = marked.max(decided(&entry));
+                if !take_entry(store, shard, replica, entry) {
+                    return context.fail_replica(shard, "a committed entry is malformed");
+                }
+            }
+        }
+        store.release.commit(shard, last);
+        store.release.note_marked(shard, marked);
+        if marked > store.release.point(shard) {
+            store.release.decide_through(shard, marked);
+        }
+        self.release_decided(context, store);
+        if executed {
+            replica.applied = store.release.point(shard);
+        }
+    }
+
+    /// Applies to memory what is released, some a turn of all shards together. None waits for the
+    /// others for ever: each gets on by an entry a turn.
+    pub(crate) fn apply_committed(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        (shard, through): (ShardId, Index),
+        replica: &mut Replica,
+    ) {
+        if replica.pending.is_empty() {
+            return;
+        }
+        let point = store.release.point(shard).min(through);
+        let place = usize::from(shard.0);
+        let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
+        while (self.replicas.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
+            && store.shards.holds(place)
+            && let Some(next) = replica.pending.front().filter(|entry| entry.index <= point)
+        {
+            if effects_of(next, shard).is_some_and(|effects| context.is_large_entry(effects)) {
+                self.replicas.large_next.push(shard.0);
+                break;
+            }
+            let Some(entry) = replica.pending.pop_front() else { break };
+            self.replicas.applied_bytes += bytes_of(&entry);
+            replica.applied_ns = context.now.mono_ns;
+            replica.pending_bytes -= bytes_of(&entry);
+            if let Err(message) = apply_entry(context, store, shard, &entry) {
+                return context.fail_replica(shard, &message);
+            }
+            replica.applied = entry.index;
+        }
+        if let Some(held) = store.shards.get_mut(place) {
+            held.resume_after(replica.applied.0);
+            store.released[place] = replica.applied.0;
+        }
+        let more = replica.pending.front().is_some_and(|entry| entry.index <= point);
+        context.more_housekeeping |= more && store.shards.holds(place);
+    }
+
+    /// The effects that a shard is to get next, with their index. The entry stays pending until
+    /// [`Replication::note_applied`], so nothing takes this node for one that has it in memory.
+    pub(crate) fn next_released(&self, store: &Store, shard: u16) -> Option<(Index, Bytes)> {
+        let point = store.release.point(ShardId(shard));
+        let next = self.replicas.get(shard)?.pending.front().filter(|it| it.index <= point)?;
+        Some((next.index, next.payload.slice_ref(effects_of(next, ShardId(shard))?)))
+    }
+
+    /// A thread has applied an entry to a shard that is about to come home.
+    pub(crate) fn note_applied(&mut self, store: &mut Store, shard: &mut Shard, index: Index) {
+        // Another node's checkpoint may have come meanwhile. Then this memory goes.
+        if self.replicas.lacks_memory(shard.id()) || is_planted(Fault::LargeEntryRepeated) {
+            return;
+        }
+        let Some(replica) = self.replicas.get_mut(shard.id()) else { return };
+        assert_eq!(replica.pending.front().map(|entry| entry.index), Some(index));
+        replica.drop_pending_through(index);
+        replica.applied = index;
+        shard.resume_after(index.0);
+        store.released[usize::from(shard.id())] = index.0;
+    }
+}
+
+fn effects_of(entry: &Entry, shard: ShardId) -> Option<&[u8]> {
+    if let Content::Entry { payload, .. } = content(entry, shard)? { Some(payload) } else { None }
+}
+
+/// A committed entry that was not executed here will be applied once it is decided. False if it
+/// is malformed.
+fn take_entry(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: Entry) -> bool {
+    let Some(said) = content(&entry, shard) else { return false };
+    note_end(&mut store.release, shard, &entry);
+    match said {
+        Content::Entry { transaction: Some(transaction), .. } => {
+            let transaction = Arc::new(transaction);
+            replica.dependencies.push(replica.applied, entry.index, Arc::clone(&transaction));
+            store.release.begin(shard, entry.index, transaction);
+        }
+        Content::Void { from } if from > store.release.point(shard) => {
+            store.release.void(shard, from, entry.index);
+            replica.dependencies.truncate(from);
+            replica.voids += 1;
+            replica.aside.iter_mut().for_each(|aside| aside.void(from));
+            while replica.pending.back().is_some_and(|last| last.index >= from)
+                && let Some(last) = replica.pending.pop_back()
+            {
+                replica.pending_bytes -= bytes_of(&last);
+            }
+        }
+        Content::Void { .. } => return false,
+        Content::Entry { transaction: None, .. }
+        | Content::Change { .. }
+        | Content::Members { .. }
+        | Content::Marker => {}
+    }
+    replica.pending_bytes += bytes_of(&entry);
+    replica.pending.push_back(entry);
+    true
+}
+
+fn apply_entry(
+    context: &Context,
+    store: &mut Store,
+    shard: ShardId,
+    entry: &Entry,
+) -> Result<(), String> {
+    let Index(index) = entry.index;
+    match content(entry, shard) {
+        Some(Content::Entry { payload, .. }) => {
+            let batch = [(usize::from(shard.0), payload)];
+            let applied = apply_batch(&mut store.shards, &context.settings, &batch);
+            applied.map_err(|(_, error)| format!("entry {index}: {error}"))
+        }
+        Some(
+            Content::Change { .. }
+            | Content::Members { .. }
+            | Content::Marker
+            // What it voids was taken back when it was committed.
+            | Content::Void { .. },
+        ) => Ok(()),
+        None => Err(format!("entry {index} is malformed")),
+    }
+}
+
+/// Whether a committed entry ends what can be part of transactions in its shard, or begins it.
+pub(crate) fn note_end(release: &mut Release, shard: ShardId, entry: &Entry) {
+    match content(entry, shard) {
+        Some(Content::Marker) => release.note_served(shard),
+        Some(Content::Void { from }) => release.note_ended(shard, from),
+        Some(said) if said.begins_term() && !is_planted(Fault::FirstEntryIgnored) => {
+            release.note_ended(shard, entry.index);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,154 @@
+//! The scripts that a core knows, and what it has learnt of each.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use lua::{Function, Sha};
+
+use crate::mesh::scripts::{Load, Script};
+use base::limits::SCRIPTS_UNPINNED_MAX;
+use base::machine::io::Now;
+
+#[derive(Default)]
+pub struct Cache {
+    scripts: BTreeMap<Sha, Cached>,
+    /// Those that may be evicted, the next one first.
+    unpinned: VecDeque<Sha>,
+    /// Functions of scripts that are gone, for the sandbox to free.
+    pub(super) retired: Vec<Function>,
+    pub(super) bytes: usize,
+    pub(super) evicted: u64,
+    /// Counts loads and flushes. Other nodes get them in this order.
+    position: u64,
+    noticed: u64,
+    by_position: BTreeMap<u64, Sha>,
+    last_flush: (u64, u64),
+    last_stamp: u64,
+}
+
+pub struct Cached {
+    pub script: Arc<Script>,
+    /// From its first run on this core.
+    pub(super) function: Option<Function>,
+    /// It has run again since eviction last looked at it.
+    pub(super) was_used: bool,
+    pub habits: Habits,
+    pub(super) load: Load,
+    pub(super) position: u64,
+}
+
+/// What a core has learnt from the runs of a script or function.
+#[derive(Clone, Copy, Default)]
+pub struct Habits {
+    /// It has needed a shard that none of its keys names: it starts with all.
+    pub roams: bool,
+    /// Its last run took more than one slice: it starts as a long job.
+    pub is_long: bool,
+}
+
+impl Cache {
+    pub fn count(&self) -> usize {
+        self.scripts.len()
+    }
+
+    pub fn get(&self, sha: &Sha) -> Option<&Cached> {
+        self.scripts.get(sha)
+    }
+
+    pub fn get_mut(&mut self, sha: &Sha) -> Option<&mut Cached> {
+        self.scripts.get_mut(sha)
+    }
+
+    /// Whether a script has come or a flush has happened since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::replace(&mut self.noticed, self.position) != self.position
+    }
+
+    pub(super) fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Its position and stamp.
+    pub(super) fn last_flush(&self) -> (u64, u64) {
+        self.last_flush
+    }
+
+    /// The scripts that were loaded after a position, in order.
+    pub(super) fn since(&self, position: u64) -> impl Iterator<Item = &Cached> {
+        self.by_position.range(position + 1..).filter_map(|(_, sha)| self.scripts.get(sha))
+    }
+
+    pub(super) fn next_stamp(&self, now: Now) -> u64 {
+        self.last_stamp.saturating_add(1).max(now.unix_us.max(0) as u64)
+    }
+
+    /// Returns the scripts that eviction has spared, because this core uses them.
+    pub(super) fn insert(&mut self, script: Arc<Script>, mut load: Load) -> Vec<Arc<Script>> {
+        let (sha, mut spared) = (script.sha, Vec::new());
+        let known = self.get(&sha).map(|cached| (cached.load, cached.position));
+        let adds_nothing =
+            |(old, _): (Load, u64)| old.stamp >= load.stamp && (old.is_pinned || !load.is_pinned);
+        if load.stamp <= self.last_flush.1 || known.is_some_and(adds_nothing) {
+            return spared;
+        }
+        if let Some((old, position)) = known {
+            (load.is_pinned, load.stamp) =
+                (load.is_pinned || old.is_pinned, load.stamp.max(old.stamp));
+            self.unpinned.retain(|other| *other != sha);
+            self.by_position.remove(&position);
+        } else {
+            self.bytes += bytes_of(&script);
+        }
+        if !load.is_pinned {
+            self.make_room(&mut spared);
+            self.unpinned.push_back(sha);
+        }
+        (self.position, self.last_stamp) = (self.position + 1, self.last_stamp.max(load.stamp));
+        let (position, habits) = (self.position, Habits::default());
+        self.by_position.insert(position, sha);
+        (self.scripts.entry(sha))
+            .and_modify(|cached| (cached.load, cached.position) = (load, position))
+            .or_insert(Cached { script, function: None, was_used: false, habits, load, position });
+        spared
+    }
+
+    /// Removes the scripts up to a stamp, or all.
+    pub(super) fn flush(&mut self, stamp: Option<u64>) {
+        let old = self.scripts.values().filter(|it| stamp.is_none_or(|last| it.load.stamp <= last));
+        for sha in old.map(|cached| cached.script.sha).collect::<Vec<_>>() {
+            self.remove(&sha);
+        }
+        self.unpinned.retain(|sha| self.scripts.contains_key(sha));
+        if let Some(stamp) = stamp.filter(|stamp| *stamp > self.last_flush.1) {
+            (self.position, self.last_stamp) = (self.position + 1, self.last_stamp.max(stamp));
+            self.last_flush = (self.position, stamp);
+        }
+    }
+
+    fn make_room(&mut self, spared: &mut Vec<Arc<Script>>) {
+        while self.unpinned.len() >= SCRIPTS_UNPINNED_MAX
+            && let Some(sha) = self.unpinned.pop_front()
+        {
+            if let Some(cached) = self.scripts.get_mut(&sha).filter(|cached| cached.was_used) {
+                cached.was_used = false;
+                spared.push(Arc::clone(&cached.script));
+                self.unpinned.push_back(sha);
+            } else {
+                self.remove(&sha);
+                self.evicted += 1;
+            }
+        }
+    }
+
+    fn remove(&mut self, sha: &Sha) {
+        if let Some(cached) = self.scripts.remove(sha) {
+            self.bytes -= bytes_of(&cached.script);
+            self.by_position.remove(&cached.position);
+            self.retired.extend(cached.function);
+        }
+    }
+}
+
+fn bytes_of(script: &Script) -> usize {
+    size_of::<(Script, Sha, Cached)>() + script.source.len() + script.code.bytes()
+}

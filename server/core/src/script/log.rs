@@ -1,0 +1,26 @@
+//! The lines of `redis.log`, at a bounded rate.
+
+use crate::context::Context;
+use base::limits::SCRIPT_LOG_LINES_PER_S_MAX;
+
+/// The second of the last line, and the lines in it.
+#[derive(Default)]
+pub struct Log(u64, u32);
+
+impl Log {
+    pub fn write(&mut self, context: &Context, level: u8, text: &[u8]) {
+        let second = context.now.mono_ns / 1_000_000_000;
+        let lines = if self.0 == second { self.1 } else { 0 };
+        *self = Log(second, lines.saturating_add(u32::from(level >= 2)));
+        let text = String::from_utf8_lossy(text);
+        match level {
+            0 | 1 => tracing::debug!("script: {text:?}"),
+            _ if lines > SCRIPT_LOG_LINES_PER_S_MAX => {}
+            _ if lines == SCRIPT_LOG_LINES_PER_S_MAX => {
+                tracing::warn!("further lines of scripts are left out in this second")
+            }
+            2 => tracing::info!("script: {text:?}"),
+            _ => tracing::warn!("script: {text:?}"),
+        }
+    }
+}

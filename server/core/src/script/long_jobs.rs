@@ -1,0 +1,224 @@
+//! The long jobs of this core, and the shards that those of all cores occupy.
+
+use std::collections::VecDeque;
+
+use engine::command::spec::flag::WRITE;
+use replication::buggify::{self, Point};
+
+use super::job::{Hand, LongJob, Work};
+use crate::context::Context;
+use crate::mesh::message::Gather;
+use crate::mesh::question::{Answer, Asker};
+use crate::mesh::scripts::{Occupation, RunningFunction};
+use base::limits::{
+    SCRIPT_GRACE_NS, SCRIPT_HURRIED_NS, SCRIPT_SLICE_NS_MAX, SCRIPT_SLICE_NS_MIN, SCRIPT_YIELD_NS,
+};
+use base::placement::ShardSet;
+
+#[derive(Default)]
+pub struct LongJobs {
+    /// The first that can run has the next slice.
+    pub jobs: VecDeque<LongJob>,
+    /// Trips under way for them, also for those that are gone.
+    trips: Vec<u64>,
+    occupations: Vec<Occupation>,
+    /// No trip sets out for them earlier: those who have waited go first.
+    not_before_ns: u64,
+    last_slice_end_ns: u64,
+    /// The clients of CLIENT PAUSE that wait for large writes.
+    pub pausers: Vec<Asker>,
+}
+
+impl LongJobs {
+    pub fn is_idle(&self) -> bool {
+        self.jobs.is_empty() && self.trips.is_empty()
+    }
+
+    /// Whether a large command of its own writes. CLIENT PAUSE undoes the other jobs.
+    pub fn has_large_write(&self) -> bool {
+        self.jobs.iter().any(|long| !long.has_slices() && long.spec.has(WRITE))
+    }
+
+    pub fn has_occupations(&self) -> bool {
+        !self.occupations.is_empty()
+    }
+
+    pub fn is_occupied(&self, shards: &[u16]) -> bool {
+        is_occupied(&self.occupations, shards)
+    }
+
+    /// The shards whose waiters get an error.
+    pub fn busy_shards(&self, context: &Context) -> ShardSet {
+        let busy =
+            self.occupations.iter().filter(|one| busy_from_ns(context, one) <= context.now.mono_ns);
+        busy.flat_map(|one| one.shards.iter().copied()).collect()
+    }
+
+    pub(super) fn on_occupied(&mut self, occupation: Occupation) {
+        self.occupations.push(occupation);
+    }
+
+    pub(super) fn on_recalled(&mut self, shard: u16) {
+        self.jobs.iter_mut().for_each(|long| long.is_recalled |= long.held().contains(&shard));
+    }
+
+    pub(super) fn on_vacated(&mut self, context: &Context, core: u16, trip: u64) {
+        self.occupations.retain(|one| (one.core, one.trip) != (core, trip));
+        // The long jobs of other cores come before this one's next.
+        self.not_before_ns =
+            context.now.mono_ns + SCRIPT_YIELD_NS * (1 + u64::from(core == context.id));
+    }
+
+    /// The next job that has held its shards for long.
+    pub fn next_occupation(&mut self, context: &Context) -> Option<Occupation> {
+        let after_ns = buggify::limit(Point::ScriptAnnouncedSoon, SCRIPT_HURRIED_NS, 0);
+        self.jobs.iter_mut().find_map(|long| match &mut long.hand {
+            Hand::Holds { trip, held, since_ns, is_announced: is_announced @ false }
+                if context.now.mono_ns >= *since_ns + after_ns =>
+            {
+                *is_announced = true;
+                Some(Occupation {
+                    core: context.id,
+                    trip: *trip,
+                    shards: held.clone(),
+                    since_ns: *since_ns,
+                    is_script: matches!(long.work, Work::Script),
+                })
+            }
+            _ => None,
+        })
+    }
+
+    /// The trip of the next job that wants shards. `last_id` numbers the trips of this core.
+    pub fn next_trip(&mut self, context: &Context, last_id: &mut u64) -> Option<Box<Gather>> {
+        if context.now.mono_ns < self.not_before_ns {
+            return None;
+        }
+        let (wanted, long) = self
+            .jobs
+            .iter_mut()
+            .find_map(|long| Some((wanted_now(&self.occupations, long)?.clone(), long)))?;
+        *last_id += 1;
+        self.trips.push(*last_id);
+        long.hand = Hand::Fetches { trip: *last_id, wanted: wanted.clone() };
+        Some(Gather::new(context.id, *last_id, wanted.to_vec(), long.period))
+    }
+
+    pub fn has_trip(&self, id: u64) -> bool {
+        self.trips.contains(&id)
+    }
+
+    /// A trip is back. Its job takes the shards if they are usable, and if it is still there.
+    pub fn on_trip(&mut self, context: &Context, gather: &mut Gather, is_usable: bool) {
+        self.trips.retain(|trip| *trip != gather.id);
+        for long in &mut self.jobs {
+            long.hand = match &long.hand {
+                Hand::Fetches { trip, wanted } if *trip == gather.id && is_usable => {
+                    long.shards = std::mem::take(&mut gather.collected);
+                    Hand::Holds {
+                        trip: *trip,
+                        held: wanted.clone(),
+                        since_ns: context.now.mono_ns,
+                        is_announced: false,
+                    }
+                }
+                Hand::Fetches { trip, wanted } if *trip == gather.id => {
+                    self.not_before_ns = context.now.mono_ns + SCRIPT_YIELD_NS;
+                    Hand::Wants(wanted.clone())
+                }
+                _ => continue,
+            };
+        }
+    }
+
+    /// Takes the job that has the next slice, and says how long that is. A young job hurries, as
+    /// others may wait for its shards. An older one gets a fifth of a core that has other work.
+    pub fn take_next(&mut self, now_ns: u64) -> Option<(LongJob, u64)> {
+        let long = self.jobs.remove(self.jobs.iter().position(LongJob::can_run)?)?;
+        let share_ns = now_ns.saturating_sub(self.last_slice_end_ns) / 4;
+        let least_ns =
+            if long.ran_ns < SCRIPT_HURRIED_NS { SCRIPT_SLICE_NS_MAX } else { SCRIPT_SLICE_NS_MIN };
+        Some((long, share_ns.clamp(least_ns, SCRIPT_SLICE_NS_MAX)))
+    }
+
+    /// Takes the job that holds the shards of this trip.
+    pub fn take_holder(&mut self, id: u64) -> Option<LongJob> {
+        let holds = |long: &LongJob| matches!(long.hand, Hand::Holds { trip, .. } if trip == id);
+        self.jobs.remove(self.jobs.iter().position(holds)?)
+    }
+
+    pub fn script_count(&self) -> usize {
+        self.jobs.iter().filter(|long| long.is_script()).count()
+    }
+
+    /// Whether a script of any core is known to run.
+    pub fn has_scripts(&self) -> bool {
+        self.script_count() > 0 || self.occupations.iter().any(|one| one.is_script)
+    }
+
+    pub fn on_slice_end(&mut self, now_ns: u64) {
+        self.last_slice_end_ns = now_ns;
+    }
+
+    /// SCRIPT KILL. It spares the jobs that have only just begun, or wait for another.
+    pub fn kill(&mut self, context: &Context) -> u64 {
+        let age_ns =
+            SCRIPT_GRACE_NS.min(context.config.busy_reply_threshold_ms.saturating_mul(1_000_000));
+        let is_old = |long: &&mut LongJob| match long.hand {
+            Hand::Empty => context.now.mono_ns >= long.began_ns + age_ns,
+            Hand::Holds { since_ns, .. } => context.now.mono_ns >= since_ns + age_ns,
+            Hand::Wants(_) | Hand::Fetches { .. } => false,
+        };
+        self.jobs.iter_mut().filter(|long| long.job.callee.is_some()).filter(is_old).fold(
+            0,
+            |count, long| {
+                long.is_killed = true;
+                count + 1
+            },
+        )
+    }
+
+    /// The oldest call of a function.
+    pub fn running_function(&self, context: &Context) -> Answer {
+        let calls = self.jobs.iter().filter_map(|long| Some((long, long.job.callee.as_ref()?)));
+        let oldest =
+            calls.filter(|(_, callee)| callee.is_function()).min_by_key(|(long, _)| long.began_ns);
+        let Some((long, callee)) = oldest else { return Answer::Done };
+        Answer::Function(Box::new(RunningFunction {
+            name: callee.name().into(),
+            command: long.command.clone(),
+            duration_ms: context.now.mono_ns.saturating_sub(long.began_ns) / 1_000_000,
+        }))
+    }
+
+    pub(super) fn next_wake_ns(&self, context: &Context) -> Option<u64> {
+        let now_ns = context.now.mono_ns;
+        let jobs = self.jobs.iter().filter_map(|long| match long.hand {
+            _ if long.can_run() => Some(now_ns),
+            Hand::Holds { since_ns, is_announced: false, .. } => {
+                Some(now_ns.max(since_ns + SCRIPT_HURRIED_NS))
+            }
+            _ => wanted_now(&self.occupations, long).map(|_| self.not_before_ns.max(now_ns)),
+        });
+        let busy = self.occupations.iter().map(|one| busy_from_ns(context, one));
+        jobs.chain(busy.filter(|at_ns| *at_ns > now_ns)).min()
+    }
+}
+
+fn is_occupied(occupations: &[Occupation], shards: &[u16]) -> bool {
+    occupations.iter().any(|one| shards.iter().any(|shard| one.shards.contains(shard)))
+}
+
+fn wanted_now<'a>(occupations: &[Occupation], long: &'a LongJob) -> Option<&'a ShardSet> {
+    match &long.hand {
+        Hand::Wants(wanted) if !is_occupied(occupations, wanted) => Some(wanted),
+        _ => None,
+    }
+}
+
+fn busy_from_ns(context: &Context, occupation: &Occupation) -> u64 {
+    match context.config.busy_reply_threshold_ms {
+        ms if ms == 0 || !occupation.is_script => u64::MAX,
+        ms => occupation.since_ns.saturating_add(ms.saturating_mul(1_000_000)),
+    }
+}

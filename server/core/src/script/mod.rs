@@ -1,0 +1,303 @@
+//! The scripts of a core: their cache, their sandbox, and those that take several turns.
+//!
+//! Invariant: nobody sees or logs half of a job. A job that cannot end is undone (ADR 37).
+//!
+//! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
+//! - [`sharing`]: the cache on its way to other nodes.
+//! - `libraries`: known functions. `top_level`: their registration. `function_command`: FUNCTION.
+//! - [`job`]: the state of one job. [`timer`]: its slices. [`long_jobs`]: jobs between slices.
+//!
+//! The flows are in `dispatch/scripts.rs` and `dispatch/slice.rs`.
+
+pub mod cache;
+pub mod command;
+mod function_command;
+pub mod job;
+mod libraries;
+pub mod log;
+pub mod long_jobs;
+pub mod sharing;
+pub mod source;
+pub mod timer;
+pub mod top_level;
+
+use std::sync::Arc;
+
+use engine::args::Args;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::READONLY;
+use engine::error::{CommandError, CommandResult, NOT_AN_INTEGER};
+pub use lua::functions as offline;
+use lua::{Callee, Sandbox, Sha, sha_of};
+
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::mesh::scripts::{Flags, Load, Script, ScriptNews, Source};
+use crate::metrics::scripts::ScriptFigures;
+use base::limits::IDLE_BUFFER_BYTES_MAX;
+use cache::{Cache, Habits};
+use job::{Job, Running};
+use libraries::{Libraries, NOT_FOUND};
+use log::Log;
+use long_jobs::LongJobs;
+use source::{count_keys, parse_sha, split_shebang};
+use top_level::TopLevel;
+
+const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
+
+#[derive(Default)]
+pub struct Scripts {
+    pub cache: Cache,
+    pub sharing: sharing::Sharing,
+    libraries: Libraries,
+    pub long: LongJobs,
+    /// Made for the first script. A slice takes it out.
+    pub sandbox: Option<Box<Sandbox>>,
+    /// A turn has something to do here.
+    pub is_active: bool,
+    /// With `busy-blocks-node`: the cores that have a script over the threshold.
+    pub blocking: Vec<u16>,
+    spare: Option<Box<Job>>,
+    undone: u64,
+    pub large_commands: u64,
+    pub log: Log,
+}
+
+impl Scripts {
+    pub fn source(&self, callee: &Callee) -> Option<&[u8]> {
+        match callee {
+            Callee::Script(sha) => Some(&self.cache.get(sha)?.script.source),
+            Callee::Function(name) => self.libraries.source(name),
+        }
+    }
+
+    /// The script of an EVAL or its kin if it is cached, or the function of an FCALL.
+    pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, Habits)> {
+        match calls_function(spec) {
+            true => self.libraries.get(args.at(1)).map(|known| (known.flags, known.habits)),
+            false => self
+                .cache
+                .get(&name_of(spec, args)?)
+                .map(|known| (known.script.flags, known.habits)),
+        }
+    }
+
+    /// The libraries may have changed.
+    pub fn follow(&mut self, context: &Context) {
+        self.libraries.follow(context.system.records());
+        self.is_active |= self.sandbox.is_some();
+    }
+
+    /// Whether a command is a script that has promised not to write.
+    pub fn only_reads(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        spec.is_script()
+            && match self.find(spec, args) {
+                Some((flags, _)) => flags.no_writes,
+                None => split_shebang(args.at(1)).is_ok_and(|(flags, _)| flags.no_writes),
+            }
+    }
+
+    pub fn new_job(&mut self, db: u16, lacks_memory: bool) -> Box<Job> {
+        let mut job = self.spare.take().unwrap_or_default();
+        (job.db, job.lacks_memory) = (db, lacks_memory);
+        job
+    }
+
+    /// Gives a job the run of a command's script, if `admit` takes its flags. Returns whether the
+    /// script was long the last time.
+    pub fn start(
+        &mut self,
+        context: &mut Context,
+        job: &mut Job,
+        (spec, args): (&CommandSpec, Args<'_>),
+        admit: impl FnOnce(&Context, Flags) -> CommandResult,
+    ) -> Result<bool, CommandError> {
+        let (callee, function, mut flags, habits, key_count);
+        if calls_function(spec) {
+            self.libraries.follow(context.system.records());
+            let mut known = self.libraries.get(args.at(1)).ok_or(NOT_FOUND)?;
+            key_count = count_keys(args, CommandError::new("ERR Bad number of keys provided"))?;
+            if known.function.is_none() {
+                let host = TopLevel::new(context, &mut self.log);
+                known =
+                    self.libraries.open(args.at(1), self.sandbox.get_or_insert_default(), host)?;
+            }
+            (callee, flags, habits) =
+                (Callee::Function(known.name.clone()), known.flags, known.habits);
+            function = known.function.as_ref().ok_or(NOT_FOUND)?;
+        } else {
+            let sha = name_of(spec, args).ok_or(NO_SCRIPT)?;
+            key_count = count_keys(args, NOT_AN_INTEGER)?;
+            if has_source(spec) && self.cache.get(&sha).is_none() {
+                let script = Arc::new(source::compile(sha, args.at(1))?);
+                self.tell(context, self.loaded(context, script, false, Source::Client));
+            }
+            let known = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
+            (callee, flags, habits) = (Callee::Script(sha), known.script.flags, known.habits);
+            known.was_used = known.function.is_some();
+            let load = || self.sandbox.get_or_insert_default().load(&known.script.code);
+            function = known.function.get_or_insert_with(load);
+        }
+        if spec.has(READONLY) && flags.has_shebang && !flags.no_writes {
+            return Err(CommandError::new(
+                "ERR Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        flags.no_writes |= spec.has(READONLY);
+        admit(context, flags)?;
+        let sandbox = self.sandbox.get_or_insert_default();
+        let run = sandbox.start(function, &callee, args.tail(3), key_count);
+        job.run = Some(run.ok_or(CommandError::new("ERR not enough memory"))?);
+        job.script = Some(Running { flags, db: job.db });
+        job.callee = Some(callee);
+        Ok(habits.is_long)
+    }
+
+    /// Notes something about the script that a job ran last.
+    pub fn learn(&mut self, job: &Job, note: impl FnOnce(&mut Habits)) {
+        let habits = job.callee.as_ref().and_then(|callee| match callee {
+            Callee::Script(sha) => Some(&mut self.cache.get_mut(sha)?.habits),
+            Callee::Function(name) => Some(&mut self.libraries.get_mut(name)?.habits),
+        });
+        if let Some(habits) = habits {
+            note(habits);
+        }
+    }
+
+    /// An attempt was undone: the job is as new.
+    pub fn reset(&mut self, job: &mut Job, db: u16) {
+        self.undone += u64::from(!job.touched.is_empty());
+        if let (Some(sandbox), Some(run)) = (&mut self.sandbox, job.run.take()) {
+            sandbox.abandon(*run);
+        }
+        *job = Job { db, lacks_memory: job.lacks_memory, ..Job::default() };
+        self.is_active = true;
+    }
+
+    /// Keeps a job that has ended for the next one.
+    pub fn keep(&mut self, mut job: Box<Job>) {
+        let mut replies = std::mem::take(&mut job.replies);
+        replies.clear();
+        if replies.capacity() <= IDLE_BUFFER_BYTES_MAX {
+            *job = Job { replies, ..Job::default() };
+            self.spare = Some(job);
+        }
+        self.is_active |= self.has_garbage();
+    }
+
+    /// News for this core and all others.
+    pub fn tell(&mut self, context: &mut Context, news: ScriptNews) {
+        for core in context.other_cores() {
+            context.outbox.send(core, Message::Scripts(Box::new(news.clone())));
+        }
+        self.on_news(context, news);
+    }
+
+    pub fn on_news(&mut self, context: &mut Context, news: ScriptNews) {
+        self.is_active = true;
+        match news {
+            ScriptNews::Cached { script, load } => {
+                let spared = self.cache.insert(script, load);
+                // Other nodes do not see that these are in use, and evict them now.
+                for script in if context.config.is_member() { spared } else { Vec::new() } {
+                    if self.cache.get(&script.sha).is_some() {
+                        self.tell(context, self.loaded(context, script, false, Source::Client));
+                    }
+                }
+            }
+            ScriptNews::Blocking { core, blocks: true } => self.blocking.push(core),
+            ScriptNews::Blocking { core, .. } => self.blocking.retain(|other| *other != core),
+            ScriptNews::Flushed { stamp } => self.cache.flush(stamp),
+            ScriptNews::Occupied(occupation) => self.long.on_occupied(occupation),
+            ScriptNews::Recalled(shard) => self.long.on_recalled(shard),
+            ScriptNews::Vacated { core, trip } => self.long.on_vacated(context, core, trip),
+        }
+    }
+
+    pub fn note_blocking(&mut self, context: &mut Context) {
+        let blocks =
+            context.config.busy_blocks_node && self.long.jobs.iter().any(|long| long.is_reported);
+        if blocks != self.blocking.contains(&context.id) {
+            self.tell(context, ScriptNews::Blocking { core: context.id, blocks });
+        }
+    }
+
+    /// Frees a slice of what scripts have left.
+    pub fn end_turn(&mut self) {
+        let collects = self.long.is_idle() && self.has_garbage();
+        if let Some(sandbox) = &mut self.sandbox {
+            let retired = self.cache.retired.drain(..).chain(self.libraries.retired.drain(..));
+            retired.for_each(|function| sandbox.unload(function));
+            if collects {
+                sandbox.collect_slice();
+            }
+        }
+        self.is_active = self.has_garbage() || !self.long.is_idle() || self.long.has_occupations();
+    }
+
+    #[inline]
+    pub fn next_wake_ns(&self, context: &Context) -> Option<u64> {
+        match self.is_active {
+            false => None,
+            true if self.long.is_idle() && self.has_garbage() => Some(context.now.mono_ns),
+            true => self.long.next_wake_ns(context),
+        }
+    }
+
+    pub fn figures(&self, context: &Context) -> ScriptFigures {
+        ScriptFigures {
+            cached: self.cache.count(),
+            cached_bytes: self.cache.bytes,
+            libraries: [
+                self.libraries.records.len(),
+                self.libraries.function_count(),
+                self.libraries.records.values().map(|record| record.len()).sum(),
+            ],
+            evicted: self.cache.evicted,
+            sandbox_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.used_bytes()),
+            long: self.long.script_count(),
+            large_commands: self.large_commands,
+            undone: self.undone,
+            busy_shards: self.long.busy_shards(context).len(),
+        }
+    }
+
+    pub fn reset_figures(&mut self) {
+        (self.cache.evicted, self.undone, self.large_commands) = (0, 0, 0);
+    }
+
+    fn loaded(
+        &self,
+        context: &Context,
+        script: Arc<Script>,
+        is_pinned: bool,
+        source: Source,
+    ) -> ScriptNews {
+        let stamp = self.cache.next_stamp(context.now);
+        ScriptNews::Cached { script, load: Load { stamp, is_pinned, source } }
+    }
+
+    fn has_garbage(&self) -> bool {
+        self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_garbage())
+    }
+
+    fn compile(&self, source: &[u8]) -> Result<Arc<Script>, CommandError> {
+        let sha = sha_of(source);
+        match self.cache.get(&sha) {
+            Some(cached) => Ok(Arc::clone(&cached.script)),
+            None => source::compile(sha, source).map(Arc::new),
+        }
+    }
+}
+
+fn calls_function(spec: &CommandSpec) -> bool {
+    spec.name.starts_with("fcall")
+}
+
+fn has_source(spec: &CommandSpec) -> bool {
+    !spec.name.starts_with("evalsha")
+}
+
+fn name_of(spec: &CommandSpec, args: Args<'_>) -> Option<Sha> {
+    if has_source(spec) { Some(sha_of(args.at(1))) } else { parse_sha(args.at(1)) }
+}

@@ -1,0 +1,41 @@
+//! The end of a script's slice, and of the time for which it may hold up its core.
+
+use lua::Pace;
+use replication::buggify::{self, Point};
+
+use crate::context::Context;
+use base::limits::SCRIPT_SLICE_QUESTIONS_MAX;
+
+pub struct Timer {
+    slice_ns: u64,
+    /// From the first question on: most scripts end without a reading of the clock.
+    ends_ns: Option<u64>,
+    questions_left: u32,
+    /// Since when the script owes a pause, by the clock and by this thread's processor time.
+    overdue: Option<(u64, u64)>,
+}
+
+impl Timer {
+    pub fn new(slice_ns: u64) -> Timer {
+        let questions_left = buggify::limit(Point::ScriptSliceShort, SCRIPT_SLICE_QUESTIONS_MAX, 1);
+        Timer { slice_ns, ends_ns: None, questions_left, overdue: None }
+    }
+
+    pub fn pace(&mut self, context: &Context, can_pause: bool) -> Pace {
+        let now_ns = context.host.monotonic_ns();
+        self.questions_left = self.questions_left.saturating_sub(1);
+        if self.questions_left > 0 && now_ns < *self.ends_ns.get_or_insert(now_ns + self.slice_ns) {
+            return Pace::Go;
+        }
+        if can_pause {
+            return Pace::Pause;
+        }
+        let (since_ns, cpu_ns) =
+            *self.overdue.get_or_insert_with(|| (now_ns, context.host.thread_cpu_ns()));
+        let limit_ns = context.config.script_stall_limit_ms.saturating_mul(1_000_000);
+        // A busy machine is not the script's fault.
+        let stalls =
+            now_ns - since_ns > limit_ns && context.host.thread_cpu_ns() - cpu_ns > limit_ns;
+        if stalls { Pace::Stop } else { Pace::Pause }
+    }
+}

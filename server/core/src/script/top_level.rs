@@ -1,0 +1,61 @@
+//! The run of a library's top-level code. That run cannot pause.
+
+use engine::args::Args;
+use engine::error::CommandError;
+use engine::reply::Protocol;
+pub(super) use lua::functions::check;
+use lua::functions::run_top_level;
+pub use lua::functions::split_head;
+use lua::{Host, Pace, Registered, Sandbox};
+
+use super::log::Log;
+use super::timer::Timer;
+use crate::context::Context;
+
+/// The host of the top levels that one command runs. Together they get `script-stall-limit`.
+pub(super) struct TopLevel<'a> {
+    context: &'a Context,
+    log: &'a mut Log,
+    timer: Timer,
+}
+
+impl<'a> TopLevel<'a> {
+    pub fn new(context: &'a Context, log: &'a mut Log) -> TopLevel<'a> {
+        TopLevel { context, log, timer: Timer::new(0) }
+    }
+
+    pub fn run(
+        &mut self,
+        sandbox: &mut Sandbox,
+        source: &[u8],
+    ) -> Result<Registered, CommandError> {
+        run_top_level(sandbox, source, self)
+    }
+}
+
+impl Host for TopLevel<'_> {
+    /// A top level has no way to a command.
+    fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Vec<u8>, _: bool) -> Pace {
+        Pace::Stop
+    }
+
+    fn pace(&mut self, _: bool) -> Pace {
+        match self.timer.pace(self.context, false) {
+            Pace::Stop => Pace::Stop,
+            Pace::Go | Pace::Pause => Pace::Go,
+        }
+    }
+
+    /// This and the seed are fixed, so that every core gets the same functions.
+    fn clock_s(&mut self) -> f64 {
+        0.0
+    }
+
+    fn seed(&mut self) -> u32 {
+        0
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        self.log.write(self.context, level, text);
+    }
+}

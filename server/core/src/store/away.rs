@@ -1,0 +1,45 @@
+//! Shards of this core that are away with an operation of another core: what INFO tells of them
+//! meanwhile, and what is made up for once they are home.
+
+use engine::keyspace::Shard;
+use engine::keyspace::shard::ShardStats;
+use engine::limits::DATABASE_COUNT;
+
+use base::placement::ShardSet;
+
+/// What is told of a shard.
+#[derive(Clone, Debug, Default)]
+pub struct Figures {
+    pub stats: ShardStats,
+    pub effect_bytes: u64,
+    pub unfreed: usize,
+    pub blocking_keys: [usize; 2],
+    /// Keys, keys with an expiry, and what the table takes, a database each.
+    pub databases: [(usize, usize, u64); DATABASE_COUNT],
+}
+
+impl Figures {
+    pub fn of(shard: &Shard) -> Figures {
+        let database = |db| {
+            let database = shard.database(db as u16);
+            (database.len(), database.volatile(), database.table_bytes() as u64)
+        };
+        Figures {
+            stats: shard.stats,
+            effect_bytes: shard.effects.memory_bytes() as u64,
+            unfreed: shard.unfreed(),
+            blocking_keys: shard.waiters.key_counts(),
+            databases: std::array::from_fn(database),
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Away {
+    /// By shard, as it was when it left last.
+    pub(crate) figures: Vec<Figures>,
+    /// Those that were away when ended keys were looked for.
+    pub(crate) unexpired: Vec<u16>,
+    /// Those that a change of members has waited for since they left.
+    pub(crate) recalled: ShardSet,
+}

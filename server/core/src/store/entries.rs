@@ -1,0 +1,174 @@
+//! The open entries of the shards, and the fences of replies that rest on them.
+
+use std::sync::Arc;
+
+use engine::keyspace::Shard;
+use replication::fault::{Fault, is_planted};
+use replication::ids::{Index, Lsn, ShardId};
+use replication::release::{Participant, Transaction};
+
+use super::Store;
+use super::gate::Waiter;
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::metrics::stages::TurnEnd;
+use base::config::Durability;
+use base::directory::orders::StorageOperation;
+use base::machine::io::Output;
+use base::placement::{ShardSet, add_shard};
+
+impl Store {
+    /// Notes that a shard of this core has something for its entry.
+    pub(crate) fn touch(&mut self, shard: u16) {
+        if !self.touched.contains(&shard) {
+            self.touched.push(shard);
+        }
+    }
+
+    /// The entry that must be released before what was read or changed in a shard may be shown,
+    /// and whether that is the one being collected. Notes the shard as touched.
+    pub(crate) fn fence_of(&mut self, context: &Context, shard: u16) -> Option<(u64, bool)> {
+        let held = self.shards.get_mut(usize::from(shard))?;
+        let (changed, wrote) = (!held.effects.is_empty(), held.wrote());
+        let (open_index, observed) = (held.open_index(), held.observed());
+        if changed && context.is_home(usize::from(shard)) {
+            self.touch(shard);
+        }
+        let observed = if is_planted(Fault::ReadUnreleased) { 0 } else { observed };
+        let index = if wrote { open_index } else { observed };
+        (index > 0).then_some((index, index == open_index))
+    }
+
+    /// Notes what was changed although there is no reply to be fenced: keys whose time was over.
+    pub(crate) fn touch_changed(&mut self, context: &Context, needed: &[u16]) {
+        for &shard in needed {
+            let held = self.shards.get(usize::from(shard));
+            if held.is_some_and(|held| !held.effects.is_empty()) && context.is_home(shard.into()) {
+                self.touch(shard);
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_large_entry(&self, context: &Context, shard: u16) -> bool {
+        let held = self.shards.get(usize::from(shard));
+        held.is_some_and(|held| held.effects.len() > context.config.entry.closed_bytes)
+    }
+
+    /// Whether an operation that needs one of these shards should find new entries.
+    /// A script may have linked others with them.
+    pub(crate) fn holds_large_entry(&self, context: &Context, shards: &[u16]) -> bool {
+        shards
+            .iter()
+            .chain(&self.transactions.linked)
+            .any(|shard| self.is_large_entry(context, *shard))
+    }
+
+    /// An operation over several shards has run: what it wrote stands or falls with what it wrote
+    /// elsewhere, and with what is not released yet that it read.
+    pub(crate) fn link(&mut self, needed: &[u16]) {
+        if self.log.is_none() || self.shards.are_spread() || is_planted(Fault::LinkForgotten) {
+            return;
+        }
+        let mut wrote = false;
+        let mut concerned = ShardSet::new();
+        for &shard in needed {
+            let Some(held) = self.shards.get(usize::from(shard)) else { continue };
+            wrote |= held.wrote();
+            if held.wrote() || held.observed() > 0 && !is_planted(Fault::WitnessForgotten) {
+                concerned.push(shard);
+            }
+        }
+        if wrote && concerned.len() > 1 {
+            concerned.iter().for_each(|shard| add_shard(&mut self.transactions.linked, *shard));
+        }
+    }
+
+    /// The linked open entries become a transaction: its list is final.
+    pub(crate) fn seal_linked(&mut self, context: &Context) -> Option<Arc<Transaction>> {
+        if self.transactions.linked.is_empty() {
+            return None;
+        }
+        let linked = std::mem::take(&mut self.transactions.linked);
+        let part = |shard: &u16| {
+            let held = self.shards.get(usize::from(*shard)).expect("linked shards are in hand");
+            Participant { shard: ShardId(*shard), index: Index(held.open_index()) }
+        };
+        let participants: Box<[Participant]> = linked.iter().map(part).collect();
+        let id = self.transactions.next_id();
+        let transaction = Arc::new(Transaction { id, participants });
+        for shard in linked {
+            if context.is_home(usize::from(shard)) {
+                self.transactions.put(shard, Arc::clone(&transaction));
+                self.touch(shard);
+            }
+        }
+        Some(transaction)
+    }
+
+    /// Whether a shard that is not this core's is linked: the entries have to be sealed before it
+    /// goes home.
+    pub(crate) fn links_foreign(&self, context: &Context) -> bool {
+        self.transactions.linked.iter().any(|shard| !context.is_home(usize::from(*shard)))
+    }
+
+    /// Whether replies wait until the log has what they tell.
+    pub(crate) fn waits_for_log(&self, context: &Context) -> bool {
+        self.log.is_some()
+            && context.config.durability == Durability::Sync
+            && !is_planted(Fault::ReplyBeforeSync)
+    }
+
+    pub(crate) fn commit_durable(&mut self, durable: Lsn) {
+        let release = &mut self.release;
+        self.gate.on_durable(durable, |shard, index| {
+            release.commit(ShardId(shard), Index(index));
+        });
+    }
+
+    /// Tells those whose entries are released: other cores by a message, clients by a list.
+    pub(crate) fn notify_waiters(&mut self, context: &mut Context) {
+        for waiter in self.told.drain(..) {
+            match waiter {
+                Waiter::Connection(conn) => self.released_clients.push(conn),
+                Waiter::Answers { core, answers } => {
+                    context.outbox.send(core, Message::Answers(answers))
+                }
+                Waiter::Gathering { core, id } => {
+                    context.outbox.send(core, Message::Released { gathering: id })
+                }
+            }
+        }
+    }
+
+    /// Gives the times of the turn that ends to the batches that it has moved on.
+    #[inline(never)]
+    pub(crate) fn time_batches(&mut self, context: &mut Context, ended_ns: u64) {
+        let (appended, durable) =
+            self.log.as_ref().map_or((Lsn(0), Lsn(0)), |log| (log.appended(), log.durable()));
+        // A simulator's clock may not run within a turn.
+        let began_ns = context.now.mono_ns;
+        let turn = TurnEnd { began_ns, ended_ns: ended_ns.max(began_ns), appended, durable };
+        context.measures.end_stages(turn, &self.gate.news, context.id, context.now.unix_us);
+        self.gate.news.clear();
+    }
+
+    pub(crate) fn push_log_operations(&mut self, context: &mut Context) {
+        let Some(log) = &mut self.log else { return };
+        while let Some(operation) = log.poll_operation() {
+            context.outputs.push(Output::Log(StorageOperation::Log(operation)));
+        }
+    }
+
+    pub(crate) fn is_durable(&self, lsn: Lsn) -> bool {
+        self.log.as_ref().is_some_and(|log| log.durable() >= lsn)
+    }
+
+    /// Whether memory has what is not decided.
+    pub(crate) fn is_ahead(&self, shard: ShardId) -> bool {
+        let ahead = |held: &Shard| {
+            held.open_index() > self.release.point(shard).0 + 1 || !held.effects.is_empty()
+        };
+        self.shards.get(usize::from(shard.0)).is_none_or(ahead)
+    }
+}

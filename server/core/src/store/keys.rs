@@ -1,0 +1,179 @@
+//! The shards that a command needs, and the keys that serve a blocked one.
+
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, ServedBy, ServerCommand};
+use engine::command::keys::{key_positions, needs_all_shards};
+use engine::command::scan;
+use engine::command::spec::flag::{PUBSUB, SHARD_CURSOR, SYSTEM};
+use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
+use engine::keyspace::{Shard, ValueRef};
+use engine::system::SYSTEM_SHARD;
+
+use super::Store;
+use crate::connection::Connection;
+use crate::connection::waiting::{BlockedCommand, Waiting};
+use crate::context::Context;
+use base::placement::{ShardSet, add_shard};
+
+impl Store {
+    /// The shard of a command that has one key.
+    #[inline(always)]
+    pub(crate) fn only_shard(&self, spec: &CommandSpec, args: Args<'_>) -> Option<u16> {
+        let at = single_key_at(spec).filter(|at| *at < args.len())?;
+        (!needs_all_shards(spec, args)).then(|| self.shards.shard_of(args.at(at)) as u16)
+    }
+
+    pub(crate) fn shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
+        let mut needed = ShardSet::new();
+        if let Some(shard) = self.only_shard(spec, args) {
+            needed.push(shard);
+            return needed;
+        }
+        if needs_all_shards(spec, args) {
+            return self.all_shards();
+        }
+        if spec.has(SYSTEM) {
+            return ShardSet::from_slice(&[SYSTEM_SHARD]);
+        }
+        if spec.has(SHARD_CURSOR) {
+            let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
+            let first = scan::shard_of_cursor(cursor, self.shards.count());
+            needed.extend((!self.shards.is_hidden(first)).then_some(first as u16));
+            let further = scan::further_shards(&self.shards, first, args);
+            needed.extend(further.map(|shard| shard as u16));
+            return needed;
+        }
+        for position in key_positions(spec, args).unwrap_or_default() {
+            add_shard(&mut needed, self.shards.shard_of(args.at(position as usize)) as u16);
+        }
+        needed
+    }
+
+    /// Where leaders are spread: those that this node leads.
+    pub(crate) fn all_shards(&self) -> ShardSet {
+        (0..self.shards.count() as u16).filter(|it| !self.shards.is_hidden((*it).into())).collect()
+    }
+
+    #[inline]
+    pub(crate) fn holds_all(&self, needed: &[u16]) -> bool {
+        needed.iter().all(|shard| self.shards.holds(usize::from(*shard)))
+    }
+
+    /// The shards of a command that was routed before. A scan goes on to others that are here now.
+    pub(crate) fn shards_in_hand(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
+        let mut needed = self.shards_needed(spec, args);
+        needed.retain(|shard| self.shards.holds(usize::from(*shard)));
+        needed
+    }
+
+    /// Shards that EXEC or WATCH needs, which no key specification tells.
+    pub(crate) fn shards_of_session_command(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> ShardSet {
+        let mut needed = ShardSet::new();
+        if matches!(spec.run, Run::Server(ServerCommand::Watch)) {
+            for key in args.iter_from(1) {
+                add_shard(&mut needed, self.shards.shard_of(key) as u16);
+            }
+            return needed;
+        }
+        for key in connection.watched.keys() {
+            add_shard(&mut needed, self.shards.shard_of(key) as u16);
+        }
+        for shard in connection.transaction.iter().flat_map(|transaction| &transaction.shards) {
+            add_shard(&mut needed, *shard);
+        }
+        needed
+    }
+
+    /// A woken reader has found nothing, so the lines of its keys go on without it.
+    pub(crate) fn signal_keys(&mut self, db: u16, blocked: &BlockedCommand) -> ShardSet {
+        let mut signalled = ShardSet::new();
+        for key in blocked.keys.iter().map(|at| blocked.command.as_args().at(*at)) {
+            if let Some(held) = self.shards.get_mut(self.shards.shard_of(key)) {
+                held.waiters.resume(db, key);
+                add_shard(&mut signalled, held.id());
+            }
+        }
+        signalled
+    }
+
+    /// The shard of a key if it is in hand, and the key's value.
+    fn look_at(
+        &self,
+        context: &Context,
+        db: u16,
+        key: &[u8],
+    ) -> Option<(&Shard, Option<ValueRef<'_>>)> {
+        let held = self.shards.get(self.shards.shard_of(key))?;
+        Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
+    }
+
+    /// What a waiting client runs with the shards that are in hand: of several keys, any of which
+    /// it waits for, those that are here. `None` if it needs more than is here.
+    pub(super) fn command_in_hand(&self, blocked: &BlockedCommand) -> Option<OwnedArgs> {
+        let ServedBy::AnyKey { count_at } = blocked.served_by else { return None };
+        let args = blocked.command.as_args();
+        let is_here = |at: &usize| self.shards.holds(self.shards.shard_of(args.at(*at)));
+        let here = blocked.keys.iter().filter(|at| is_here(at)).count();
+        let count = here.to_string();
+        let words = (0..args.len()).filter_map(|at| match blocked.keys.contains(&at) {
+            true => is_here(&at).then(|| args.at(at)),
+            false if count_at == Some(at) => Some(count.as_bytes()),
+            false => Some(args.at(at)),
+        });
+        (here > 0).then(|| OwnedArgs::from_words(words))
+    }
+
+    /// The command of a blocked client, unless another client was served since it was woken.
+    pub(crate) fn command_to_retry(
+        &self,
+        context: &Context,
+        connection: &Connection,
+    ) -> Option<OwnedArgs> {
+        let Waiting::Key(blocked) = &connection.waiting else { return None };
+        let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
+        let serves = |(nth, key)| {
+            self.look_at(context, connection.db, key).is_some_and(|(_, value)| {
+                blocked.awaited.is_served(blocked.readings.get(nth), value, context.now.unix_ms)
+            })
+        };
+        keys.enumerate()
+            .any(serves)
+            .then(|| self.command_in_hand(blocked).unwrap_or_else(|| blocked.command.clone()))
+    }
+
+    /// Whether a blocked command can do with the shards in hand. A pop takes from the first of its
+    /// keys that has something, so no key before that one may be elsewhere.
+    pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
+        let serves = |at: &usize| {
+            let (_, value) = self.look_at(context, db, blocked.command.as_args().at(*at))?;
+            Some(blocked.awaited.is_served(None, value, context.now.unix_ms))
+        };
+        let mut before_served =
+            blocked.keys.iter().map(serves).take_while(|seen| *seen != Some(true));
+        blocked.served_by != ServedBy::Everything
+            && (!blocked.readings.is_empty() || before_served.all(|seen| seen.is_some()))
+    }
+
+    /// Whether clients of other cores are served first, which they are once these shards are home.
+    pub(crate) fn owes_waiters(&self, shards: &[u16]) -> bool {
+        let held = shards.iter().filter_map(|shard| self.shards.get(usize::from(*shard)));
+        held.into_iter().any(|held| held.waiters.has_ready())
+    }
+}
+
+/// Where the key stands of a command that has just one, whatever its arguments: the usual case.
+fn single_key_at(spec: &CommandSpec) -> Option<usize> {
+    match spec.keys {
+        [KeySpec { begin: Begin::Index(at), find: Find::Range { last: 0, .. }, .. }]
+            if !spec.has(PUBSUB) =>
+        {
+            Some(*at)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,195 @@
+//! Commands on a node that follows: here, at the primary, or both; and their replies in one order.
+//!
+//! Invariant: while commands of a client are with the primary (its queue is not empty), none of its
+//! replies is held here: what this node answers at once gets its place in the queue, what takes
+//! longer waits until the queue is empty.
+
+use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::place::{ClientState, Place};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::BLOCKING;
+use replication::buggify::{Point, is_taken};
+use replication::fault::{Fault, is_planted};
+
+use super::Tunnels;
+use super::session::session_of;
+use crate::clients::waiting_room::WaitingRoom;
+use crate::connection::Connection;
+use crate::connection::patience::Patience;
+use crate::connection::tunnel::queue::{Kind, Passed};
+use crate::connection::tunnel::words::write_command;
+use crate::connection::tunnel::{Tunnel, Until};
+use crate::connection::waiting::Waiting;
+use crate::context::Context;
+use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
+
+impl Tunnels {
+    pub(crate) fn pass_on(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) {
+        if connection.replies.has_held() {
+            return waiting.enter(connection, Waiting::for_tunnel(args, Until::Local));
+        }
+        let kind = match spec.run {
+            Run::Server(ServerCommand::Watch) => Kind::Watch,
+            Run::Server(ServerCommand::Unwatch) => Kind::Unwatch,
+            Run::Server(ServerCommand::Subscribe) => Kind::Subscribe,
+            _ => Kind::Plain,
+        };
+        if kind == Kind::Subscribe {
+            connection.listening.classes = context.config.notified;
+            connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
+        }
+        let passed = Passed {
+            kind,
+            silent: connection.is_silent(),
+            harmless: spec.is_read() || spec.waits_for_nodes() || spec.is_subscribe(),
+            reads: spec.is_read(),
+            blocking: spec.has(BLOCKING),
+            patience: Patience::of(spec, args).map(Box::new),
+            protocol: connection.protocol,
+            ..Passed::default()
+        };
+        self.pass(context, waiting, connection, passed, |text| {
+            write_command(text, args.iter_from(0))
+        });
+        if let Some(tunnel) = &mut connection.tunnel {
+            tunnel.listens.note(spec, args, false);
+        }
+        if spec.is_subscribe() && !connection.closing {
+            // What is answered here depends on what it listens to.
+            waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
+        }
+    }
+
+    /// A command is for the primary.
+    pub(crate) fn pass(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+        passed: Passed,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let id = connection.id;
+        let mut tunnel = connection.tunnel.take().unwrap_or_else(|| {
+            self.clients.insert(id);
+            Box::new(Tunnel { session_stale: true, ..Tunnel::default() })
+        });
+        if tunnel.ended {
+            // The primary was told that nothing more comes by this connection.
+            assert!(tunnel.queue.is_empty(), "the rest waits until all is answered");
+            self.close(&tunnel.upstream, &mut context.outputs);
+            tunnel.forget_upstream();
+        }
+        let mut session = None;
+        if std::mem::take(&mut tunnel.session_stale) {
+            let now = session_of(connection);
+            if now != tunnel.session {
+                tunnel.session.clone_from(&now);
+                session = Some(now);
+            }
+        }
+        tunnel.queue.push(passed, session.as_deref(), write);
+        context.stats.tunnelled_commands += 1;
+        if !std::mem::replace(&mut tunnel.marked, true) {
+            self.dirty.push(id);
+        }
+        let full = tunnel.queue.bytes() > TUNNEL_BYTES_MAX
+            || tunnel.queue.len() > TUNNEL_COMMANDS_MAX
+            || is_taken(Point::TunnelFull);
+        connection.tunnel = Some(tunnel);
+        if full {
+            waiting.enter(connection, Waiting::next_for_tunnel(Until::Room));
+        }
+    }
+
+    /// Sends the leader a PING whose reply is dropped. The client's current command goes on.
+    pub(crate) fn ping_silently(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        let protocol = connection.protocol;
+        let passed = Passed { silent: true, harmless: true, protocol, ..Passed::default() };
+        self.pass(context, waiting, connection, passed, |text| {
+            write_command(text, [&b"PING"[..]].into_iter());
+        });
+        waiting.leave(connection);
+        connection.tunnel.iter_mut().for_each(|tunnel| tunnel.listens.is_caching_given = false);
+    }
+
+    /// Watches at the primary end, without a word to the client.
+    pub(crate) fn unwatch_upstream(
+        &mut self,
+        context: &mut Context,
+        waiting: &mut WaitingRoom,
+        connection: &mut Connection,
+    ) {
+        connection.watch_lost = false;
+        if connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches()) {
+            let passed = Passed {
+                kind: Kind::Unwatch,
+                silent: true,
+                harmless: true,
+                protocol: connection.protocol,
+                ..Passed::default()
+            };
+            self.pass(context, waiting, connection, passed, |text| {
+                write_command(text, [&b"UNWATCH"[..]].into_iter());
+            });
+        }
+    }
+}
+
+/// CLIENT REPLY is up to this node, and what is queued runs at the primary.
+pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Connection) {
+    if let Some(transaction) = &mut connection.transaction {
+        transaction.failed = true;
+    }
+    let text = b"ERR Command not allowed inside a transaction";
+    context.count_error(text);
+    connection.reply(|reply| reply.error(text));
+}
+
+/// Errors for all that a client waits for: no node leads.
+pub(crate) fn refuse_passed(context: &mut Context, connection: &mut Connection, text: &str) {
+    let Some(tunnel) = &mut connection.tunnel else { return };
+    let (out, _) = connection.replies.begin();
+    tunnel.queue.refuse_all(text, out);
+    tunnel.session.clear();
+    tunnel.session_stale = true;
+    context.count_error(text.as_bytes());
+}
+
+/// Whether the leader has to hear of a command that the follower answers. That command uses up a
+/// CLIENT CACHING, or it is CLIENT ID, whose answer may be named in a REDIRECT.
+pub(crate) fn concerns_tracking(connection: &Connection, spec: &CommandSpec) -> bool {
+    let tunnel = connection.tunnel.as_deref();
+    match spec.full_name {
+        "client|id" => !connection.reads_replica && tunnel.and_then(Tunnel::node).is_none(),
+        _ => !spec.keeps_caching() && tunnel.is_some_and(|it| it.listens.is_caching_given),
+    }
+}
+
+/// Which node a client's command is for, where another one leads than the one it is connected to.
+pub(crate) fn place_of(connection: &Connection, spec: &CommandSpec) -> Place {
+    // Between WATCH and EXEC what is read must be as new as what is watched.
+    let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
+    // Only the leader tracks reads. A cache's PING asks whether invalidations still arrive.
+    let listens = connection.listens_upstream();
+    if listens && matches!(spec.run, Run::Server(ServerCommand::Ping)) {
+        return Place::Primary;
+    }
+    let reads_here =
+        connection.reads_replica && !watches && !listens || is_planted(Fault::FollowerAnswers);
+    let (in_multi, subscribed) = (connection.transaction.is_some(), connection.hears_upstream());
+    spec.place(ClientState { reads_here, watches, in_multi, subscribed })
+}

@@ -1,0 +1,133 @@
+//! A client's session, as a follower tells it to the leader and as the leader takes it.
+
+use std::net::SocketAddr;
+
+use engine::args::Args;
+use engine::classes::Classes;
+use engine::number::parse_i64;
+use engine::reply::Protocol;
+use replication::fault::{Fault, is_planted};
+
+use crate::connection::tunnel::words::{CLIENT, END, MODE, SAY, SESSION, write_command};
+use crate::connection::{Connection, ReplyMode};
+use crate::context::Context;
+use base::acl::user::DEFAULT;
+use base::machine::io::Now;
+
+pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
+    let (id, peer) = (connection.client_id.to_string(), connection.peer.to_string());
+    let local = connection.local.to_string();
+    let age_ms = (now.mono_ns.saturating_sub(connection.created_ns) / 1_000_000).to_string();
+    let words = [CLIENT, id.as_bytes(), peer.as_bytes(), local.as_bytes(), age_ms.as_bytes()];
+    write_command(out, words.into_iter());
+}
+
+/// What a client has set, as it holds for what it says next.
+pub fn session_of(connection: &Connection) -> Vec<u8> {
+    let mut out = Vec::new();
+    let db = connection.db.to_string();
+    let protocol: &[u8] = if connection.protocol == Protocol::Resp3 { b"3" } else { b"2" };
+    let flags: &[u8] = match (connection.no_evict, connection.no_touch) {
+        (false, false) => b"-",
+        (true, false) => b"e",
+        (false, true) => b"t",
+        (true, true) => b"et",
+    };
+    // In front, where older programs pass over it.
+    let scope = connection.scope.map_or(String::new(), |(first, end)| format!("{first}:{end}:"));
+    let classes = match connection.listening.classes {
+        Classes(0) => String::new(),
+        Classes(bits) => bits.to_string(),
+    };
+    let flags = &[scope.as_bytes(), flags, classes.as_bytes()].concat();
+    let (name, version) = (&connection.library_name[..], &connection.library_version[..]);
+    let words = [SESSION, db.as_bytes(), protocol, &connection.name, name, version, flags];
+    let (user, mut words) = (connection.login.user(), words.to_vec());
+    let generation = user.generation.to_string();
+    if user.name != DEFAULT || connection.login.is_limited() {
+        words.extend([&user.name, generation.as_bytes()]);
+    }
+    write_command(&mut out, words.into_iter());
+    out
+}
+
+pub fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
+    let mode: &[u8] = match mode {
+        ReplyMode::On | ReplyMode::Skipping => b"on",
+        ReplyMode::Off => b"off",
+        ReplyMode::SkipNext => b"skip",
+    };
+    write_command(out, [END, mode].into_iter());
+}
+
+/// Whether this is such a command, of whom it may be. It is no client's.
+pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
+    args.at(0).first() == Some(&0) && (connection.is_tunnelled() || connection.replays_own())
+}
+
+/// Does what such a command says.
+pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
+    let done = match (args.at(0), args.len()) {
+        (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, context.now),
+        (SESSION, 7 | 9) => set_session(context, connection, args),
+        (MODE, 2) if connection.replays_own() => {
+            connection.reply_mode =
+                if args.at(1) == b"on" { ReplyMode::On } else { ReplyMode::Off };
+            Some(())
+        }
+        (SAY, 2) if connection.replays_own() => {
+            connection.replies.begin().0.extend_from_slice(args.at(1));
+            Some(())
+        }
+        (END, 2) if connection.replays_own() => {
+            let open = connection.replays.pop().flatten();
+            if !is_planted(Fault::WaitingQueued) {
+                connection.transaction = open;
+            }
+            connection.reply_mode = match args.at(1) {
+                b"off" => ReplyMode::Off,
+                b"skip" => ReplyMode::SkipNext,
+                _ => ReplyMode::On,
+            };
+            Some(())
+        }
+        _ => None,
+    };
+    connection.commands_total -= 1;
+    if done.is_none() {
+        // Another version's, perhaps: what it means is not known. Or its user is deleted.
+        connection.closing = true;
+    }
+}
+
+fn set_client(connection: &mut Connection, args: Args<'_>, now: Now) -> Option<()> {
+    let address = |at: usize| -> Option<SocketAddr> {
+        std::str::from_utf8(args.at(at)).ok().and_then(|text| text.parse().ok())
+    };
+    let number = |at: usize| parse_i64(args.at(at)).and_then(|number| u64::try_from(number).ok());
+    connection.client_id = number(1)?;
+    connection.peer = address(2)?;
+    connection.local = address(3)?;
+    connection.created_ns = now.mono_ns.saturating_sub(number(4)?.saturating_mul(1_000_000));
+    Some(())
+}
+
+fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -> Option<()> {
+    let generation = args.get(8).map_or(Some(0), parse_i64)? as u64;
+    connection.login.set_user(context.users.get_again(args.get(7).unwrap_or(DEFAULT), generation)?);
+    connection.db = engine::command::parse::database(args.at(1)).ok()?;
+    connection.protocol = if args.at(2) == b"3" { Protocol::Resp3 } else { Protocol::Resp2 };
+    connection.name = args.at(3).to_vec();
+    connection.library_name = args.at(4).to_vec();
+    connection.library_version = args.at(5).to_vec();
+    connection.no_evict = args.at(6).contains(&b'e');
+    connection.no_touch = args.at(6).contains(&b't');
+    let number = |text| parse_i64(text).and_then(|number| u16::try_from(number).ok());
+    connection.scope = match args.at(6).split(|byte| *byte == b':').collect::<Vec<_>>()[..] {
+        [first, end, _] => Some((number(first)?, number(end)?.min(context.homes.len() as u16))),
+        _ => None,
+    };
+    let digits = args.at(6).rsplit(|byte| !byte.is_ascii_digit()).next();
+    connection.listening.classes = Classes(digits.and_then(parse_i64).unwrap_or(0) as u16);
+    Some(())
+}

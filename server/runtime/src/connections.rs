@@ -1,0 +1,552 @@
+//! The connections of one core, with clients and other nodes: a table of slots with generations,
+//! what is under way on each socket, and the submissions that keep it going. Must be dropped after
+//! its ring.
+//!
+//! A slot: free → open (receive armed or paused, a send or none) → closing (nothing new begins,
+//! what is under way is cancelled) or leaving (the same, but what is received goes along to another
+//! core) → free, once the last completion has come.
+//!
+//! JUSTIFICATION: operations lend buffers to the ring; there is no safe way to do that.
+#![allow(unsafe_code)]
+
+use std::os::fd::{AsFd, OwnedFd};
+
+use engine::shared::Spliced;
+
+use super::buffers::Buffers;
+use super::error::RuntimeError;
+use super::limits::{
+    FILL_BYTES_MAX, LONG_RECEIVE_BYTES_MIN, SCATTERED_PART_BYTES, SEND_PART_BYTES, SINGLE_RECEIVES,
+};
+use super::mesh::Handover;
+use super::ring::Ring;
+use super::scattered::Scattered;
+use super::socket;
+use super::token::{Completion, GENERATION_MASK, Kind, Token};
+use base::machine::io::{ConnId, Input, Machine, OsError, Port};
+
+#[derive(Default)]
+pub struct Connections {
+    slots: Vec<Slot>,
+    free: Vec<u32>,
+    /// Sends asked for in this turn, submitted at its end, after what other cores wait for.
+    ready: Vec<u32>,
+    /// Sends submitted that complete at once or say so, not yet known to be done.
+    quick: Vec<u32>,
+    /// On their way to other cores.
+    handed: Vec<(u16, Handover)>,
+    /// Receives that have ended, which the machine is to be told before anything else.
+    ends: Vec<Token>,
+}
+
+#[derive(Default)]
+struct Slot {
+    fd: Option<OwnedFd>,
+    port: Port,
+    generation: u32,
+    receive: Receive,
+    /// The machine's buffer, while the kernel receives into it.
+    filling: Option<Vec<u8>>,
+    /// So many of the next receives take one buffer each.
+    singles: u8,
+    /// The machine wants no bytes.
+    paused: bool,
+    /// The client's side has ended: never received from again.
+    ended: bool,
+    closing: bool,
+    /// To which core it goes, and with which bytes.
+    leaving: Option<(u16, Vec<u8>)>,
+    send: Send,
+    /// Owned by the kernel while a send is under way.
+    outgoing: Vec<u8>,
+    /// In its place, for replies with large strings.
+    scattered: Option<Box<Scattered>>,
+    sent_bytes: usize,
+    await_sent: bool,
+    /// Nothing is sent behind what is under way.
+    ends_send: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Receive {
+    #[default]
+    Idle,
+    Armed,
+    /// Armed, and its cancellation is on the way.
+    Cancelling,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Send {
+    #[default]
+    Idle,
+    /// Asked for in this turn; the kernel knows nothing of it.
+    Queued,
+    /// Submitted so that it is over when the submission is: all bytes were taken and nothing is
+    /// said, or a completion says how many were.
+    Quick,
+    /// Completes when all bytes were taken, be that later.
+    UnderWay,
+}
+
+impl Connections {
+    /// Takes a socket in and starts receiving.
+    pub fn open(
+        &mut self,
+        ring: &mut Ring,
+        fd: OwnedFd,
+        port: Port,
+    ) -> Result<ConnId, RuntimeError> {
+        let index = match self.free.pop() {
+            Some(index) => index,
+            None => {
+                self.slots.push(Slot::default());
+                (self.slots.len() - 1) as u32
+            }
+        };
+        let slot = &mut self.slots[index as usize];
+        assert!(slot.fd.is_none() && slot.send == Send::Idle && slot.receive == Receive::Idle);
+        slot.fd = Some(fd);
+        slot.port = port;
+        slot.arm_receive(ring, index)?;
+        Ok(ConnId { index, generation: slot.generation })
+    }
+
+    /// Something is still under way on some socket.
+    pub fn is_busy(&self) -> bool {
+        self.slots.iter().any(|slot| slot.in_flight())
+    }
+
+    /// Takes the bytes to send; they are submitted by `submit_sends`. A connection that is gone or
+    /// going drops them: it ended in the turn in which they were made.
+    pub fn queue_send(&mut self, conn: ConnId, bytes: Vec<u8>, await_sent: bool) {
+        assert!(!bytes.is_empty(), "a send of nothing would never be reported");
+        if let Some(slot) = self.queue(conn, await_sent) {
+            slot.outgoing = bytes;
+        }
+    }
+
+    /// As [`Connections::queue_send`].
+    pub fn queue_spliced(&mut self, conn: ConnId, bytes: Spliced, await_sent: bool) {
+        if let Some(slot) = self.queue(conn, await_sent) {
+            slot.scattered = Some(Scattered::new(bytes));
+        }
+    }
+
+    #[inline]
+    fn queue(&mut self, conn: ConnId, await_sent: bool) -> Option<&mut Slot> {
+        self.get(conn)?;
+        self.ready.push(conn.index);
+        let slot = &mut self.slots[conn.index as usize];
+        assert!(slot.send == Send::Idle, "one send a connection at a time: the machine sees to it");
+        (slot.send, slot.sent_bytes, slot.await_sent) = (Send::Queued, 0, await_sent);
+        Some(slot)
+    }
+
+    /// Submits what `queue_send` took since the last call.
+    pub fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+        for index in self.ready.drain(..) {
+            let slot = &mut self.slots[index as usize];
+            // Otherwise it was closed since, in the same turn.
+            if slot.send != Send::Queued {
+                continue;
+            }
+            // Of what goes in parts the kernel always says how much it took.
+            let is_whole = |it: &Scattered| ring.uring().is_some() && it.fits_a_message();
+            let quick = !slot.await_sent
+                && slot.outgoing_bytes() <= slot.part_bytes()
+                && slot.scattered.as_deref().is_none_or(is_whole);
+            slot.send = if quick { Send::Quick } else { Send::UnderWay };
+            if slot.send == Send::Quick {
+                self.quick.push(index);
+            }
+            slot.submit_send(ring, index)?;
+        }
+        Ok(())
+    }
+
+    /// A send that was to be over at once was not: called for each completion of a send before
+    /// `confirm_sends`. What is left of it goes the ordinary way.
+    pub fn note_send_completion(&mut self, token: Token) {
+        let slot = &mut self.slots[token.index as usize];
+        slot.check(token);
+        if slot.send == Send::Quick {
+            slot.send = Send::UnderWay;
+        }
+    }
+
+    /// Called for each completion of a receive, when it is collected.
+    pub fn note_receive_completion(&mut self, token: Token, result: i32) {
+        if is_end(result) {
+            self.ends.push(token);
+        }
+    }
+
+    /// Tells the machine whose end is among what was collected: called before anything of that is
+    /// delivered, so that the slots are still those connections'.
+    pub fn tell_ends<M: Machine>(&mut self, machine: &mut M) {
+        for token in self.ends.drain(..) {
+            let slot = &self.slots[token.index as usize];
+            slot.check(token);
+            if !slot.is_ending() {
+                let conn = ConnId { index: token.index, generation: slot.generation };
+                machine.on_end_ahead(conn);
+            }
+        }
+    }
+
+    /// Takes the quick sends of which no completion has come for done. To be called only when all
+    /// submissions have been taken by the kernel and all completions collected and noted.
+    pub fn confirm_sends<M: Machine>(
+        &mut self,
+        ring: &mut Ring,
+        machine: &mut M,
+        mut on_freed: impl FnMut(),
+    ) {
+        let mut quick = std::mem::take(&mut self.quick);
+        for index in quick.drain(..) {
+            let slot = &mut self.slots[index as usize];
+            if slot.send != Send::Quick {
+                continue;
+            }
+            let conn = ConnId { index, generation: slot.generation };
+            let buffer = slot.take_outgoing();
+            if !slot.closing {
+                machine.on_input(Input::Sent { conn, buffer });
+            } else if self.free_if_done(ring, index) {
+                on_freed();
+            }
+        }
+        self.quick = quick;
+    }
+
+    pub fn pause(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
+        let Some(slot) = self.get(conn) else { return Ok(()) };
+        slot.paused = true;
+        slot.cancel_receive(ring, conn.index)
+    }
+
+    pub fn resume(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
+        let Some(slot) = self.get(conn) else { return Ok(()) };
+        slot.paused = false;
+        // While the cancellation is on the way, its completion arms the receive again.
+        slot.arm_receive(ring, conn.index)
+    }
+
+    /// Begins to hand a connection over to another core, with `bytes` of it that came already.
+    /// `true` if a client's slot is free already.
+    pub fn hand_over(
+        &mut self,
+        ring: &mut Ring,
+        conn: ConnId,
+        to: u16,
+        bytes: Vec<u8>,
+    ) -> Result<bool, RuntimeError> {
+        let Some(slot) = self.get(conn) else { return Ok(false) };
+        assert!(slot.send == Send::Idle, "no send is under way: the machine sees to it");
+        slot.leaving = Some((to, bytes));
+        slot.cancel_receive(ring, conn.index)?;
+        Ok(self.free_if_done(ring, conn.index))
+    }
+
+    /// Those that nothing more can come of here.
+    pub fn take_handed(&mut self) -> std::vec::Drain<'_, (u16, Handover)> {
+        self.handed.drain(..)
+    }
+
+    /// Ends this side of a connection behind the send that is under way.
+    pub fn end_send(&mut self, conn: ConnId) {
+        let Some(slot) = self.get(conn) else { return };
+        slot.ends_send = true;
+        if slot.send == Send::Idle {
+            slot.shut_send();
+        }
+    }
+
+    /// Begins the end of a connection. `true` if a client's slot is free already.
+    pub fn close(&mut self, ring: &mut Ring, conn: ConnId) -> Result<bool, RuntimeError> {
+        let Some(slot) = self.get(conn) else { return Ok(false) };
+        slot.closing = true;
+        if slot.send == Send::Queued {
+            slot.take_outgoing();
+        }
+        slot.cancel_receive(ring, conn.index)?;
+        if slot.send == Send::UnderWay {
+            slot.cancel(ring, Kind::Send, conn.index)?;
+        }
+        Ok(self.free_if_done(ring, conn.index))
+    }
+
+    /// Closes whatever is open: the core ends.
+    pub fn close_all(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+        for index in 0..self.slots.len() as u32 {
+            let slot = &mut self.slots[index as usize];
+            if slot.fd.is_some() && !slot.closing {
+                slot.leaving = None;
+                let conn = ConnId { index, generation: slot.generation };
+                self.close(ring, conn)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A receive completed. The bytes go to the machine out of the provided buffer. `true` if a
+    /// client's slot became free.
+    pub fn on_receive<M: Machine>(
+        &mut self,
+        ring: &mut Ring,
+        buffers: &mut Buffers,
+        machine: &mut M,
+        token: Token,
+        completion: Completion,
+    ) -> Result<bool, RuntimeError> {
+        let slot = &mut self.slots[token.index as usize];
+        slot.check(token);
+        let conn = ConnId { index: token.index, generation: slot.generation };
+        if !completion.more() {
+            slot.receive = Receive::Idle;
+        }
+        if let Some(mut buffer) = slot.filling.take() {
+            let count = completion.result.max(0) as usize;
+            // SAFETY: the kernel has written so many bytes into the room behind the length.
+            unsafe { buffer.set_len(buffer.len() + count) };
+            if !slot.closing {
+                machine.on_input(Input::Filled { conn, buffer, count });
+            }
+        } else if completion.result > 0 {
+            let Some(id) = completion.buffer() else {
+                unreachable!("a receive with bytes names its buffer");
+            };
+            let bytes = buffers.bytes(id, completion.result as usize);
+            match &mut slot.leaving {
+                Some((_, ahead)) => ahead.extend_from_slice(bytes),
+                None if slot.closing => {}
+                None => machine.on_input(Input::Received { conn, bytes }),
+            }
+            buffers.give_back(id);
+        } else if let Some(id) = completion.buffer() {
+            buffers.give_back(id);
+        }
+        if slot.is_ending() {
+            return Ok(self.free_if_done(ring, token.index));
+        }
+        if is_end(completion.result) {
+            let errno = -completion.result;
+            slot.end_receive(machine, conn, (errno != 0).then_some(OsError(errno)));
+        }
+        if slot.singles > 0 || completion.result >= LONG_RECEIVE_BYTES_MIN as i32 {
+            slot.fill_long_word(ring, machine, conn)?;
+        }
+        slot.arm_receive(ring, token.index)?;
+        Ok(false)
+    }
+
+    /// A send completed: the rest is sent, or the machine gets its buffer back. `true` if a
+    /// client's slot became free.
+    pub fn on_send<M: Machine>(
+        &mut self,
+        ring: &mut Ring,
+        machine: &mut M,
+        token: Token,
+        completion: Completion,
+    ) -> Result<bool, RuntimeError> {
+        let slot = &mut self.slots[token.index as usize];
+        slot.check(token);
+        assert!(slot.send == Send::UnderWay, "a send completes once");
+        let conn = ConnId { index: token.index, generation: slot.generation };
+        if slot.closing {
+            slot.take_outgoing();
+            return Ok(self.free_if_done(ring, token.index));
+        }
+        match completion.result {
+            result @ 0.. => {
+                slot.sent_bytes += result as usize;
+                assert!(slot.sent_bytes <= slot.outgoing_bytes());
+                if slot.sent_bytes < slot.outgoing_bytes() {
+                    slot.submit_send(ring, token.index)?;
+                    if result > 0 {
+                        machine.on_input(Input::SentPart { conn });
+                    }
+                    return Ok(false);
+                }
+                let buffer = slot.take_outgoing();
+                machine.on_input(Input::Sent { conn, buffer });
+            }
+            error if matches!(-error, libc::EINTR | libc::EAGAIN) => {
+                slot.submit_send(ring, token.index)?;
+            }
+            error => {
+                slot.take_outgoing();
+                machine.on_input(Input::SendFailed { conn, error: OsError(-error) });
+            }
+        }
+        Ok(false)
+    }
+
+    /// The slot of a connection that is open and not ending.
+    fn get(&mut self, conn: ConnId) -> Option<&mut Slot> {
+        self.slots.get_mut(conn.index as usize).filter(|slot| {
+            slot.generation == conn.generation && slot.fd.is_some() && !slot.is_ending()
+        })
+    }
+
+    /// `true` if a slot became free that was a client's: those are counted.
+    fn free_if_done(&mut self, ring: &mut Ring, index: u32) -> bool {
+        let slot = &mut self.slots[index as usize];
+        assert!(slot.is_ending());
+        if slot.in_flight() {
+            return false;
+        }
+        let next = Slot { generation: slot.generation.wrapping_add(1), ..Slot::default() };
+        let Slot { fd, port, leaving, .. } = std::mem::replace(slot, next);
+        if let Some(fd) = &fd {
+            ring.forget(fd.as_fd());
+        }
+        // Without two ends it is gone already, and nobody has to hear of it.
+        if let (Some((to, bytes)), Some(fd)) = (leaving, fd)
+            && let Ok((peer, local)) = socket::ends(&fd)
+        {
+            self.handed.push((to, Handover { fd, port, peer, local, bytes }));
+        }
+        self.free.push(index);
+        port == Port::Client
+    }
+}
+
+/// Whether a receive that completes like this is the last one of its connection.
+fn is_end(result: i32) -> bool {
+    match -result {
+        // Bytes; or cancelled by a pause that may be over, or out of buffers, which are back by the
+        // time the new submission is.
+        i32::MIN..0 | libc::ECANCELED | libc::ENOBUFS | libc::EINTR | libc::EAGAIN => false,
+        _ => true,
+    }
+}
+
+impl Slot {
+    fn is_ending(&self) -> bool {
+        self.closing || self.leaving.is_some()
+    }
+
+    fn in_flight(&self) -> bool {
+        matches!(self.send, Send::Quick | Send::UnderWay) || self.receive != Receive::Idle
+    }
+
+    /// A completion must be of the slot's present user: a slot is freed only after its last one.
+    fn check(&self, token: Token) {
+        assert!(
+            self.fd.is_some() && self.generation & GENERATION_MASK == token.generation,
+            "a completion outlived its connection"
+        );
+    }
+
+    fn arm_receive(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {
+        if self.receive != Receive::Idle || self.paused || self.ended || self.is_ending() {
+            return Ok(());
+        }
+        let Some(fd) = &self.fd else { return Ok(()) };
+        self.receive = Receive::Armed;
+        // The descriptor stays open until the operation has ended.
+        let token = Token::new(Kind::Receive, self.generation, index);
+        match ring.uring().filter(|_| self.singles > 0) {
+            Some(ring) => {
+                self.singles -= 1;
+                ring.push_single_receive(fd.as_fd(), token)
+            }
+            None => ring.push_receive(fd.as_fd(), token),
+        }
+    }
+
+    /// The rest of a long word goes straight into the machine's buffer, once no other receive is
+    /// under way.
+    #[cold]
+    fn fill_long_word<M: Machine>(
+        &mut self,
+        ring: &mut Ring,
+        machine: &mut M,
+        conn: ConnId,
+    ) -> Result<(), RuntimeError> {
+        let Some(uring) = ring.uring() else { return Ok(()) };
+        if self.paused || self.ended || !machine.awaits_long_word(conn) {
+            return Ok(());
+        }
+        self.singles = SINGLE_RECEIVES;
+        if self.receive != Receive::Idle {
+            return self.cancel_receive(ring, conn.index);
+        }
+        let (Some(fd), Some((buffer, awaited))) = (&self.fd, machine.lend_buffer(conn)) else {
+            return Ok(());
+        };
+        let room = self.filling.insert(buffer).spare_capacity_mut();
+        let len = room.len().min(FILL_BYTES_MAX);
+        let len = if awaited > 0 { len.min(awaited) } else { len };
+        assert!(len > 0, "a receive of nothing would look like the end");
+        self.receive = Receive::Armed;
+        let token = Token::new(Kind::Receive, self.generation, conn.index);
+        // SAFETY: `filling` is taken only when this has completed, and the table outlives the ring.
+        unsafe { uring.push_fill(fd.as_fd(), &mut room[..len], awaited > 0, token) }
+    }
+
+    fn cancel_receive(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {
+        if self.receive != Receive::Armed {
+            return Ok(());
+        }
+        self.receive = Receive::Cancelling;
+        self.cancel(ring, Kind::Receive, index)
+    }
+
+    fn cancel(&self, ring: &mut Ring, kind: Kind, index: u32) -> Result<(), RuntimeError> {
+        let Some(fd) = &self.fd else { return Ok(()) };
+        ring.push_cancel(fd.as_fd(), Token::new(kind, self.generation, index))
+    }
+
+    fn end_receive<M: Machine>(&mut self, machine: &mut M, conn: ConnId, error: Option<OsError>) {
+        self.ended = true;
+        machine.on_input(Input::ReceiveEnded { conn, error });
+    }
+
+    fn shut_send(&self) {
+        if let Some(fd) = &self.fd {
+            // It fails where the connection is gone, of which its receive tells.
+            let _ = rustix::net::shutdown(fd, rustix::net::Shutdown::Write);
+        }
+    }
+
+    fn take_outgoing(&mut self) -> Vec<u8> {
+        self.send = Send::Idle;
+        if self.ends_send {
+            self.shut_send();
+        }
+        match self.scattered.take() {
+            Some(scattered) => scattered.bytes.buffer,
+            None => std::mem::take(&mut self.outgoing),
+        }
+    }
+
+    fn part_bytes(&self) -> usize {
+        if self.scattered.is_some() { SCATTERED_PART_BYTES } else { SEND_PART_BYTES }
+    }
+
+    fn outgoing_bytes(&self) -> usize {
+        self.scattered.as_ref().map_or(self.outgoing.len(), |scattered| scattered.bytes.len())
+    }
+
+    fn submit_send(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {
+        let Some(fd) = &self.fd else { return Ok(()) };
+        let range = self.sent_bytes..self.outgoing_bytes().min(self.sent_bytes + self.part_bytes());
+        let token = Token::new(Kind::Send, self.generation, index);
+        let is_quick = self.send == Send::Quick;
+        let part = match (&mut self.scattered, ring.uring()) {
+            (None, _) => &self.outgoing[range],
+            (Some(scattered), None) => scattered.bytes.parts_in(range).next().unwrap_or_default(),
+            (Some(scattered), Some(ring)) => {
+                let message = scattered.message(range);
+                // SAFETY: as below; the message stays in its box.
+                return unsafe { ring.push_message(fd.as_fd(), message, is_quick, token) };
+            }
+        };
+        // SAFETY: the bytes are neither changed nor freed while a send is under way, and moving the
+        // slot does not move them; the table outlives the ring.
+        unsafe { ring.push_send(fd.as_fd(), part, is_quick, token) }
+    }
+}

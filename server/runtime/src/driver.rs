@@ -1,0 +1,584 @@
+//! One core's loop: waits, feeds its machine, carries out what it wants. Lives on the core's thread
+//! from start to end; must never block but in `Ring::enter`.
+//!
+//! JUSTIFICATION: the receive buffers must outlive the ring that knows them.
+#![allow(unsafe_code)]
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::buffers::Buffers;
+use super::config::Config;
+use super::connections::Connections;
+use super::dials::{Dialed, Dials};
+use super::error::RuntimeError;
+use super::file::call::LogBuffer;
+use super::file::{Done, LogFiles, Operation};
+use super::jobs::Jobs;
+use super::limits::{DRAIN_NS_MAX, OUTBOX_RETRY_NS, TURN_COMPLETIONS_MAX};
+use super::listeners::Listeners;
+use super::mesh::{Handover, Mesh, Packet};
+use super::ring::Ring;
+use super::shared::{CoreId, Shared};
+use super::socket::{self, CoreListeners};
+use super::timer::{self, Wait};
+use super::token::{Completion, Kind, Token};
+use super::wake::Bell;
+use base::machine::io::{Input, Machine, Output, Port};
+
+/// Fields are dropped in this order: the ring before whatever memory it may know.
+pub struct Driver<M: Drives> {
+    ring: Ring,
+    buffers: Buffers,
+    connections: Connections,
+    dials: Dials,
+    files: Option<LogFiles<M::Buffer>>,
+    jobs: Jobs,
+    machine: M,
+    mesh: Mesh<M::Message>,
+    core: CoreId,
+    shared: Arc<Shared>,
+    poll_ns: u64,
+    listeners: Listeners,
+    event_armed: bool,
+    completions: Vec<Completion>,
+    /// The completions wait for a consistent cut of the mesh.
+    held: bool,
+    /// The kernel has nothing to take or to tell: what it has not spoken of is done.
+    settled: bool,
+    /// Log operations that ended without the kernel.
+    done: Vec<Done<M::Buffer>>,
+    outputs: Vec<Output<M::Message, M::LogOperation>>,
+    /// When the machine wants its next turn.
+    deadline_ns: Option<u64>,
+    shutdown_told: bool,
+    stopped: bool,
+    /// No connection is opened any more: it could get the index of one that was closed without the
+    /// machine's knowledge.
+    draining: bool,
+}
+
+impl<M: Drives> Driver<M> {
+    /// Makes the core's ring; must be called on the core's own thread.
+    pub fn new(
+        config: &Config,
+        core: CoreId,
+        machine: M,
+        mesh: Mesh<M::Message>,
+        listeners: CoreListeners,
+        shared: Arc<Shared>,
+    ) -> Result<Self, RuntimeError> {
+        let sizes = &config.sizes;
+        let mut files = match &config.log {
+            Some(log) => Some(LogFiles::open(log, core)?),
+            None => None,
+        };
+        if let (Some(files), Some(segment)) = (&mut files, machine.log_segment()) {
+            files.open_segment(segment)?;
+        }
+        let ring = Ring::new(config.io, sizes)?;
+        // SAFETY: both move into `Driver` together, before anything else can fail, and its fields
+        // are dropped in order: the ring first.
+        let buffers =
+            unsafe { Buffers::new(&ring, sizes.receive_buffers, sizes.receive_buffer_bytes)? };
+        let driver = Self {
+            ring,
+            buffers,
+            connections: Connections::default(),
+            dials: Dials::from(config.peer_listen.clone()),
+            files,
+            jobs: Jobs::default(),
+            machine,
+            mesh,
+            core,
+            poll_ns: u64::from(config.poll_us) * 1_000,
+            listeners: Listeners::new(config, core, listeners),
+            event_armed: false,
+            completions: Vec::with_capacity(TURN_COMPLETIONS_MAX),
+            held: false,
+            settled: false,
+            done: Vec::new(),
+            outputs: Vec::new(),
+            deadline_ns: Some(0),
+            shutdown_told: false,
+            stopped: false,
+            draining: false,
+            shared,
+        };
+        driver.ring.register_log_buffers(&driver.machine.log_buffers())?;
+        if let Some(fd) = driver.ring.fd() {
+            driver.bell().set_ring(fd);
+        }
+        Ok(driver)
+    }
+
+    /// Runs until every core has stopped or one has failed.
+    pub fn run(mut self) -> Result<(), RuntimeError> {
+        let result = self.run_turns();
+        let drained = self.drain();
+        if !matches!(drained, Ok(true)) {
+            // The kernel may still use what this core owns: better lost than freed under it.
+            tracing::error!(core = self.core.0, "operations are under way that do not end");
+            std::mem::forget(self);
+        }
+        result
+    }
+
+    fn run_turns(&mut self) -> Result<(), RuntimeError> {
+        self.arm_event()?;
+        self.arm_accepts()?;
+        let cores = self.shared.bells.len() as u32;
+        while self.shared.stopped_count.load(Ordering::Acquire) < cores
+            && !self.shared.abort.load(Ordering::Acquire)
+        {
+            self.turn()?;
+        }
+        Ok(())
+    }
+
+    fn turn(&mut self) -> Result<(), RuntimeError> {
+        self.wait()?;
+        self.collect();
+        // After the completions were collected: a message that caused a client to send something is
+        // in the cut when the client's bytes are among them.
+        self.held = !self.mesh.take_cut();
+        if self.held {
+            return Ok(());
+        }
+        self.machine.begin_turn(timer::read_clocks(), self.mesh.waiting());
+        self.tell_shutdown()?;
+        self.connections.tell_ends(&mut self.machine);
+        self.deliver_mesh()?;
+        self.deliver_done();
+        self.deliver_dials()?;
+        self.deliver_sent();
+        self.deliver_completions()?;
+        self.deadline_ns = self.machine.end_turn(&mut self.outputs);
+        self.carry_out()?;
+        self.send_handovers();
+        self.mesh.flush_outboxes();
+        self.wake_others()?;
+        self.connections.submit_sends(&mut self.ring)?;
+        self.buffers.publish();
+        Ok(())
+    }
+
+    fn collect(&mut self) {
+        let before = self.completions.len();
+        self.ring.collect(&mut self.completions, TURN_COMPLETIONS_MAX);
+        for completion in &self.completions[before..] {
+            let Some(token) = Token::unpack(completion.user_data) else { continue };
+            match token.kind {
+                Kind::Send => self.connections.note_send_completion(token),
+                Kind::Receive => {
+                    self.connections.note_receive_completion(token, completion.result);
+                }
+                _ => {}
+            }
+        }
+        self.settled = self.ring.is_settled();
+    }
+
+    fn wait(&mut self) -> Result<(), RuntimeError> {
+        let wait = self.how_to_wait();
+        if wait == Wait::No {
+            return self.enter(Wait::No);
+        }
+        if self.poll_ns > 0 && self.poll()? {
+            return Ok(());
+        }
+        if self.is_alone() {
+            return self.enter(wait);
+        }
+        self.bell().set_sleeping();
+        let wait = if self.mesh.has_incoming() { Wait::No } else { wait };
+        let result = self.enter(wait);
+        self.bell().set_awake();
+        result
+    }
+
+    fn enter(&mut self, wait: Wait) -> Result<(), RuntimeError> {
+        self.ring.enter(wait, &mut self.buffers)
+    }
+
+    fn how_to_wait(&self) -> Wait {
+        // Not settled: a send may be done whose machine waits for that to close.
+        let busy = !self.completions.is_empty() || !self.done.is_empty() || self.dials.has_failed();
+        if self.held || !self.settled || busy {
+            return Wait::No;
+        }
+        let mut own = [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
+        if self.deadline_ns.is_none() && own.is_none() && !self.mesh.has_waiting() {
+            return Wait::Forever;
+        }
+        let now_ns = timer::monotonic_ns();
+        if self.mesh.has_waiting() {
+            let retry_ns = now_ns + OUTBOX_RETRY_NS;
+            own = Some(own.map_or(retry_ns, |at| at.min(retry_ns)));
+        }
+        timer::wait_until(now_ns, self.deadline_ns, own)
+    }
+
+    /// Spins for work. `true` if there is some, or if the machine's time has come.
+    fn poll(&mut self) -> Result<bool, RuntimeError> {
+        self.enter(Wait::No)?;
+        let begin_ns = timer::monotonic_ns();
+        loop {
+            if self.ring.has_completions() || self.mesh.has_incoming() {
+                return Ok(true);
+            }
+            if self.ring.has_work() {
+                self.enter(Wait::No)?;
+                if self.ring.has_completions() {
+                    return Ok(true);
+                }
+            }
+            let now_ns = timer::monotonic_ns();
+            if self.deadline_ns.is_some_and(|at| at <= now_ns) {
+                return Ok(true);
+            }
+            if now_ns - begin_ns >= self.poll_ns {
+                return Ok(false);
+            }
+            std::hint::spin_loop();
+        }
+    }
+
+    fn tell_shutdown(&mut self) -> Result<(), RuntimeError> {
+        if self.shutdown_told || !self.shared.shutdown.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        // Whoever connects until the machine stops is told so by it, or where to go.
+        self.shutdown_told = true;
+        self.machine.on_input(Input::Shutdown);
+        Ok(())
+    }
+
+    fn deliver_mesh(&mut self) -> Result<(), RuntimeError> {
+        while let Some((from, packet)) = self.mesh.pop_cut() {
+            match packet {
+                Packet::Message(message) => {
+                    self.machine.on_input(Input::Mesh { from: from as u16, message });
+                }
+                Packet::Connection(handover) => self.open(handover)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn deliver_done(&mut self) {
+        if self.jobs.retry_ns().is_some() {
+            self.jobs.retry(self.core, &self.shared, timer::monotonic_ns());
+        }
+        self.done.extend(self.jobs.take_done().into_iter().map(Done::Job));
+        for done in self.done.drain(..) {
+            self.machine.on_input(Input::Log(M::from_done(done)));
+        }
+    }
+
+    /// Connects that failed before they began.
+    fn deliver_dials(&mut self) -> Result<(), RuntimeError> {
+        for dialed in self.dials.take_failed() {
+            self.on_dialed(dialed)?;
+        }
+        Ok(())
+    }
+
+    /// Sends that were over with the last submission.
+    fn deliver_sent(&mut self) {
+        if self.settled {
+            let clients = &self.shared.bells[usize::from(self.core.0)].clients;
+            self.connections.confirm_sends(&mut self.ring, &mut self.machine, || {
+                clients.fetch_sub(1, Ordering::Relaxed);
+            });
+        }
+    }
+
+    fn deliver_completions(&mut self) -> Result<(), RuntimeError> {
+        let mut completions = std::mem::take(&mut self.completions);
+        for completion in completions.drain(..) {
+            self.on_completion(completion)?;
+        }
+        self.completions = completions;
+        if self.listeners.take_due() {
+            self.arm_accepts()?;
+        }
+        Ok(())
+    }
+
+    fn on_completion(&mut self, completion: Completion) -> Result<(), RuntimeError> {
+        let Some(token) = Token::unpack(completion.user_data) else {
+            unreachable!("every operation carries a token");
+        };
+        let (ring, machine) = (&mut self.ring, &mut self.machine);
+        match token.kind {
+            Kind::Receive => {
+                let buffers = &mut self.buffers;
+                if self.connections.on_receive(ring, buffers, machine, token, completion)? {
+                    self.on_connection_freed();
+                }
+            }
+            Kind::Send => {
+                if self.connections.on_send(ring, machine, token, completion)? {
+                    self.on_connection_freed();
+                }
+            }
+            Kind::File => {
+                let Some(files) = &mut self.files else {
+                    unreachable!("file operations come from log files");
+                };
+                if let Some(done) = files.on_completion(ring, token, completion)? {
+                    machine.on_input(Input::Log(M::from_done(done)));
+                }
+            }
+            Kind::Accept => self.on_accept(token.index as usize, completion)?,
+            Kind::Connect | Kind::ConnectTimeout => {
+                let dialed = self.dials.on_completion(token, completion);
+                if let Some(dialed) = dialed.filter(|_| !self.draining) {
+                    self.on_dialed(dialed)?;
+                }
+            }
+            Kind::Event => {
+                self.event_armed = false;
+                if !self.draining {
+                    self.arm_event()?;
+                    let letters = self.bell().take_letters();
+                    self.done.extend(letters.into_iter().map(Done::Job));
+                }
+            }
+            Kind::Wake => {
+                // Its sender hears of it only when it failed.
+                if completion.result < 0 && token.index != u32::from(self.core.0) {
+                    self.shared.bells[token.index as usize].ring_event();
+                }
+            }
+            Kind::Cancel => {}
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self) -> Result<(), RuntimeError> {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        for output in outputs.drain(..) {
+            match output {
+                Output::Send { conn, bytes, await_sent } => {
+                    self.connections.queue_send(conn, bytes, await_sent);
+                }
+                Output::SendSpliced { conn, bytes, await_sent } => {
+                    self.connections.queue_spliced(conn, *bytes, await_sent);
+                }
+                Output::Connect { attempt, address } => {
+                    self.dials.begin(&mut self.ring, attempt, address)?;
+                }
+                Output::HandOver { conn, to, bytes } => {
+                    if self.connections.hand_over(&mut self.ring, conn, to, bytes)? {
+                        self.on_connection_freed();
+                    }
+                }
+                Output::Mesh { to, message } => {
+                    self.mesh.send(usize::from(to), Packet::Message(message));
+                }
+                Output::Log(operation) => {
+                    let operation = match M::into_operation(operation) {
+                        Operation::Job(job) => {
+                            let now_ns = timer::monotonic_ns();
+                            self.jobs.start(job, self.core, &self.shared, now_ns);
+                            continue;
+                        }
+                        operation => operation,
+                    };
+                    let Some(files) = &mut self.files else {
+                        unreachable!("a machine without a log has no log operations");
+                    };
+                    self.done.extend(files.start(&mut self.ring, operation)?);
+                }
+                Output::Close { conn } => {
+                    if self.connections.close(&mut self.ring, conn)? {
+                        self.on_connection_freed();
+                    }
+                }
+                Output::EndSend { conn } => self.connections.end_send(conn),
+                Output::Keepalive { seconds } => self.listeners.set_keepalive(seconds),
+                Output::ListenToNodes { addresses } => {
+                    self.listeners.listen_to_nodes(&addresses);
+                    self.dials.set_own(addresses);
+                    self.arm_accepts()?;
+                }
+                Output::PauseReceive { conn } => self.connections.pause(&mut self.ring, conn)?,
+                Output::ResumeReceive { conn } => self.connections.resume(&mut self.ring, conn)?,
+                Output::Stop => self.on_stop(),
+                Output::Fail(message) => super::supervisor::exit_failed(&message),
+            }
+        }
+        self.outputs = outputs;
+        Ok(())
+    }
+
+    fn on_stop(&mut self) {
+        if std::mem::replace(&mut self.stopped, true) {
+            return;
+        }
+        let before = self.shared.stopped_count.fetch_add(1, Ordering::AcqRel);
+        if before as usize + 1 == self.shared.bells.len() {
+            self.shared.ring_all();
+        }
+    }
+
+    /// Wakes the cores that were sent something in this turn and sleep. The wake-ups go out with
+    /// this turn's `enter`, before its sends.
+    fn wake_others(&mut self) -> Result<(), RuntimeError> {
+        for to in 0..self.shared.bells.len() {
+            if !self.mesh.take_touched(to) {
+                continue;
+            }
+            let bell = &self.shared.bells[to];
+            if bell.take_sleeper() {
+                self.ring.push_wake(bell, Token::new(Kind::Wake, 0, to as u32))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_accept(&mut self, index: usize, completion: Completion) -> Result<(), RuntimeError> {
+        if let Some((port, fd)) = self.listeners.on_accept(index, completion)?
+            && !self.draining
+            && let Ok((peer, local)) = socket::ends(&fd)
+        {
+            let handover = Handover { fd, port, peer, local, bytes: Vec::new() };
+            match port {
+                Port::Client => self.place(handover)?,
+                Port::Peer => self.open(handover)?,
+            }
+        }
+        if self.listeners.may_arm() { self.arm_accepts() } else { Ok(()) }
+    }
+
+    fn on_dialed(&mut self, dialed: Dialed) -> Result<(), RuntimeError> {
+        let Dialed { attempt, result } = dialed;
+        let result = match result {
+            Ok(fd) => Ok(self.connections.open(&mut self.ring, fd, Port::Peer)?),
+            Err(error) => Err(error),
+        };
+        self.machine.on_input(Input::Connected { attempt, result });
+        Ok(())
+    }
+
+    /// Gives a new client to the first of the cores with the fewest. So a core is at its share of
+    /// `maxclients` only if all are. A client of a core's own port stays there.
+    fn place(&mut self, client: Handover) -> Result<(), RuntimeError> {
+        let clients = |core: usize| self.shared.bells[core].clients.load(Ordering::Relaxed);
+        let own = usize::from(self.core.0);
+        let target = match self.listeners.is_own_port(client.local.port()) {
+            true => own,
+            false => (0..self.shared.bells.len()).min_by_key(|core| clients(*core)).unwrap_or(own),
+        };
+        self.shared.bells[target].clients.fetch_add(1, Ordering::Relaxed);
+        if target == own {
+            return self.open(client);
+        }
+        self.mesh.send(target, Packet::Connection(client));
+        Ok(())
+    }
+
+    fn open(&mut self, handover: Handover) -> Result<(), RuntimeError> {
+        let Handover { fd, port, peer, local, bytes } = handover;
+        let conn = self.connections.open(&mut self.ring, fd, port)?;
+        self.machine.on_input(Input::Accepted { conn, port, peer, local });
+        if !bytes.is_empty() {
+            self.machine.on_input(Input::Received { conn, bytes: &bytes });
+        }
+        Ok(())
+    }
+
+    /// Connections of which nothing more can come here go to the cores that they are for.
+    fn send_handovers(&mut self) {
+        for (to, handover) in self.connections.take_handed() {
+            if handover.port == Port::Client {
+                self.shared.bells[usize::from(to)].clients.fetch_add(1, Ordering::Relaxed);
+            }
+            self.mesh.send(usize::from(to), Packet::Connection(handover));
+        }
+    }
+
+    fn on_connection_freed(&mut self) {
+        self.bell().clients.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    fn arm_accepts(&mut self) -> Result<(), RuntimeError> {
+        if self.draining {
+            return Ok(());
+        }
+        self.listeners.arm(&mut self.ring)
+    }
+
+    fn arm_event(&mut self) -> Result<(), RuntimeError> {
+        self.event_armed = true;
+        // The eventfd is kept open by `shared`.
+        let bell = &self.shared.bells[usize::from(self.core.0)];
+        self.ring.push_event(bell.event(), Token::new(Kind::Event, 0, 0))
+    }
+
+    /// Ends what is under way; accepts too, or the port would stay taken for a moment after the
+    /// process is gone, because a ring is torn down later. `false` if something did not end in
+    /// time.
+    fn drain(&mut self) -> Result<bool, RuntimeError> {
+        self.draining = true;
+        // Sends of the last turn may not even have been submitted.
+        self.settled = false;
+        self.listeners.cancel(&mut self.ring)?;
+        self.dials.cancel_all(&mut self.ring)?;
+        let bell = &self.shared.bells[usize::from(self.core.0)];
+        self.ring.push_cancel(bell.event(), Token::new(Kind::Event, 0, 0))?;
+        self.connections.close_all(&mut self.ring)?;
+        if let Some(files) = &mut self.files {
+            files.cancel_waiting();
+        }
+        let until_ns = timer::monotonic_ns() + DRAIN_NS_MAX;
+        loop {
+            // What the machine is told here it can act on no more.
+            self.deliver_sent();
+            self.deliver_completions()?;
+            self.connections.close_all(&mut self.ring)?;
+            self.buffers.publish();
+            let files_busy = self.files.as_ref().is_some_and(LogFiles::is_busy);
+            let connecting = self.listeners.is_armed() || self.dials.is_busy();
+            let busy = files_busy || connecting || self.event_armed || self.connections.is_busy();
+            if !busy {
+                return Ok(true);
+            }
+            let now_ns = timer::monotonic_ns();
+            if now_ns >= until_ns {
+                return Ok(false);
+            }
+            self.enter(Wait::For(until_ns - now_ns))?;
+            self.collect();
+        }
+    }
+
+    fn bell(&self) -> &Bell {
+        &self.shared.bells[usize::from(self.core.0)]
+    }
+
+    fn is_alone(&self) -> bool {
+        self.shared.bells.len() == 1
+    }
+}
+
+/// A machine that the runtime can drive: says how its log operations map to the runtime's.
+pub trait Drives: Machine {
+    type Buffer: LogBuffer;
+    fn into_operation(operation: Self::LogOperation) -> Operation<Self::Buffer>;
+    fn from_done(done: Done<Self::Buffer>) -> Self::LogDone;
+
+    /// Memory of log buffers to register with the ring, asked once, before the first turn; the
+    /// place in the list is the buffer's `registered_id`.
+    fn log_buffers(&self) -> Vec<&[u8]> {
+        Vec::new()
+    }
+
+    /// The segment of the first log write, if it is there already: opened before anyone is
+    /// accepted, who may take the last descriptor.
+    fn log_segment(&self) -> Option<u64> {
+        None
+    }
+}

@@ -1,0 +1,172 @@
+//! Threads that make a core's calls on files, where io_uring would. Made when there is more to do
+//! than there are idle ones, and kept: calls wait for each other no more than they do in the ring.
+//! Given calls and asked for results on the core's thread only; must be dropped before any memory
+//! that calls point at.
+//!
+//! JUSTIFICATION: a call knows memory by its address.
+#![allow(unsafe_code)]
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{Builder, JoinHandle};
+
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::io::Errno;
+
+use crate::file::call::FileCall;
+use crate::limits::FILE_STACK_BYTES;
+use crate::processors;
+use crate::token::{Completion, Token};
+use base::machine::io::OsError;
+
+pub struct FileThreads {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+struct Shared {
+    calls: Mutex<Calls>,
+    /// There is a call for a thread that waits for one, or they are to end.
+    more: Condvar,
+    done: Mutex<Vec<Completion>>,
+    /// Written to whenever `done` has something after it had nothing.
+    event: OwnedFd,
+}
+
+#[derive(Default)]
+struct Calls {
+    waiting: VecDeque<Order>,
+    /// Those that make no call, or are yet to begin.
+    idle_threads: usize,
+    ending: bool,
+}
+
+struct Order {
+    call: FileCall,
+    token: Token,
+}
+
+// SAFETY: what the call points at stays in place, unchanged, until its completion was taken, and
+// only the call itself uses it meanwhile.
+unsafe impl Send for Order {}
+
+impl FileThreads {
+    pub fn new() -> Result<FileThreads, Errno> {
+        let shared = Shared {
+            calls: Mutex::default(),
+            more: Condvar::new(),
+            done: Mutex::default(),
+            event: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+        };
+        Ok(FileThreads { shared: Arc::new(shared), threads: Vec::new() })
+    }
+
+    /// Tells that there are results. It need not be read.
+    pub fn event(&self) -> BorrowedFd<'_> {
+        self.shared.event.as_fd()
+    }
+
+    /// Has a call made. `false`: there is no thread, and none to be had.
+    ///
+    /// # Safety
+    /// What the call points at stays in place, unchanged, until its completion was taken or this
+    /// value was dropped.
+    pub unsafe fn give(&mut self, call: FileCall, token: Token) -> bool {
+        let mut calls = lock(&self.shared.calls);
+        calls.waiting.push_back(Order { call, token });
+        let has_thread = calls.waiting.len() <= calls.idle_threads;
+        drop(calls);
+        if has_thread {
+            self.shared.more.notify_one();
+            return true;
+        }
+        if let Err(error) = self.add_thread() {
+            if self.threads.is_empty() {
+                lock(&self.shared.calls).waiting.pop_back();
+                return false;
+            }
+            // The next one that is idle makes the call.
+            tracing::debug!("no further thread for files: {error}");
+        }
+        true
+    }
+
+    pub fn take_done(&self, into: &mut VecDeque<Completion>) {
+        into.extend(lock(&self.shared.done).drain(..));
+    }
+
+    fn add_thread(&mut self) -> io::Result<()> {
+        let shared = self.shared.clone();
+        let core = std::thread::current();
+        lock(&self.shared.calls).idle_threads += 1;
+        let spawned = Builder::new()
+            .name(format!("{}-file", core.name().unwrap_or("core")))
+            .stack_size(FILE_STACK_BYTES)
+            .spawn(move || shared.make_calls());
+        match spawned {
+            Ok(thread) => self.threads.push(thread),
+            Err(error) => {
+                lock(&self.shared.calls).idle_threads -= 1;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for FileThreads {
+    fn drop(&mut self) {
+        lock(&self.shared.calls).ending = true;
+        self.shared.more.notify_all();
+        for thread in self.threads.drain(..) {
+            // Nothing in it panics.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Shared {
+    /// What a thread does from its start to its end.
+    fn make_calls(&self) {
+        // The core's own processor is busy with the core.
+        let _ = processors::unpin_thread();
+        while let Some(Order { call, token }) = self.next_call() {
+            // SAFETY: by the promise given to `give`.
+            let result = match unsafe { call.perform() } {
+                Ok(result) => result as i32,
+                Err(OsError(errno)) => -errno,
+            };
+            // Before the core knows: what it asks next needs no further thread.
+            lock(&self.calls).idle_threads += 1;
+            let mut done = lock(&self.done);
+            done.push(Completion::last(token, result));
+            let is_first = done.len() == 1;
+            drop(done);
+            if is_first {
+                // It fails only where the counter is full: then the core is told already.
+                let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
+            }
+        }
+    }
+
+    /// `None`: the core ends.
+    fn next_call(&self) -> Option<Order> {
+        let mut calls = lock(&self.calls);
+        loop {
+            if calls.ending {
+                return None;
+            }
+            if let Some(order) = calls.waiting.pop_front() {
+                calls.idle_threads -= 1;
+                return Some(order);
+            }
+            calls = self.more.wait(calls).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,289 @@
+//! One segment in preparation: which step is due, and which call that is. A core's log files drive
+//! it, one step at a time; a crash at any of them leaves a temporary file that start-up removes, or
+//! the whole segment.
+//!
+//! JUSTIFICATION: takes over descriptors that the ring opened.
+#![allow(unsafe_code)]
+
+use std::ffi::CString;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::path::Path;
+
+use super::call::{FileCall, own, path_for_kernel};
+use crate::config::LogSync;
+use crate::disk::{self, AlignedBytes};
+use crate::limits::{BLOCK_BYTES, ZERO_SLICE_BYTES};
+use crate::newest::NewestFile;
+use base::machine::io::OsError;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// A recycled segment loses its old name first: its header is about to change.
+    TakeOld,
+    OpenTemporary,
+    Allocate,
+    /// Zeroes, slice by slice; the first slice carries the header, and is the only one of a
+    /// recycled segment.
+    Fill {
+        offset: u64,
+    },
+    Sync,
+    Rename,
+    SyncDirectory,
+    /// That it is there is said where a start would miss it.
+    Tell,
+    /// Again, now with the flags that log writes need.
+    OpenFinal,
+    Done,
+}
+
+/// How far the zeros may be: in step with the log's writes, whose disk they share.
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
+    size_bytes: u64,
+    within_bytes: u64,
+    /// Of writes, when the preparation began.
+    written_before: u64,
+}
+
+impl Pace {
+    pub fn new(asked: &PrepareSegment, written_bytes: u64) -> Pace {
+        let (size_bytes, within_bytes) = (asked.size_bytes, asked.within_bytes);
+        Pace { size_bytes, within_bytes, written_before: written_bytes }
+    }
+
+    /// Whether zeros behind `offset` are due once so much has been written.
+    fn allows(self, offset: u64, written_bytes: u64) -> bool {
+        let since = u128::from(written_bytes - self.written_before);
+        u128::from(offset) * u128::from(self.within_bytes) <= u128::from(self.size_bytes) * since
+    }
+}
+
+pub struct Prepare {
+    asked: PrepareSegment,
+    pace: Pace,
+    step: Step,
+    slice: AlignedBytes,
+    old_path: Option<CString>,
+    temporary_path: CString,
+    final_path: CString,
+    /// From and to.
+    told_paths: Option<(CString, CString)>,
+    is_told: bool,
+    direct: bool,
+    sync: LogSync,
+    temporary: Option<OwnedFd>,
+    outcome: Result<OwnedFd, OsError>,
+}
+
+impl Prepare {
+    pub fn new(
+        asked: PrepareSegment,
+        pace: Pace,
+        directory: &Path,
+        newest: Option<&NewestFile>,
+        direct: bool,
+        sync: LogSync,
+    ) -> Result<Self, OsError> {
+        let fits = asked.header.len() as u64 <= asked.size_bytes
+            && asked.header.len() <= ZERO_SLICE_BYTES
+            && asked.size_bytes > 0
+            && asked.size_bytes.is_multiple_of(BLOCK_BYTES as u64);
+        if !fits {
+            return Err(OsError(libc::EINVAL));
+        }
+        let mut slice = AlignedBytes::zeroed(ZERO_SLICE_BYTES.min(asked.size_bytes as usize));
+        slice.as_mut()[..asked.header.len()].copy_from_slice(&asked.header);
+        let old_path = match asked.recycle {
+            Some(old) => Some(path_for_kernel(&disk::segment_path(directory, old))?),
+            None => None,
+        };
+        let told_paths = match newest.map(|file| file.paths_to(asked.number)) {
+            Some((from, to)) => Some((path_for_kernel(&from)?, path_for_kernel(&to)?)),
+            None => None,
+        };
+        Ok(Self {
+            step: if old_path.is_some() { Step::TakeOld } else { Step::OpenTemporary },
+            slice,
+            old_path,
+            temporary_path: path_for_kernel(&disk::temporary_path(directory, asked.number))?,
+            final_path: path_for_kernel(&disk::segment_path(directory, asked.number))?,
+            told_paths,
+            is_told: false,
+            direct,
+            sync,
+            temporary: None,
+            outcome: Err(OsError(libc::EIO)),
+            asked,
+            pace,
+        })
+    }
+
+    /// Whether the step is due once so many bytes of the log's writes have been asked for.
+    pub fn may_go_on(&self, written_bytes: u64) -> bool {
+        match self.step {
+            Step::Fill { offset } => self.pace.allows(offset, written_bytes),
+            _ => true,
+        }
+    }
+
+    /// The step that is due.
+    pub fn call(&self, directory: RawFd) -> FileCall {
+        let here = libc::AT_FDCWD;
+        let file = self.temporary.as_ref().map_or(-1, |fd| fd.as_raw_fd());
+        match self.step {
+            Step::TakeOld => FileCall::rename(self.old_path.as_ref(), Some(&self.temporary_path)),
+            Step::OpenTemporary => {
+                let mut flags = libc::O_RDWR | libc::O_CLOEXEC;
+                if self.direct {
+                    flags |= libc::O_DIRECT;
+                }
+                if self.asked.recycle.is_none() {
+                    flags |= libc::O_CREAT | libc::O_TRUNC;
+                }
+                FileCall::Open { directory: here, path: self.temporary_path.as_ptr(), flags }
+            }
+            Step::Allocate => FileCall::Allocate { file, size_bytes: self.asked.size_bytes },
+            Step::Fill { offset } => {
+                let bytes = &self.slice.as_ref()[..self.fill_bytes(offset)];
+                let (len, bytes) = (bytes.len() as u32, bytes.as_ptr());
+                FileCall::Write { file, bytes, len, offset, registered: None }
+            }
+            Step::Sync => FileCall::Sync { file },
+            Step::Rename => FileCall::rename(Some(&self.temporary_path), Some(&self.final_path)),
+            Step::SyncDirectory => FileCall::Sync { file: directory },
+            Step::Tell => {
+                let (from, to) = self.told_paths.as_ref().map(|(from, to)| (from, to)).unzip();
+                FileCall::rename(from, to)
+            }
+            Step::OpenFinal => {
+                let flags = disk::writing_flags(self.direct, self.sync);
+                FileCall::Open { directory: here, path: self.final_path.as_ptr(), flags }
+            }
+            Step::Done => unreachable!("nothing is due any more"),
+        }
+    }
+
+    /// Takes the result of the step that was due; gives the next.
+    pub fn advance(&mut self, result: Result<u32, OsError>) -> Step {
+        let value = match (self.step, result) {
+            (_, Err(OsError(libc::EINTR | libc::EAGAIN))) => return self.step,
+            // Filling allocates as well, only less neatly.
+            (Step::Allocate, Err(OsError(libc::EOPNOTSUPP))) => 0,
+            // Then the next start checks less.
+            (Step::Tell, told) => {
+                self.is_told = told.is_ok();
+                0
+            }
+            (_, Ok(value)) => value,
+            (_, Err(error)) => {
+                self.outcome = Err(error);
+                self.step = Step::Done;
+                return self.step;
+            }
+        };
+        self.step = match self.step {
+            Step::TakeOld => Step::OpenTemporary,
+            Step::OpenTemporary => {
+                // SAFETY: the ring just opened it for this step.
+                self.temporary = Some(unsafe { own(value) });
+                match self.asked.recycle {
+                    None => Step::Allocate,
+                    Some(_) => Step::Fill { offset: 0 },
+                }
+            }
+            Step::Allocate => Step::Fill { offset: 0 },
+            Step::Fill { offset } => self.advance_fill(offset, value as usize),
+            Step::Sync => Step::Rename,
+            Step::Rename => Step::SyncDirectory,
+            Step::SyncDirectory if self.told_paths.is_some() => Step::Tell,
+            Step::SyncDirectory | Step::Tell => Step::OpenFinal,
+            Step::OpenFinal => {
+                // SAFETY: the ring just opened it for this step.
+                let file = unsafe { own(value) };
+                disk::lock_for_writing(&file);
+                self.outcome = Ok(file);
+                Step::Done
+            }
+            Step::Done => unreachable!("nothing was due any more"),
+        };
+        self.step
+    }
+
+    /// Whether its file says that the segment is there.
+    pub fn is_told(&self) -> bool {
+        self.is_told
+    }
+
+    /// The number, the segment that was used up, and the new one's descriptor.
+    pub fn finish(self) -> (u64, Option<u64>, Result<OwnedFd, OsError>) {
+        if self.outcome.is_err() && self.temporary.is_some() {
+            // A failed preparation may leave a file of full size on a full disk. If this fails too,
+            // start-up removes it.
+            let _ = rustix::fs::unlink(&self.temporary_path);
+        }
+        (self.asked.number, self.asked.recycle, self.outcome)
+    }
+
+    fn advance_fill(&mut self, offset: u64, written_bytes: usize) -> Step {
+        if written_bytes != self.fill_bytes(offset) {
+            self.outcome = Err(OsError(libc::EIO));
+            return Step::Done;
+        }
+        if offset == 0 {
+            let header_len = self.asked.header.len();
+            self.slice.as_mut()[..header_len].fill(0);
+        }
+        let next = offset + written_bytes as u64;
+        if next < self.asked.size_bytes && self.asked.recycle.is_none() {
+            Step::Fill { offset: next }
+        } else {
+            Step::Sync
+        }
+    }
+
+    /// How much is written at `offset`.
+    fn fill_bytes(&self, offset: u64) -> usize {
+        if self.asked.recycle.is_some() {
+            return self.asked.header.len().next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
+        }
+        let left = self.asked.size_bytes - offset;
+        self.slice.as_ref().len().min(usize::try_from(left).unwrap_or(usize::MAX))
+    }
+}
+
+/// A segment ready to be written in place: preallocated, every block written once, `header` at its
+/// beginning, durable under its name.
+pub struct PrepareSegment {
+    pub number: u64,
+    pub header: Vec<u8>,
+    /// A multiple of 4 KiB.
+    pub size_bytes: u64,
+    /// A segment of the same size that is not needed any more: becomes the new one, header apart
+    /// with its old contents, which the log's chain and incarnation tell from live ones.
+    pub recycle: Option<u64>,
+    /// Zeros go on in step with the log's writes, so that those have the disk: all are there once
+    /// so many bytes of them have been asked for. 0: at once.
+    pub within_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_are_in_step_with_writes() {
+        let asked = |within_bytes| PrepareSegment {
+            number: 2,
+            header: Vec::new(),
+            size_bytes: 1000,
+            recycle: None,
+            within_bytes,
+        };
+        let pace = Pace::new(&asked(500), 70);
+        assert!(pace.allows(0, 70), "the first slice has the header and waits for nothing");
+        assert!(!pace.allows(1, 70) && pace.allows(200, 170) && !pace.allows(201, 170));
+        assert!(pace.allows(1000, 570), "all of it");
+        assert!(Pace::new(&asked(0), 70).allows(1000, 70), "at once");
+    }
+}

@@ -1,0 +1,103 @@
+//! A large file that is removed gives its blocks back a few at a time, on a thread.
+//!
+//! Freeing gigabytes at once holds up every write on a volume that is mounted with `discard`: long
+//! enough to cost leases. The name goes at once, so a crash changes nothing.
+//!
+//! JUSTIFICATION: `std` and `rustix` take no lease on a file.
+#![allow(unsafe_code)]
+
+use std::ffi::CStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
+use std::sync::LazyLock;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags, fstatvfs, openat};
+
+/// Freed at once: some milliseconds of a slow disk.
+const STEP_BYTES: u64 = 4 << 20;
+/// Files that wait. Further ones are freed at once.
+const WAITING_MAX: usize = 16;
+/// The volume must have so many times the file's size free, so that nobody waits for its blocks.
+const FREE_TIMES_MIN: u64 = 4;
+/// The removal of the name is awaited so long.
+const REMOVAL_WAIT: Duration = Duration::from_secs(1);
+
+/// Before the name is removed: the thread keeps the file open, so that this frees nothing.
+pub fn take_over(directory: BorrowedFd<'_>, name: &CStr) {
+    static THREAD: LazyLock<SyncSender<File>> = LazyLock::new(|| {
+        let (sender, files) = sync_channel(WAITING_MAX);
+        let run = move || {
+            let _ = crate::processors::unpin_thread();
+            files.iter().for_each(|file| _ = shrink(&file));
+        };
+        // Without the thread nothing can be sent.
+        let _ = std::thread::Builder::new().name("shrink".into()).spawn(run);
+        sender
+    });
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = openat(directory, name, flags, Mode::empty()).map(File::from);
+    if let Some(file) = opened.ok().filter(|file| is_worth_it(file).unwrap_or(false)) {
+        let _ = THREAD.try_send(file);
+    }
+}
+
+fn is_worth_it(file: &File) -> io::Result<bool> {
+    let (bytes, volume) = (file.metadata()?.len(), fstatvfs(file)?);
+    Ok(bytes > 2 * STEP_BYTES && volume.f_bavail * volume.f_frsize >= FREE_TIMES_MIN * bytes)
+}
+
+/// A file that has another name, or that somebody reads, stays whole.
+fn shrink(file: &File) -> io::Result<()> {
+    let began = Instant::now();
+    while file.metadata()?.nlink() > 0 {
+        if began.elapsed() > REMOVAL_WAIT {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    // The kernel gives this lease only to the one who has the file open alone.
+    set_lease(file, libc::F_WRLCK)?;
+    set_lease(file, libc::F_UNLCK)?;
+    for step in (0..file.metadata()?.len().div_ceil(STEP_BYTES)).rev() {
+        let began = Instant::now();
+        file.set_len(step * STEP_BYTES)?;
+        // The blocks are discarded with the journal's commit.
+        file.sync_all()?;
+        std::thread::sleep(began.elapsed());
+    }
+    Ok(())
+}
+
+fn set_lease(file: &File, kind: libc::c_int) -> io::Result<()> {
+    // SAFETY: the descriptor is open, and the call touches no memory.
+    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_nobody_else_has_is_cut() {
+        let (folder, bytes) = (tempfile::tempdir().unwrap(), 3 * STEP_BYTES + 1);
+        let (path, link) = (folder.path().join("file"), folder.path().join("link"));
+        let left_with = |other: &dyn Fn() -> Option<File>| {
+            let file = File::create(&path).unwrap();
+            file.set_len(bytes).unwrap();
+            let _open = other();
+            std::fs::remove_file(&path).unwrap();
+            let _ = shrink(&file);
+            file.metadata().unwrap().len()
+        };
+        assert_eq!(left_with(&|| None), 0);
+        assert_eq!(left_with(&|| File::open(&path).ok()), bytes);
+        assert_eq!(left_with(&|| std::fs::hard_link(&path, &link).map(|()| None).unwrap()), bytes);
+    }
+}

@@ -1,0 +1,91 @@
+//! The blocking work before a lone server grows: its key, its address, and a trial of its port for
+//! nodes. Runs on a thread beside the first core, and changes nothing.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+
+use replication::link::proof::Key;
+
+use super::socket::try_port_for_nodes;
+use base::machine::founding::{Preparation, Prepared};
+
+/// An error is a refusal for the operator.
+pub fn prepare_growth(Preparation { order, listen }: &Preparation) -> Result<Prepared, String> {
+    let key = Key::of_token(order.token.as_bytes());
+    let Some((bind, port)) = listen else { return Ok(Prepared { key, address: None }) };
+    let own = match &order.advertise {
+        Some(name) => advertised_address(name, bind)?,
+        None => bound_address(bind)?,
+    };
+    for address in bind.iter().map(|ip| SocketAddr::new(*ip, *port)) {
+        try_port_for_nodes(address).map_err(|error| {
+            format!("cannot listen for nodes on {address}: {error}. Name another --peer-port")
+        })?;
+    }
+    Ok(Prepared { key, address: Some(SocketAddr::new(own, *port)) })
+}
+
+const LOOPBACK_ONLY: &str = "this server listens on loopback only, where no other machine reaches \
+    it. Restart it with another bind. For a trial on one machine say --advertise 127.0.0.1";
+
+fn bound_address(bind: &[IpAddr]) -> Result<IpAddr, String> {
+    match bind.iter().find(|ip| !ip.is_loopback()) {
+        None => Err(LOOPBACK_ONLY.into()),
+        Some(ip) if ip.is_unspecified() => Err(format!(
+            "this server listens on {ip}: say with --advertise by which address others reach it"
+        )),
+        Some(ip) => Ok(*ip),
+    }
+}
+
+/// It need not be one of `bind`: a container is reached by the address of its host.
+fn advertised_address(name: &str, bind: &[IpAddr]) -> Result<IpAddr, String> {
+    let name = name.trim_start_matches('[').trim_end_matches(']');
+    let found = (name, 0).to_socket_addrs();
+    let found = found.map_err(|error| format!("--advertise has no address: {error}"))?;
+    // Many systems have their own name at a loopback address.
+    let means_loopback = name == "localhost" || name.parse::<IpAddr>().is_ok();
+    let is_served = |ip: &IpAddr| {
+        let mut alike = bind.iter().filter(|own| own.is_ipv4() == ip.is_ipv4());
+        match ip.is_loopback() {
+            true => means_loopback && alike.any(|own| own == ip || own.is_unspecified()),
+            false => !ip.is_unspecified() && alike.any(|own| !own.is_loopback()),
+        }
+    };
+    let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    found.iter().copied().find(is_served).ok_or_else(|| match bind.iter().all(IpAddr::is_loopback) {
+        true => LOOPBACK_ONLY.into(),
+        false => format!(
+            "--advertise leads to {found:?}, where others do not reach a server that listens on \
+             {bind:?}. Name its address"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_is_one_that_others_can_reach() {
+        for (bind, name, expected) in [
+            ("127.0.0.1 10.0.0.1", None, Ok("10.0.0.1")),
+            ("127.0.0.1 ::1", None, Err("loopback only")),
+            ("0.0.0.0", None, Err("say with --advertise")),
+            ("0.0.0.0", Some("10.0.0.1"), Ok("10.0.0.1")),
+            ("172.17.0.2", Some("10.0.0.1"), Ok("10.0.0.1")),
+            ("::", Some("[fd00::1]"), Ok("fd00::1")),
+            ("127.0.0.1", Some("127.0.0.1"), Ok("127.0.0.1")),
+            ("127.0.0.1", Some("10.0.0.1"), Err("loopback only")),
+            ("10.0.0.1", Some("127.0.0.1"), Err("Name its address")),
+            ("0.0.0.0", Some("fd00::1"), Err("Name its address")),
+            ("0.0.0.0", Some("0.0.0.0"), Err("Name its address")),
+        ] {
+            let bind: Vec<IpAddr> = bind.split(' ').map(|ip| ip.parse().unwrap()).collect();
+            let found = name.map_or(bound_address(&bind), |name| advertised_address(name, &bind));
+            match expected {
+                Ok(ip) => assert_eq!(found.unwrap().to_string(), ip),
+                Err(part) => assert!(found.unwrap_err().contains(part), "{bind:?} {name:?}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The real machine behind [`Host`]. Any core; blocks, since who asks wants to wait.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use replication::link::channel::Credential;
+
+use super::newest::note_reach;
+use super::process;
+use super::restart::Restart;
+use super::tls::{Acceptor, NodeTls};
+use super::{disk, timer};
+use base::machine::acquaintances::Acquaintances;
+use base::machine::audit::AuditQueue;
+use base::machine::host::Host;
+use base::machine::keyring::Keyring;
+use base::machine::tls::{TlsFigures, TlsSettings};
+
+/// What the cores leave for the end of the process.
+#[derive(Default)]
+pub struct Notes {
+    /// How many cores' logs have been removed.
+    pub removed: AtomicUsize,
+    pub is_stop_asked: AtomicBool,
+    pub restart: Restart,
+}
+
+pub struct Machine {
+    acquaintances: Arc<dyn Acquaintances>,
+    notes: Arc<Notes>,
+    tls: Option<Arc<Acceptor>>,
+    keyring: Option<Arc<Keyring>>,
+    audit: Option<Arc<AuditQueue>>,
+    nodes: Option<Arc<NodeTls>>,
+}
+
+impl Machine {
+    /// The same on all cores. `acquaintances`: what the node's directory knows of others.
+    pub fn new(acquaintances: Arc<dyn Acquaintances>, notes: Arc<Notes>) -> Machine {
+        Machine { acquaintances, notes, tls: None, nodes: None, keyring: None, audit: None }
+    }
+
+    pub fn with_tls(self, tls: Option<Arc<Acceptor>>, nodes: Option<Arc<NodeTls>>) -> Machine {
+        Machine { tls, nodes, ..self }
+    }
+
+    pub fn with_access(
+        self,
+        keyring: Option<Arc<Keyring>>,
+        audit: Option<Arc<AuditQueue>>,
+    ) -> Machine {
+        Machine { keyring, audit, ..self }
+    }
+}
+
+impl Host for Machine {
+    fn monotonic_ns(&self) -> u64 {
+        timer::monotonic_ns()
+    }
+
+    fn thread_cpu_ns(&self) -> u64 {
+        timer::thread_cpu_ns()
+    }
+
+    fn memory_bytes(&self) -> (u64, u64) {
+        (process::resident_bytes(), process::system_bytes())
+    }
+
+    fn cpu_seconds(&self) -> (f64, f64) {
+        process::cpu_seconds()
+    }
+
+    fn allocator_report(&self) -> String {
+        process::allocator_report()
+    }
+
+    fn purge_memory(&self) {
+        process::give_back();
+    }
+
+    fn sleep_ns(&self, ns: u64) {
+        std::thread::sleep(Duration::from_nanos(ns));
+    }
+
+    fn acquaintances(&self) -> Arc<dyn Acquaintances> {
+        self.acquaintances.clone()
+    }
+
+    fn available_bytes(&self, directory: &Path) -> io::Result<u64> {
+        Ok(disk::volume_of(directory)?.available_bytes)
+    }
+
+    fn file_number(&self, path: &Path) -> io::Result<Option<u64>> {
+        match fs::metadata(path) {
+            Ok(found) => Ok(Some(found.ino())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()> {
+        note_reach(directory, core, record)
+    }
+
+    fn note_stop_asked(&self) {
+        self.notes.is_stop_asked.store(true, Ordering::Relaxed);
+    }
+
+    fn note_setting(&self, name: &str, value: &[u8]) {
+        self.notes.restart.note_setting(name, value);
+    }
+
+    fn probe_start(&self, number: u64) -> Option<Result<(), String>> {
+        self.notes.restart.probe(number)
+    }
+
+    fn note_removed(&self, is_removed: bool) {
+        match is_removed {
+            true => self.notes.removed.fetch_add(1, Ordering::Relaxed),
+            false => self.notes.removed.fetch_sub(1, Ordering::Relaxed),
+        };
+    }
+
+    fn change_tls(&self, edit: &dyn Fn(&mut TlsSettings)) -> bool {
+        if let Some(tls) = &self.tls {
+            return tls.change(edit).is_ok();
+        }
+        let mut settings = TlsSettings::default();
+        edit(&mut settings);
+        if settings.covers_nodes() {
+            tracing::warn!("certificates between nodes need a start with tls-cert-file");
+        }
+        !settings.covers_nodes()
+    }
+
+    fn link_credential(&self) -> Result<Option<Credential>, String> {
+        self.nodes.as_deref().map(NodeTls::prepare).transpose().map_err(|why| why.0)
+    }
+
+    fn tls_figures(&self) -> Option<TlsFigures> {
+        self.tls.as_deref().map(Acceptor::figures)
+    }
+
+    fn keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_deref()
+    }
+
+    fn audit_queue(&self) -> Option<&AuditQueue> {
+        self.audit.as_deref()
+    }
+
+    fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()> {
+        File::open("/dev/urandom")?.read_exact(bytes)
+    }
+
+    fn read_text(&self, path: &Path) -> io::Result<String> {
+        fs::read_to_string(path)
+    }
+
+    fn replace_text(&self, path: &Path, text: &str) -> io::Result<()> {
+        // A symbolic link stays one.
+        let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let mut name = path.as_os_str().to_owned();
+        name.push(".new");
+        let temporary = Path::new(&name);
+        let written = write_whole(temporary, path, text);
+        if written.is_err() {
+            // What is left of the attempt is of no use; the error that counts is the first.
+            let _ = fs::remove_file(temporary);
+        }
+        written
+    }
+}
+
+/// Who may read the file that was there may read the new one, except for those who are neither its
+/// owner nor of its group: the text may hold a password.
+fn write_whole(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
+    match fs::remove_file(temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
+    file.write_all(text.as_bytes())?;
+    if let Ok(present) = fs::metadata(path) {
+        let mode = present.permissions().mode() & 0o770;
+        file.set_permissions(Permissions::from_mode(mode))?;
+    }
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::link::hello::DirectoryId;
+
+    use super::*;
+    use base::machine::acquaintances::Remembered;
+
+    #[test]
+    fn a_file_is_replaced_whole_or_not_at_all() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.toml");
+        let machine = Machine::new(Arc::new(Remembered::new(DirectoryId([1; 16]))), Arc::default());
+        let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+        machine.replace_text(&path, "one").unwrap();
+        assert_eq!(mode(), 0o600);
+        for (before, after) in [(0o644, 0o640), (0o660, 0o660), (0o600, 0o600)] {
+            fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();
+            machine.replace_text(&path, "two").unwrap();
+            assert_eq!(mode(), after);
+        }
+        assert_eq!(machine.read_text(&path).unwrap(), "two");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        let missing = folder.path().join("none").join("a.toml");
+        assert!(machine.replace_text(&missing, "one").is_err());
+    }
+}

@@ -1,0 +1,85 @@
+//! The only place that knows io_uring, epoll, threads, sockets and files: it drives one [`Machine`]
+//! a core.
+//!
+//! A turn of a core, in `driver`:
+//! ```text
+//! enter (submit everything, wait) → collect completions → snapshot of the mesh rings → begin_turn
+//! →
+//! mesh messages → what the completions brought → end_turn → outputs become submissions
+//! ```
+//! One `io_uring_enter` a turn; no allocation, lock or further system call a request. Where there
+//! is no io_uring, epoll and threads do the same with more system calls.
+//!
+//! # Layout
+//! - [`threads`]: start, readiness, the end. Read first. [`signals`]: what asks for the end.
+//! - [`supervisor`]: what systemd hears. [`config`]: what a start can ask for.
+//! - [`processors`]: those it may use.
+//! - [`error`]: every way it can fail. [`limits`]: every constant.
+//! - [`probe`]: is this kernel enough, and if not, what to do.
+//! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
+//!   `epoll`. `token`: what a completion belongs to.
+//! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
+//!   connecting to other nodes. `connections`: what a core is connected with.
+//! - `mesh`: rings between cores, hand-over of connections. `wake`: how a sleeping core is woken.
+//! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
+//! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
+//! - [`file`]: log writes, segments and what is written beside the log, through the ring.
+//!   [`newest`]: which segments a start must find. [`disk`]: blocking reads at start, locks.
+//!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
+//!
+//! Invariant: an operation owns its buffer until its completion has been collected; a ring is
+//! closed
+//! before any buffer it may know is freed.
+//! Absent on purpose: commands, replies, Redis, limits on clients. Those are the machine's.
+//!
+//! [`Machine`]: base::machine::io::Machine
+
+#![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
+
+mod buffers;
+pub mod choice;
+pub mod config;
+mod connections;
+mod dials;
+pub mod disk;
+mod driver;
+mod epoll;
+pub mod error;
+pub mod exchange;
+pub mod file;
+pub mod growth;
+pub mod host;
+pub mod jobs;
+pub mod limits;
+mod listeners;
+pub mod log_output;
+mod mesh;
+pub mod names;
+pub mod newest;
+pub mod probe;
+pub mod process;
+pub mod processors;
+pub mod purger;
+pub mod restart;
+mod ring;
+mod scattered;
+pub mod secrets;
+pub mod shared;
+pub mod signals;
+pub mod socket;
+pub mod supervisor;
+pub mod threads;
+mod timer;
+pub mod tls;
+mod token;
+mod uring;
+mod wake;
+
+#[cfg(test)]
+mod tests;
+
+pub use config::{Config, Io, LogConfig};
+pub use driver::Drives;
+pub use error::RuntimeError;
+pub use shared::CoreId;
+pub use threads::{Running, run, start};

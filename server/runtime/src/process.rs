@@ -1,0 +1,104 @@
+//! The resources that the process uses, as INFO and MEMORY report it. Read on request only.
+#![allow(unsafe_code)]
+// JUSTIFICATION: neither getrusage nor the allocator's own figures have a safe interface.
+
+use std::ffi::{CStr, c_char, c_void};
+use std::path::Path;
+
+/// Bytes of memory that the process occupies.
+pub fn resident_bytes() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages: u64 = statm.split(' ').nth(1).and_then(|p| p.parse().ok()).unwrap_or(0);
+    pages * page_bytes()
+}
+
+fn page_bytes() -> u64 {
+    // SAFETY: sysconf has no condition.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(0) as u64
+}
+
+/// What the process may take before it is killed, if its control groups say less than the machine
+/// has.
+pub fn limit_bytes() -> Option<u64> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limits = groups.lines().flat_map(limits_of_group);
+    limits.min().filter(|limit| *limit < machine_bytes())
+}
+
+/// Those of a line of /proc/self/cgroup, `number:controllers:path`, and of the groups above it. In
+/// a container the path may be that outside, and the files stand at the top.
+fn limits_of_group(line: &str) -> Vec<u64> {
+    let mut parts = line.splitn(3, ':').skip(1);
+    let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { return Vec::new() };
+    let (top, file) = match controllers {
+        "" => ("/sys/fs/cgroup", "memory.max"),
+        named if named.split(',').any(|name| name == "memory") => {
+            ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+        }
+        _ => return Vec::new(),
+    };
+    let group = Path::new(top).join(path.trim_start_matches('/'));
+    let above = group.ancestors().take_while(|above| above.starts_with(top));
+    let read = |group: &Path| std::fs::read_to_string(group.join(file)).ok()?.trim().parse().ok();
+    above.filter_map(read).collect()
+}
+
+/// Seconds of processor time: user, system.
+pub fn cpu_seconds() -> (f64, f64) {
+    // SAFETY: an all-zero rusage is valid, and getrusage fills it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_SELF, &mut usage);
+        usage
+    };
+    let seconds = |t: libc::timeval| t.tv_sec as f64 + t.tv_usec as f64 / 1e6;
+    (seconds(usage.ru_utime), seconds(usage.ru_stime))
+}
+
+/// Gives memory that the calling thread's heap does not need back to the system.
+pub fn give_back() {
+    // SAFETY: no condition; it touches only the calling thread's heap and free pages.
+    unsafe { allocator::ffi::mi_collect(true) };
+}
+
+/// Bytes of memory that there are for the process: the machine's, or its container's.
+pub fn system_bytes() -> u64 {
+    limit_bytes().unwrap_or_else(machine_bytes)
+}
+
+fn machine_bytes() -> u64 {
+    // SAFETY: sysconf has no condition.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    pages.max(0) as u64 * page_bytes()
+}
+
+/// The allocator's own report.
+pub fn allocator_report() -> String {
+    unsafe extern "C" fn append(text: *const c_char, report: *mut c_void) {
+        // SAFETY: the allocator passes a text that ends with 0, and the pointer that it was given,
+        // to a String that lives through the call and that nobody else uses.
+        unsafe {
+            let text = CStr::from_ptr(text).to_string_lossy();
+            (*report.cast::<String>()).push_str(&text);
+        }
+    }
+    let mut report = String::new();
+    // SAFETY: `append` gets only what is named here, and only during this call.
+    unsafe {
+        allocator::ffi::mi_stats_print_out(Some(append), (&raw mut report).cast());
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_are_there() {
+        assert!(resident_bytes() > 0);
+        assert!(system_bytes() > resident_bytes());
+        give_back();
+        assert!(!allocator_report().is_empty());
+    }
+}

@@ -1,0 +1,85 @@
+//! A node's side of TLS with other nodes, shared by all cores and by the start: its key or its
+//! certificate, and the sessions that are on their way from one core to another.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use replication::link::channel::{Binding, Channel, Credential};
+
+use super::acceptor::{Acceptor, lock};
+use super::error::TlsError;
+use super::node_key;
+use super::node_trust::Rules;
+use super::wire::Wire;
+use crate::limits::PARKED_NS_MAX;
+
+pub struct NodeTls {
+    directory: PathBuf,
+    /// Has the operator's certificate, and the settings as they are by now.
+    acceptor: Option<Arc<Acceptor>>,
+    /// Certificates were asked for at the start, and none was named.
+    lacks_certificate: bool,
+    of_key: OnceLock<Arc<Rules>>,
+    parked: Mutex<HashMap<Binding, Parked>>,
+}
+
+/// A session whose socket travels between two cores.
+pub(super) struct Parked {
+    pub wire: Wire,
+    pub channel: Channel,
+    /// What the first core gives along.
+    pub plain: Vec<u8>,
+    pub since_ns: u64,
+}
+
+impl NodeTls {
+    /// Touches no file: a lone server needs no key until it grows.
+    pub fn new(
+        directory: PathBuf,
+        acceptor: Option<Arc<Acceptor>>,
+        wants_certificate: bool,
+    ) -> NodeTls {
+        let lacks_certificate = wants_certificate && acceptor.is_none();
+        let (of_key, parked) = (OnceLock::new(), Mutex::default());
+        NodeTls { directory, acceptor, lacks_certificate, of_key, parked }
+    }
+
+    /// Reads the node's key, or makes it. Blocks. Comes before any talk with other nodes, and
+    /// behind the lock of the directory.
+    pub fn prepare(&self) -> Result<Credential, TlsError> {
+        if self.lacks_certificate {
+            let why = "tls-cluster and tls-replication need tls-cert-file, tls-key-file and \
+                       tls-ca-cert-file. Without these settings nodes encrypt by keys of their own";
+            return Err(TlsError(why.into()));
+        }
+        if !self.is_prepared() {
+            let (key, fingerprint) = node_key::load_or_create(&self.directory)?;
+            let rules = Arc::new(Rules::of_key(key, fingerprint)?);
+            self.of_key.get_or_init(|| rules);
+        }
+        Ok(self.rules()?.own)
+    }
+
+    pub fn is_prepared(&self) -> bool {
+        self.of_key.get().is_some()
+    }
+
+    /// Those for a connection that begins now.
+    pub fn rules(&self) -> Result<Arc<Rules>, TlsError> {
+        let of_certificate = self.acceptor.as_ref().and_then(|tls| tls.policy().of_nodes.clone());
+        let of_key = || self.of_key.get().cloned().ok_or(TlsError("this is no node".into()));
+        of_certificate.unwrap_or_else(of_key)
+    }
+
+    /// A socket that fails on its way never claims its session.
+    pub(super) fn park(&self, parked: Parked) {
+        let mut all = lock(&self.parked);
+        all.retain(|_, other| other.since_ns + PARKED_NS_MAX > parked.since_ns);
+        all.insert(parked.channel.binding, parked);
+    }
+
+    pub(super) fn claim(&self, binding: Binding) -> Option<Parked> {
+        lock(&self.parked).remove(&binding)
+    }
+}

@@ -1,0 +1,139 @@
+//! Protocol versions and cipher suites, by OpenSSL's names.
+
+use rustls::SupportedCipherSuite;
+use rustls::crypto::aws_lc_rs::{DEFAULT_KX_GROUPS, cipher_suite as suite, kx_group};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
+
+use super::error::TlsError;
+use base::machine::tls::TlsSettings;
+
+/// A suite with its name, followed by the keywords that select it.
+type Row = (&'static str, &'static SupportedCipherSuite);
+
+static OF_TLS13: &[Row] = &[
+    ("TLS_AES_256_GCM_SHA384", &suite::TLS13_AES_256_GCM_SHA384),
+    ("TLS_CHACHA20_POLY1305_SHA256", &suite::TLS13_CHACHA20_POLY1305_SHA256),
+    ("TLS_AES_128_GCM_SHA256", &suite::TLS13_AES_128_GCM_SHA256),
+];
+
+static OF_TLS12: &[Row] = &[
+    (
+        "ECDHE-ECDSA-AES256-GCM-SHA384 ECDSA aECDSA AES AESGCM AES256",
+        &suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+    ),
+    (
+        "ECDHE-RSA-AES256-GCM-SHA384 aRSA AES AESGCM AES256",
+        &suite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+    ),
+    (
+        "ECDHE-ECDSA-CHACHA20-POLY1305 ECDSA aECDSA CHACHA20",
+        &suite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+    ),
+    (
+        "ECDHE-RSA-CHACHA20-POLY1305 aRSA CHACHA20",
+        &suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+    ),
+    (
+        "ECDHE-ECDSA-AES128-GCM-SHA256 ECDSA aECDSA AES AESGCM AES128",
+        &suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+    ),
+    (
+        "ECDHE-RSA-AES128-GCM-SHA256 aRSA AES AESGCM AES128",
+        &suite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    ),
+];
+
+const KEYWORDS_OF_ALL: &str = "ALL DEFAULT HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
+
+/// The algorithms that the settings allow. A version without a suite is not spoken.
+pub fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
+    let protocols = Some(settings.protocols.trim()).filter(|text| !text.is_empty());
+    let unknown = || TlsError("tls-protocols must name TLSv1.2, TLSv1.3 or both".into());
+    let mut cipher_suites = Vec::new();
+    for version in protocols.unwrap_or("TLSv1.3 TLSv1.2").split_whitespace() {
+        let rows = match version.to_ascii_lowercase().as_str() {
+            "tlsv1.3" => select("tls-ciphersuites", &settings.ciphersuites, OF_TLS13)?,
+            "tlsv1.2" => select("tls-ciphers", &settings.ciphers, OF_TLS12)?,
+            "tlsv1" | "tlsv1.1" => continue,
+            _ => return Err(unknown()),
+        };
+        cipher_suites.extend(rows.into_iter().map(|(_, suite)| *suite));
+    }
+    if cipher_suites.is_empty() {
+        return Err(unknown());
+    }
+    let kx_groups = match settings.groups.as_str() {
+        "" => DEFAULT_KX_GROUPS.to_vec(),
+        list => list.split(':').map(find_group).collect::<Result<_, _>>()?,
+    };
+    let rest = rustls::crypto::aws_lc_rs::default_provider();
+    Ok(CryptoProvider { cipher_suites, kx_groups, ..rest })
+}
+
+fn find_group(name: &str) -> Result<&'static dyn SupportedKxGroup, TlsError> {
+    match name.to_ascii_lowercase().as_str() {
+        "p-384" | "secp384r1" => Ok(kx_group::SECP384R1),
+        "p-256" | "secp256r1" | "prime256v1" => Ok(kx_group::SECP256R1),
+        "x25519" => Ok(kx_group::X25519),
+        "x25519mlkem768" => Ok(kx_group::X25519MLKEM768),
+        _ => Err(TlsError(format!(
+            "tls-groups has '{name}', which is none of P-384:P-256:X25519:X25519MLKEM768"
+        ))),
+    }
+}
+
+/// Evaluates a cipher list of OpenSSL. An unknown word selects nothing, as there.
+fn select(setting: &str, list: &str, rows: &[Row]) -> Result<Vec<Row>, TlsError> {
+    let (mut allowed, mut chosen) = (rows.to_vec(), Vec::new());
+    for term in if list.is_empty() { "ALL" } else { list }.split([':', ',', ' ', '@']) {
+        let fits = |row: &Row| {
+            let has = |word| row.0.split(' ').chain(KEYWORDS_OF_ALL.split(' ')).any(|k| k == word);
+            term.trim_start_matches(['!', '-', '+']).split('+').all(has)
+        };
+        match term.chars().next() {
+            Some('+') => chosen.sort_by_key(fits),
+            Some(sign @ ('!' | '-')) => {
+                chosen.retain(|row| !fits(row));
+                allowed.retain(|row| sign == '-' || !fits(row));
+            }
+            _ => {
+                let new = allowed.iter().filter(|row| fits(row) && !chosen.contains(row));
+                chosen.extend(new.collect::<Vec<_>>());
+            }
+        }
+    }
+    match chosen.is_empty() {
+        true => Err(TlsError(format!("{setting} must allow one of {}", names(rows)))),
+        false => Ok(chosen),
+    }
+}
+
+fn names(rows: &[Row]) -> String {
+    rows.iter().filter_map(|row| row.0.split(' ').next()).collect::<Vec<_>>().join(":")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cipher_lists_select_as_openssl_does() {
+        let known = names(OF_TLS12);
+        for list in [
+            "DEFAULT:!MEDIUM",
+            "HIGH:!aNULL:!MD5:!RSA:!SHA256",
+            "EECDH+AESGCM:EDH+AESGCM",
+            "ALL:-AES256:aRSA",
+            "ALL:!AES256:aRSA",
+            "ALL:+ECDSA",
+            "ECDHE-RSA-AES128-GCM-SHA256,CHACHA20",
+            "AES128-SHA256",
+        ] {
+            let real = std::process::Command::new("openssl").args(["ciphers", list]).output();
+            let real = String::from_utf8(real.unwrap().stdout).unwrap();
+            let real = real.trim().split(':').filter(|name| known.split(':').any(|k| k == *name));
+            let chosen = select("", list, OF_TLS12).unwrap_or_default();
+            assert_eq!(names(&chosen), real.collect::<Vec<_>>().join(":"), "{list}");
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! One TLS connection of a core: its handshake, and the bytes on their way to its socket.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use engine::shared::Spliced;
+
+use super::acceptor::Policy;
+use super::error::TlsError;
+use super::session::Session;
+use crate::limits::{HANDSHAKE_BYTES_MAX, SEAL_SLICE_BYTES, SEALED_SPARE_BYTES_MAX};
+use base::machine::io::{ConnId, Output};
+
+/// Plaintext of a full record, and the most that sealing adds to it.
+const RECORD_BYTES: usize = 16 << 10;
+const RECORD_MORE_BYTES: usize = 29;
+
+pub struct Wire {
+    pub conn: ConnId,
+    pub peer: SocketAddr,
+    pub session: Session,
+    /// There until the machine hears of the client.
+    pub handshake: Option<Box<Handshake>>,
+    /// Nothing more is received.
+    pub has_ended: bool,
+    /// Nothing more is sealed either.
+    pub is_broken: bool,
+    /// The socket has a send under way.
+    pub is_sending: bool,
+    /// Records that wait for the socket.
+    sealed: Vec<u8>,
+    /// The machine's send. Empty if there is none.
+    plain: Spliced,
+    plain_used: usize,
+    await_sent: bool,
+    begun_turn: u64,
+}
+
+pub struct Handshake {
+    pub policy: Arc<Policy>,
+    pub local: SocketAddr,
+    pub deadline_ns: u64,
+    /// Bytes that wait for a turn with room.
+    pub unread: Vec<u8>,
+    pub received_bytes: usize,
+    pub is_paused: bool,
+}
+
+/// The result of a handshake.
+pub struct Admitted {
+    pub names: Vec<Vec<u8>>,
+    /// Data that came behind its last message.
+    pub plain: Vec<u8>,
+}
+
+impl Wire {
+    pub fn accept(
+        conn: ConnId,
+        (peer, local): (SocketAddr, SocketAddr),
+        policy: Arc<Policy>,
+        deadline_ns: u64,
+    ) -> Result<Box<Wire>, TlsError> {
+        let (session, unread) = (policy.accept()?, Vec::new());
+        let handshake =
+            Handshake { policy, local, deadline_ns, unread, received_bytes: 0, is_paused: false };
+        Ok(Box::new(Wire {
+            handshake: Some(Box::new(handshake)),
+            ..Wire::new(conn, peer, session)
+        }))
+    }
+
+    /// Its owner leads the handshake.
+    pub fn new(conn: ConnId, peer: SocketAddr, session: Session) -> Wire {
+        Wire {
+            conn,
+            peer,
+            session,
+            handshake: None,
+            has_ended: false,
+            is_broken: false,
+            is_sending: false,
+            sealed: Vec::new(),
+            plain: Spliced::default(),
+            plain_used: 0,
+            await_sent: false,
+            begun_turn: 0,
+        }
+    }
+
+    /// Works on the unread bytes of the handshake. `None`: it needs more.
+    pub fn step(&mut self) -> Result<Option<Admitted>, TlsError> {
+        let Some(handshake) = &mut self.handshake else { return Ok(None) };
+        let (unread, mut plain) = (std::mem::take(&mut handshake.unread), Vec::new());
+        self.session.receive(&unread, |bytes| plain.extend_from_slice(bytes))?;
+        let admitted = match self.session.is_established() {
+            true => Some(Admitted { names: handshake.policy.admit(&self.session)?, plain }),
+            false if handshake.received_bytes <= HANDSHAKE_BYTES_MAX => None,
+            false => {
+                return Err(TlsError(format!("the handshake exceeds {HANDSHAKE_BYTES_MAX} bytes")));
+            }
+        };
+        self.flush();
+        Ok(admitted)
+    }
+
+    /// The messages of the handshake so far wait for the socket.
+    pub fn flush(&mut self) {
+        self.session.flush(&mut self.sealed);
+    }
+
+    pub fn begin_send(&mut self, plain: Spliced, await_sent: bool, turn: u64) {
+        assert!(self.plain.is_empty(), "one send a connection at a time: the machine sees to it");
+        if !self.is_broken {
+            (self.plain, self.plain_used, self.await_sent) = (plain, 0, await_sent);
+            self.begun_turn = turn;
+        }
+    }
+
+    /// The machine may have more replies by a later turn, and then waits for the end of this send.
+    pub fn await_if_late(&mut self, turn: u64) {
+        self.await_sent |= turn != self.begun_turn && !self.plain.is_empty();
+    }
+
+    /// Plaintext that the next send would seal. It waits for the end of the handshake.
+    pub fn slice_bytes(&self) -> usize {
+        if !self.session.is_established() {
+            return 0;
+        }
+        (self.plain.len() - self.plain_used).min(SEAL_SLICE_BYTES)
+    }
+
+    pub fn has_unsent(&self) -> bool {
+        self.slice_bytes() > 0 || !self.sealed.is_empty()
+    }
+
+    /// Seals a slice, if the socket is free.
+    pub fn next_send<M, L>(&mut self) -> Option<Output<M, L>> {
+        if self.is_sending || !self.has_unsent() {
+            return None;
+        }
+        let len = self.slice_bytes();
+        if len > 0 {
+            let range = self.plain_used..self.plain_used + len;
+            // Each part may end with a short record.
+            self.sealed.reserve(len + (len.div_ceil(RECORD_BYTES) + 2) * RECORD_MORE_BYTES);
+            for part in self.plain.parts_in(range) {
+                self.session.send(part, &mut self.sealed);
+            }
+            self.plain_used += len;
+        }
+        let bytes = std::mem::take(&mut self.sealed);
+        self.is_sending = !bytes.is_empty();
+        let await_sent = self.await_sent || self.has_unsent();
+        self.is_sending.then_some(Output::Send { conn: self.conn, bytes, await_sent })
+    }
+
+    /// Returns the machine's buffer, once all of it is out.
+    pub fn on_sent(&mut self, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
+        self.is_sending = false;
+        let goes_on = self.plain_used < self.plain.len();
+        if self.sealed.is_empty() && (goes_on || buffer.capacity() <= SEALED_SPARE_BYTES_MAX) {
+            buffer.clear();
+            self.sealed = buffer;
+        }
+        if goes_on || self.plain.is_empty() {
+            return None;
+        }
+        self.plain_used = 0;
+        Some(std::mem::take(&mut self.plain).buffer)
+    }
+
+    /// Drops the machine's send. An alert or `close_notify` takes its place.
+    pub fn shut(&mut self) {
+        (self.plain, self.plain_used, self.await_sent) = (Spliced::default(), 0, false);
+        if !std::mem::replace(&mut self.is_broken, true) {
+            self.session.close(&mut self.sealed);
+        }
+    }
+}

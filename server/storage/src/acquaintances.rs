@@ -1,0 +1,181 @@
+//! The nodes that this directory has met, kept in its `node.toml`. Shared by all cores: one of them
+//! meets a node first, and writes that down before it talks to it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use replication::link::hello::DirectoryId;
+use replication::link::proof::Keys;
+use replication::link::start::{KnownStart, Start};
+
+use super::identity::{Identity, random};
+use super::marker::Marker;
+use base::machine::acquaintances::{Acquaintance, Acquaintances, Announced};
+use base::machine::founding::{Founding, FoundingError};
+use base::machine::split::SplitPlan;
+
+pub struct Noted {
+    directory: PathBuf,
+    identity: Mutex<Identity>,
+    announced: Announced,
+    /// The memory of the process: its data take no more in files.
+    pub memory_bytes: fn() -> u64,
+    /// It is left once the node needs one.
+    pub marker: Option<Marker>,
+}
+
+impl Noted {
+    /// `identity` is what the directory's file says.
+    pub fn new(directory: PathBuf, identity: Identity) -> Noted {
+        Noted {
+            directory,
+            identity: Mutex::new(identity),
+            announced: Announced::default(),
+            memory_bytes: || u64::MAX,
+            marker: None,
+        }
+    }
+
+    fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Noted {
+    /// Changes what is known, durably or not at all.
+    fn note(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+        let mut identity = self.identity();
+        let mut changed = identity.clone();
+        change(&mut changed);
+        changed.create(&self.directory)?;
+        let is_due = |it: &&Marker| it.is_needed(&changed) && !it.is_needed(&identity);
+        self.marker.iter().filter(is_due).for_each(Marker::leave);
+        *identity = changed;
+        Ok(())
+    }
+}
+
+impl Acquaintances for Noted {
+    fn own(&self) -> DirectoryId {
+        self.identity().directory
+    }
+
+    fn start(&self) -> Start {
+        self.identity().origin.start
+    }
+
+    fn lacks_start(&self, known: KnownStart) -> bool {
+        self.identity().origin.starts.lack(known)
+    }
+
+    fn known(&self, node: u64) -> Option<DirectoryId> {
+        self.identity().met.get(&node).copied()
+    }
+
+    fn known_start(&self, node: u64) -> Start {
+        self.identity().origin.met.get(&node).copied().unwrap_or_default()
+    }
+
+    fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId> {
+        let known = self.known(node);
+        let acquaintance =
+            Acquaintance { directory: known.unwrap_or(directory), start: self.known_start(node) };
+        if known.is_none() || acquaintance.lacks(directory, start) {
+            self.note(|identity| {
+                let known = *identity.met.entry(node).or_insert(directory);
+                let last = identity.origin.met.entry(node).or_default();
+                if (Acquaintance { directory: known, start: *last }).lacks(directory, start) {
+                    *last = start;
+                }
+            })?;
+        }
+        Ok(self.known(node).unwrap_or(directory))
+    }
+
+    fn announced(&self) -> &Announced {
+        &self.announced
+    }
+
+    fn note_outdated(&self) -> io::Result<()> {
+        self.note(|identity| identity.origin.outdated = true)
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.identity().origin.outdated
+    }
+
+    fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError> {
+        let chance = random().map_err(|why| FoundingError::Unchanged(io::Error::other(why)))?;
+        let noted = self.note(|identity| {
+            identity.grown = true;
+            identity.keys = Some(founding.key.into());
+            identity.founded = founding.version;
+            identity.voters = vec![identity.node];
+            identity.addresses = [(identity.node, founding.address)].into();
+            identity.election_timeout_ms = founding.election_timeout_ms;
+            identity.origin.start = Start { count: 1, chance: chance as u32 };
+            identity.origin.starts.begin(identity.origin.start);
+        });
+        noted.map_err(|error| match Identity::load(&self.directory) {
+            Ok(found) if !found.grown => FoundingError::Unchanged(error),
+            _ => FoundingError::InDoubt(error),
+        })
+    }
+
+    fn split(&self) -> Option<SplitPlan> {
+        self.identity().split.clone()
+    }
+
+    fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()> {
+        if let Some(plan) = plan.as_ref().filter(|plan| !plan.is_decided) {
+            let checked = super::split::check_ahead(
+                &self.directory,
+                plan.shards.into(),
+                (self.memory_bytes)(),
+            );
+            checked.map_err(io::Error::other)?;
+        }
+        self.note(|identity| identity.split = plan)
+    }
+
+    fn end_token_before(&self) -> io::Result<()> {
+        // Each core comes to know it by itself.
+        let Some(keys) = self.identity().keys.filter(Keys::is_being_replaced) else {
+            return Ok(());
+        };
+        self.note(|identity| identity.keys = Some(keys.newest.into()))?;
+        tracing::info!("all nodes have the new token: the one before holds no more");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_was_met_first_is_known_after_a_start() {
+        let folder = tempfile::tempdir().unwrap();
+        let made = Identity::load_or_create(folder.path(), 1, None).unwrap();
+        Identity { voters: vec![1, 2], ..made }.create(folder.path()).unwrap();
+        let load = || Identity::load(folder.path()).unwrap();
+        let (first, second) = (DirectoryId([1; 16]), DirectoryId([2; 16]));
+        let noted = Noted::new(folder.path().into(), load());
+        let start = |count| Start { count, chance: 7 };
+        assert_eq!(noted.meet(2, first, start(3)).unwrap(), first);
+        assert_eq!(noted.meet(2, second, start(9)).unwrap(), first);
+        assert_eq!(noted.meet(2, first, start(4)).unwrap(), first);
+        assert_eq!(noted.meet(2, first, start(2)).unwrap(), first);
+        let again = Noted::new(folder.path().into(), load());
+        assert_eq!((again.known(2), again.known(3)), (Some(first), None));
+        assert_eq!(again.own(), noted.own());
+        assert_eq!((again.known_start(2), again.known_start(3)), (start(4), Start::UNSAID));
+        let elsewhere = tempfile::tempdir().unwrap();
+        let other = Identity::load_or_create(elsewhere.path(), 1, None).unwrap();
+        assert_ne!(other.directory, again.own());
+        // What cannot be written down is not known either.
+        let gone = Noted::new(folder.path().join("none"), load());
+        assert!(gone.meet(3, first, start(1)).is_err() && gone.known(3).is_none());
+    }
+}

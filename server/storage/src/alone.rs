@@ -1,0 +1,194 @@
+//! Changes by `quoring-ctl` to the directory of a node whose server is stopped.
+//!
+//! `force-quorum`: the cluster has lost its majority for good, and this survivor goes on: from the
+//! next start on the others do not count. What they had acknowledged and this one has not is lost
+//! (`docs/adr/0014`). `detach`: a copy becomes a server of its own. `moved`: a copy is the node's
+//! directory from now on (0024). `token`: the cluster's token is replaced, node by node (0025).
+
+use std::path::Path;
+
+use replication::cipher::Keyring;
+use replication::link::proof::Key;
+
+use super::archive::copies;
+use super::error::StartError;
+use super::identity::{Identity, new_directory};
+use super::origin::Origin;
+use base::config::cluster::id_of_token;
+use runtime::disk::DataLock;
+
+/// The node goes on alone. Its server must be stopped: the directory is locked meanwhile. Returns
+/// what it is now.
+pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
+    let lock = DataLock::acquire(directory)?;
+    let mut identity = Identity::load(directory)?;
+    if !identity.is_grouped() {
+        return Err("the directory is that of a node without a cluster: it is alone already".into());
+    }
+    leave_others(&mut identity);
+    let next = identity.epoch.checked_add(1);
+    identity.epoch = next.ok_or("this has been done 255 times")?;
+    // An old state is what there is.
+    identity.origin.outdated = false;
+    if lock.is_copy() {
+        copies::mark(directory)?;
+    }
+    identity.create(directory)?;
+    drop(lock);
+    Ok(identity)
+}
+
+/// All numbers that this node has ever heard of are lost: none is given twice.
+fn leave_others(identity: &mut Identity) {
+    let known = identity.voters.iter().chain(identity.met.keys()).chain(identity.addresses.keys());
+    let last = known.copied().max().unwrap_or(identity.node).max(identity.node);
+    identity.lost = (1..=last).filter(|node| *node != identity.node).collect();
+}
+
+/// The directory, mostly a copy, is that of a server of its own from now on: it has all that it
+/// had, and neither knows other nodes nor is known by them. Returns what it was.
+pub fn detach(directory: &Path) -> Result<Identity, StartError> {
+    let lock = DataLock::acquire(directory)?;
+    let was = Identity::load(directory)?;
+    if !was.is_grouped() || was.origin.detached {
+        return Err("the directory is that of a server of its own already".into());
+    }
+    let mut identity = Identity { directory: new_directory()?, ..was.clone() };
+    leave_others(&mut identity);
+    identity.met.clear();
+    (identity.keys, identity.encrypted_keys) = (None, None);
+    identity.addresses.retain(|node, _| *node == identity.node);
+    // Older programs, which take it for a survivor, are refused by the nodes that it left.
+    identity.epoch = identity.epoch.saturating_add(1);
+    identity.origin = Origin { detached: true, ..Origin::default() };
+    copies::mark(directory)?;
+    identity.create(directory)?;
+    drop(lock);
+    Ok(was)
+}
+
+/// The directory was moved here, and nobody will start the original again: an operator says so.
+pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
+    let mut lock = DataLock::acquire(directory)?;
+    let identity = Identity::load(directory)?;
+    if !identity.is_member() && !lock.is_copy() && copies::id_of(directory)?.is_empty() {
+        return Err("the directory is that of a server of its own, which starts anywhere".into());
+    }
+    if identity.origin.outdated {
+        return Err("the directory is older than what its node had confirmed: it cannot be that \
+                    node's any more"
+            .into());
+    }
+    // Written here, the file is the original.
+    if identity.is_member() {
+        identity.create(directory)?;
+    }
+    copies::unmark(directory)?;
+    lock.adopt()?;
+    Ok(identity)
+}
+
+/// The node has this token from its next start on. Until all others have it too, the one before
+/// holds as well, for this node and those that link with it. Returns what the directory has now.
+pub fn replace_token(
+    directory: &Path,
+    token: &str,
+    keyring: Keyring,
+) -> Result<Identity, StartError> {
+    id_of_token(token)?;
+    let newest = Key::of_token(token.as_bytes());
+    let lock = DataLock::acquire(directory)?;
+    let mut identity = Identity::load(directory)?;
+    if !identity.is_member() {
+        return Err("the directory is that of a server of its own: it needs no token".into());
+    }
+    // Written anew, a copy would pass for the original.
+    identity.check_origin(directory)?;
+    identity.unlock(keyring)?;
+    if identity.keys.is_none() && id_of_token(token)? == identity.cluster {
+        return Err("this is the token that its files tell: name another one".into());
+    }
+    let of_id = || Key::of_hashed_id(identity.cluster.to_le_bytes()).into();
+    let keys = identity.keys.unwrap_or_else(of_id);
+    let keys = keys.replaced_by(newest).ok_or(
+        "it was replaced several times already, and not all nodes have shown that they have the \
+         newest one. Give them all the same, and start them, before the next one",
+    )?;
+    identity.keys = Some(keys);
+    identity.create(directory)?;
+    drop(lock);
+    Ok(identity)
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::link::proof::Keys;
+
+    use super::*;
+
+    #[test]
+    fn all_others_that_were_ever_heard_of_are_lost() {
+        let folder = tempfile::tempdir().unwrap();
+        let (node, voters) = (2, vec![1, 2, 3]);
+        let met = [(5, replication::link::hello::DirectoryId([1; 16]))].into();
+        let identity = Identity { node, shards: 1, voters, met, ..Identity::default() };
+        let identity =
+            Identity { directory: replication::link::hello::DirectoryId([2; 16]), ..identity };
+        identity.create(folder.path()).unwrap();
+        let forced = force_quorum(folder.path()).unwrap();
+        assert_eq!((forced.epoch, &forced.lost[..]), (1, &[1, 3, 4, 5][..]));
+        let read = Identity::load(folder.path()).unwrap();
+        assert_eq!(Identity { origin: read.origin.clone(), ..forced.clone() }, read);
+        let cluster = forced.cluster(None).unwrap();
+        assert_eq!(cluster.members().voters, [replication::group::NodeId(2)]);
+        assert_eq!(force_quorum(folder.path()).unwrap().epoch, 2);
+    }
+
+    #[test]
+    fn a_detached_directory_knows_nobody_and_starts_anywhere() {
+        let folder = tempfile::tempdir().unwrap();
+        let id = replication::link::hello::DirectoryId([2; 16]);
+        let met = [(2, replication::link::hello::DirectoryId([1; 16]))].into();
+        let voters = vec![1, 2, 3];
+        let before =
+            Identity { node: 1, shards: 1, voters, met, directory: id, ..Default::default() };
+        before.create(folder.path()).unwrap();
+        detach(folder.path()).unwrap();
+        let identity = Identity::load(folder.path()).unwrap();
+        assert_ne!(identity.directory, id);
+        let cluster = identity.cluster(None).unwrap();
+        assert_eq!(cluster.members().voters, [replication::group::NodeId(1)]);
+        assert!(cluster.detached && identity.met.is_empty());
+        assert!(!copies::id_of(folder.path()).unwrap().is_empty());
+        adopt_moved(folder.path()).unwrap();
+        assert!(detach(folder.path()).is_err() && adopt_moved(folder.path()).is_err());
+    }
+
+    #[test]
+    fn tokens_of_before_hold_on_until_all_nodes_have_the_newest() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = replication::link::hello::DirectoryId([2; 16]);
+        let of = |token: &str| Key::of_token(token.as_bytes());
+        let cluster = id_of_token("the first one").unwrap();
+        let (node, shards, voters) = (1, 1, vec![1, 2, 3]);
+        let old = Identity { cluster, node, shards, voters, directory, ..Identity::default() };
+        old.create(folder.path()).unwrap();
+        let replace =
+            |token: &str| replace_token(folder.path(), token, Keyring::NONE).map(|now| now.keys);
+        let of_id = Key::of_hashed_id(cluster.to_le_bytes());
+        assert!(replace("short").is_err());
+        let why = replace("the first one").unwrap_err().to_string();
+        assert!(why.contains("name another one"), "{why}");
+        assert_eq!(replace("a mistake").unwrap(), Keys::of([of("a mistake"), of_id]));
+        for _ in 0..2 {
+            let keys = Keys::of([of("the second one"), of("a mistake"), of_id]);
+            assert_eq!(replace("the second one").unwrap(), keys);
+            assert_eq!(Identity::load(folder.path()).unwrap().keys, keys);
+        }
+        replace("the third one").unwrap();
+        let why = replace("the fourth one").unwrap_err().to_string();
+        assert!(why.contains("Give them all the same"), "{why}");
+        detach(folder.path()).unwrap();
+        assert!(replace("the fourth one").unwrap_err().to_string().contains("needs no token"));
+    }
+}

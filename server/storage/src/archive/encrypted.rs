@@ -1,0 +1,293 @@
+//! An encrypted archive is a layer around its store. The archive holds its own data keys, wrapped,
+//! so a restore needs the key-encrypting key and nothing of any node.
+//!
+//! Invariant: a key is in the store before an object that needs it.
+//! Invariant: reading writes nothing, so a node adds no key to an archive that is not its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use archive::Result;
+use archive::store::ObjectStore;
+use replication::cipher::chunks::{self, PLAIN_BYTES, STORED_BYTES};
+use replication::cipher::{Cipher, CipherError, DataKey, KeyId, Keyring, LABEL_BYTES, Label};
+
+use crate::keys::file::KeysFile;
+use crate::keys::wrapper::{Wrapped, Wrapper};
+use runtime::secrets::random_bytes;
+
+const HEAD_BYTES: usize = archive::object::MAGIC_ENCRYPTED.len() + LABEL_BYTES;
+const KEYS: &str = "keys/";
+
+/// Nine nodes with a key a day for thirty years.
+const KEY_OBJECTS_MAX: usize = 100_000;
+
+/// AWS KMS gives at most 6 KiB.
+const KEY_OBJECT_BYTES_MAX: u64 = 16 << 10;
+
+/// Between two tries to follow a new key-encrypting key. A try may hold up the archive's writer.
+const FOLLOW_PAUSE: Duration = Duration::from_secs(600);
+
+/// The data keys of one archive.
+pub struct ArchiveKeys {
+    store: Arc<dyn ObjectStore>,
+    wrapper: Wrapper,
+    /// Those that were unwrapped. Without a node, the last of them encrypts.
+    fetched: Keyring,
+    /// A node's keys, and its directory, where the newest is wrapped already.
+    own: Option<(Keyring, PathBuf)>,
+    /// The own key that is known to be in the store.
+    stored: Mutex<Option<KeyId>>,
+    /// The keys that objects are known to need.
+    used: Mutex<BTreeSet<KeyId>>,
+    /// The key-encrypting key that was followed last, and the time if that failed.
+    followed: Mutex<(String, Option<Instant>)>,
+}
+
+impl ArchiveKeys {
+    pub fn new(
+        store: Arc<dyn ObjectStore>,
+        wrapper: Wrapper,
+        own: Option<(Keyring, PathBuf)>,
+    ) -> Result<Arc<ArchiveKeys>> {
+        let fetched = Keyring::new(random_bytes()?, []);
+        let (stored, used, followed) = Default::default();
+        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored, used, followed }))
+    }
+
+    /// The key-encrypting key that an archive needs. `None` if it is not encrypted.
+    pub fn needed_by(store: &dyn ObjectStore) -> Result<Option<String>> {
+        let Some(name) = store.list(KEYS, "", 1)?.pop() else { return Ok(None) };
+        Ok(Some(fetch_wrapped(store, &name).map_or(name, |it| it.by).escape_debug().to_string()))
+    }
+
+    /// The objects of `store` under these keys: the archive itself, or a cache of it.
+    pub fn around(self: &Arc<Self>, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        Arc::new(Encrypted { store, keys: Arc::clone(self) })
+    }
+
+    /// Wraps every key by the key-encrypting key as it is now, and calls `commit`. If either fails,
+    /// nothing changes. All new objects come before any old one goes, so several nodes may do this
+    /// at once.
+    pub fn rewrap(&self, commit: impl FnOnce() -> Result<()>) -> Result<()> {
+        let (mut old, mut new) = (Vec::new(), Vec::new());
+        let prepare = || {
+            let by_key = self.names_by_key()?;
+            let wrap = |id: &KeyId| {
+                self.wrap(*id).map_err(|error| format!("the archive's data key {id}: {error}"))
+            };
+            let wrapped = by_key.keys().map(wrap).collect::<Result<Vec<_>>>()?;
+            for ((id, names), wrapped) in by_key.into_iter().zip(wrapped) {
+                new.push(self.put(id, &wrapped)?);
+                old.extend(names);
+            }
+            commit()
+        };
+        if let Err(error) = prepare() {
+            // One that stays is only a second wrapping of its key.
+            new.iter().for_each(|name| drop(self.store.delete(name)));
+            return Err(format!("{error}. Nothing was changed"));
+        }
+        old.iter().try_for_each(|name| self.store.delete(name)).map_err(|error| {
+            format!("the new key opens everything, but old wrappings remain: {error}. Repeat this")
+        })
+    }
+
+    /// Stores the keys again that were deleted while objects need them.
+    fn replace_missing(&self) -> Result<()> {
+        let (stored, used) = (self.names_by_key()?, self.used().clone());
+        for id in used.into_iter().filter(|id| !stored.contains_key(id)) {
+            self.wrap_anew(id)?;
+            tracing::warn!("the data key {id} was missing from the archive, and is stored again");
+        }
+        Ok(())
+    }
+
+    /// A node's directory has got another key-encrypting key, so its operator may soon destroy the
+    /// previous one. Each key gets an object under the new one. None goes: other nodes need them.
+    fn follow_directory(&self) {
+        let Some((_, directory)) = &self.own else { return };
+        let Some(by) = KeysFile::load(directory).ok().flatten().map(|file| file.newest.by) else {
+            return;
+        };
+        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        if followed.0 == by && followed.1.is_none_or(|failed| failed.elapsed() < FOLLOW_PAUSE) {
+            return;
+        }
+        // A store that is away is reported by the next request.
+        let Ok(mut by_key) = self.names_by_key() else { return };
+        by_key.retain(|id, names| !names.iter().any(|name| name.starts_with(&prefix(*id, &by))));
+        let errors: Vec<_> = by_key.keys().filter_map(|id| self.wrap_anew(*id).err()).collect();
+        if let Some(error) = errors.first() {
+            let count = errors.len();
+            tracing::error!("{count} data keys of the archive do not open with {by}. {error}");
+        }
+        *followed = (by, errors.first().map(|_| Instant::now()));
+    }
+
+    fn wrap_anew(&self, id: KeyId) -> Result<()> {
+        self.put(id, &self.wrap(id)?).map(drop)
+    }
+
+    fn wrap(&self, id: KeyId) -> Result<Wrapped> {
+        let own = self.own.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
+        let known = own.into_iter().chain(self.fetched.keys()).find(|key| key.id == id);
+        self.wrapper.wrap(&known.map_or_else(|| self.fetch(id), Ok)?)
+    }
+
+    fn names_by_key(&self) -> Result<BTreeMap<KeyId, Vec<String>>> {
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        for name in self.store.list(KEYS, "", KEY_OBJECTS_MAX)? {
+            let id = name.get(KEYS.len()..KEYS.len() + 16).map(|id| u64::from_str_radix(id, 16));
+            if let Some(Ok(id)) = id {
+                by_key.entry(KeyId(id)).or_default().push(name);
+            }
+        }
+        Ok(by_key)
+    }
+
+    fn begin(&self, name: &str) -> Result<Cipher> {
+        let keyring = self.own.as_ref().map_or(&self.fetched, |(keyring, _)| keyring);
+        let cipher = keyring.begin(&purpose(name)).ok_or("the archive has no data key")?;
+        let (id, mut stored) = (cipher.label().key, self.stored());
+        if let Some((_, directory)) = self.own.as_ref().filter(|_| *stored != Some(id)) {
+            if self.names_of(id)?.is_empty() {
+                let wrapped = KeysFile::load(directory).ok().flatten().map(|file| file.newest);
+                let key = keyring.keys().into_iter().find(|key| key.id == id);
+                let wrap = || self.wrapper.wrap(&key.expect("a keyring never loses its keys"));
+                self.put(id, &wrapped.filter(|it| it.id == id.to_string()).map_or_else(wrap, Ok)?)?;
+            }
+            *stored = Some(id);
+            self.used().insert(id);
+        }
+        Ok(cipher)
+    }
+
+    fn cipher(&self, label: Label, name: &str) -> Result<Cipher> {
+        let of = |keyring: &Keyring| keyring.cipher(label, &purpose(name));
+        if let Some(Ok(cipher)) = self.own.as_ref().map(|(keyring, _)| of(keyring)) {
+            return Ok(cipher);
+        }
+        // Of readers side by side, one asks the key service.
+        let _alone = self.stored();
+        if of(&self.fetched).is_err() {
+            self.fetched.add(self.fetch(label.key)?);
+        }
+        of(&self.fetched).map_err(|error| error.to_string())
+    }
+
+    /// A rewrap may remove an object between the listing and the read, so it lists twice.
+    fn fetch(&self, id: KeyId) -> Result<DataKey> {
+        let mut error = format!("Its data key is missing: there is no object below {KEYS}{id}/");
+        for _ in 0..2 {
+            for name in self.names_of(id)? {
+                match fetch_wrapped(&*self.store, &name).and_then(|it| self.wrapper.unwrap(&it)) {
+                    Ok((key, _)) if key.id == id => return Ok(key),
+                    Ok(_) => error = format!("{name} holds another data key"),
+                    Err(cause) => error = cause,
+                }
+            }
+        }
+        Err(error)
+    }
+
+    fn names_of(&self, id: KeyId) -> Result<Vec<String>> {
+        self.store.list(&format!("{KEYS}{id}/"), "", 100)
+    }
+
+    /// Returns the object's name.
+    fn put(&self, id: KeyId, wrapped: &Wrapped) -> Result<String> {
+        let name =
+            format!("{}{:016x}", prefix(id, &wrapped.by), u64::from_le_bytes(random_bytes()?));
+        let bytes = serde_json::to_vec(wrapped).expect("it is plain data");
+        self.store.create(&name, &bytes).map(|_| name)
+    }
+
+    fn used(&self) -> std::sync::MutexGuard<'_, BTreeSet<KeyId>> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn stored(&self) -> std::sync::MutexGuard<'_, Option<KeyId>> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Encrypted {
+    store: Arc<dyn ObjectStore>,
+    keys: Arc<ArchiveKeys>,
+}
+
+impl ObjectStore for Encrypted {
+    /// Empty objects stay empty: they say all by their names.
+    fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let mut stored = Vec::new();
+        if !bytes.is_empty() {
+            let cipher = self.keys.begin(name)?;
+            stored.extend(archive::object::MAGIC_ENCRYPTED.iter().chain(&cipher.label().encode()));
+            chunks::encrypt(&cipher, 0, bytes, true, &mut stored);
+        }
+        self.store.create(name, &stored)
+    }
+
+    fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        let chunk_count = first_bytes.map(|bytes| bytes.div_ceil(PLAIN_BYTES as u64));
+        let part_bytes = chunk_count.map(|count| count.saturating_mul(STORED_BYTES as u64));
+        // One byte more tells whether the last of these chunks is the object's last.
+        let wanted = part_bytes.map(|bytes| bytes.saturating_add(HEAD_BYTES as u64 + 1));
+        let stored = match self.store.get(name, wanted)? {
+            Some(stored) if !stored.is_empty() => stored,
+            other => return Ok(other),
+        };
+        if stored.starts_with(archive::object::MAGIC) {
+            return Err(format!(
+                "the object {name} is not encrypted. With --encryption-key, --archive needs a \
+                 prefix without plain objects"
+            ));
+        }
+        let damage = |offset: u64, error: CipherError| {
+            format!("the object {name} {} at offset {offset}: {error}", archive::object::DAMAGED)
+        };
+        let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
+        let (label, rest) = head.ok_or_else(|| damage(0, CipherError::Changed))?;
+        let cipher = self.keys.cipher(label, name);
+        let cipher = cipher.map_err(|error| format!("the object {name} is encrypted. {error}"))?;
+        self.keys.used().insert(label.key);
+        let part = part_bytes.and_then(|bytes| rest.get(..usize::try_from(bytes).ok()?));
+        let (part, mut plain) = (part.unwrap_or(rest), Vec::new());
+        chunks::decrypt(&cipher, 0, part, part.len() == rest.len(), &mut plain).map_err(
+            |(chunk, error)| damage(HEAD_BYTES as u64 + chunk * STORED_BYTES as u64, error),
+        )?;
+        Ok(Some(plain))
+    }
+
+    /// A writer lists when it begins anew, perhaps in a store that was emptied or swapped.
+    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+        *self.keys.stored() = None;
+        self.store.list(prefix, after, most)
+    }
+
+    fn maintain(&self, is_thorough: bool) -> Result<()> {
+        self.keys.follow_directory();
+        if is_thorough { self.keys.replace_missing() } else { Ok(()) }
+    }
+
+    fn delete(&self, name: &str) -> Result<()> {
+        self.store.delete(name)
+    }
+}
+
+fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
+    let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
+    serde_json::from_slice(&bytes).map_err(|_| format!("Its data key {name} is damaged"))
+}
+
+/// A listing tells which key-encrypting key an object needs.
+fn prefix(id: KeyId, wrapped_by: &str) -> String {
+    format!("{KEYS}{id}/{:08x}-", crc32c::crc32c(wrapped_by.as_bytes()))
+}
+
+fn purpose(name: &str) -> [&[u8]; 2] {
+    [b"archive", name.as_bytes()]
+}

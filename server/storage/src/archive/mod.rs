@@ -1,0 +1,122 @@
+//! The archiver's steps on real files and stores. They block, beside the cores.
+//!
+//! - `files`: the node's logs and checkpoints. `directory`, `s3`: the stores.
+//! - [`encrypted`]: the layer around the store of an encrypted archive.
+//! - [`copies`]: the mark that keeps a copied data directory out of its original's archive.
+//! - `hold`: a restore keeps its base. [`rehearsal`]: a restore that is compared.
+
+pub mod copies;
+mod directory;
+pub mod encrypted;
+mod files;
+mod hold;
+pub mod rehearsal;
+pub mod s3;
+
+use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
+use std::sync::Arc;
+
+use archive::Result;
+use archive::catalogue::Catalogue;
+use archive::store::ObjectStore;
+use engine::hash::Hasher64;
+
+use super::keys::wrapper::Wrapper;
+use super::orders::{ArchiveStep, KeysOrder};
+use base::config::archive::Archive;
+use base::config::encryption::Encryption;
+pub use directory::Directory;
+use encrypted::ArchiveKeys;
+pub use files::Files;
+pub use hold::Hold;
+use s3::S3;
+
+/// `may_create`: a new archive may begin there.
+pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>> {
+    Ok(match open_url(settings)? {
+        Some(store) => Arc::new(store),
+        None => Arc::new(Directory::open(settings.location.as_ref(), may_create)?),
+    })
+}
+
+/// The archive of the node with this directory, encrypted if the node is.
+fn open_own(
+    settings: &Archive,
+    encryption: &Encryption,
+    directory: &Path,
+    may_create: bool,
+) -> Result<Arc<dyn ObjectStore>> {
+    let store = open(settings, may_create)?;
+    let Some(wrapper) = Wrapper::of(encryption) else { return Ok(store) };
+    let own = (encryption.keyring.clone(), directory.into());
+    Ok(ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?.around(store))
+}
+
+/// Wraps the data keys of a node's own archive anew, together with `commit` or not at all.
+pub(super) fn rewrap(
+    order: &KeysOrder,
+    wrapper: Wrapper,
+    commit: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let open_keys = || {
+        let (owner, store) = (order.owner.clone()?, open(&order.archive, false)?);
+        let own = (order.encryption.keyring.clone(), order.directory.clone());
+        let keys = ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?;
+        let newest = Catalogue::fetch(&*keys.around(store))?;
+        newest.map_or(Ok(()), |newest| newest.check_owner(&owner)).map(|()| keys)
+    };
+    open_keys().map_err(|error: String| format!("{error}. Nothing was changed"))?.rewrap(commit)
+}
+
+/// Refuses settings that can never work. The store itself may be away.
+pub fn check(settings: &Archive) -> Result<()> {
+    open_url(settings).map(drop)
+}
+
+/// Reads the newest catalogue, and writes nothing.
+pub fn try_read(settings: &Archive, encryption: &Encryption) -> Result<()> {
+    let mut store = open(settings, false)?;
+    if let Some(needed) = ArchiveKeys::needed_by(&*store)? {
+        let wrapper = Wrapper::of(encryption).ok_or(format!("it needs the key {needed}"))?;
+        store = ArchiveKeys::new(Arc::clone(&store), wrapper, None)?.around(store);
+    }
+    Catalogue::fetch(&*store)?.map(drop).ok_or("it is empty here".into())
+}
+
+/// Whether a new archive can begin there. It needs no key, since the names tell.
+pub fn is_unused(settings: &Archive) -> Result<bool> {
+    Ok(Catalogue::newest_number(&*open(settings, true)?)?.is_none())
+}
+
+/// `None` for a directory. A mistyped URL must not become one.
+fn open_url(settings: &Archive) -> Result<Option<S3>> {
+    let url = settings.location.trim().split_once(':').filter(|(scheme, _)| !scheme.contains('/'));
+    let Some((scheme, rest)) = url else { return Ok(None) };
+    match rest.strip_prefix("//").filter(|_| scheme.eq_ignore_ascii_case("s3")) {
+        Some(place) => S3::open(place, &settings.s3).map(Some),
+        None => {
+            Err("an archive is s3://BUCKET/PREFIX or a directory. An S3 server's address goes \
+                     into --archive-endpoint, and a directory with a colon begins with ./"
+                .into())
+        }
+    }
+}
+
+pub fn run(step: &mut ArchiveStep) {
+    // Where that fails, it shares the first core's processor.
+    let _ = runtime::processors::unpin_thread();
+    let open = || open_own(&step.settings, &step.encryption, &step.directory, true);
+    match step.store.take().map_or_else(open, Ok) {
+        Ok(store) => {
+            step.run(&*store, &mut Files::new(step.directory.clone()));
+            step.store = Some(store);
+        }
+        Err(error) => step.result = Err(error),
+    }
+}
+
+/// For shards outside a server.
+pub fn random_hasher() -> Hasher64 {
+    Hasher64::new([0, 1, 2, 3].map(|seed| RandomState::new().hash_one(seed)))
+}

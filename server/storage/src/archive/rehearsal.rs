@@ -1,0 +1,150 @@
+//! A rehearsal: a scratch process restores each shard, and compares it with the node's own.
+//!
+//! The node's side is a new checkpoint, which is made of its memory and owes nothing to the log.
+//! The process is the server's program with the same flags. It holds one shard at a time.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use archive::Result;
+use archive::catalogue::{Catalogue, End};
+use archive::node::{NodeFiles, OpenCheckpoint};
+use archive::plan::{Plan, Target};
+use archive::replay::Replay;
+use engine::checkpoint::{Contents, Loader};
+use engine::hash::Hasher64;
+use engine::keyspace::Shard;
+use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::limits::DATABASE_COUNT;
+use engine::settings::Settings;
+use engine::system::Records;
+use replication::checkpoint::CheckpointReader;
+use replication::cipher::Keyring;
+use replication::ids::{Index, ShardId};
+use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
+
+use super::{Files, Hold, open_own, random_hasher};
+use crate::keys::unlock;
+use base::config::Config;
+use base::config::archive::{Archive, S3Settings};
+use runtime::secrets::forbid_core_dumps;
+
+/// Set for the scratch process: the index that each shard's checkpoint must reach. The highest
+/// number stands for a shard that the node does not hold.
+pub const VARIABLE: &str = "QUORING_REHEARSAL";
+
+/// Set too: the archive in use, which may differ from the one in the flags. It is JSON.
+const LOCATION_VARIABLE: &str = "QUORING_REHEARSAL_ARCHIVE";
+
+/// The seconds to wait for a checkpoint, and then for the archive to reach it.
+const WAIT_S_MAX: [u32; 2] = [3600, 900];
+
+/// In the server: runs the scratch process to its end.
+pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
+    let _ = runtime::processors::unpin_thread();
+    let least: Vec<String> = least.iter().map(u64::to_string).collect();
+    let S3Settings { endpoint, region, path_style, .. } = &archive.s3;
+    let location = serde_json::json!([archive.location, endpoint, region, path_style]).to_string();
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
+    let output = command.env(VARIABLE, least.join(" ")).env(LOCATION_VARIABLE, location).output();
+    let output = output.map_err(|error| format!("the scratch process does not start: {error}"))?;
+    match (output.status.code(), String::from_utf8_lossy(&output.stderr).lines().last()) {
+        (Some(0), _) => Ok(()),
+        (Some(1), Some(line)) => Err(line.trim_start_matches("quoring: ").into()),
+        _ => Err(format!("the scratch process has ended with {}", output.status)),
+    }
+}
+
+/// In the scratch process.
+pub fn run(config: &Config, least: &str) -> Result<()> {
+    // The server comes first, as far as the system lets that be said.
+    let _ = (setpriority_process(None, 19), std::fs::write("/proc/self/oom_score_adj", "1000"));
+    let _ = set_parent_process_death_signal(Some(Signal::KILL));
+    if config.encryption.key.is_some() {
+        forbid_core_dumps().map_err(|error| format!("cannot forbid core dumps: {error}"))?;
+    }
+    let mut archive = config.archive.clone();
+    if let Ok(text) = std::env::var(LOCATION_VARIABLE) {
+        (archive.location, archive.s3.endpoint, archive.s3.region, archive.s3.path_style) =
+            serde_json::from_str(&text).map_err(|error| format!("{LOCATION_VARIABLE}: {error}"))?;
+    }
+    // Without the node's data keys: the archive must have all that a restore needs.
+    let store = open_own(&archive, &config.encryption, &config.dir, false)?;
+    let mut files = Files::new(config.dir.clone());
+    let catalogue = Catalogue::fetch(&*store)?.filter(Catalogue::is_whole).unwrap_or_default();
+    let mut plan =
+        Plan::find(&*store, &catalogue, &Target::Latest)?.ok_or("the archive awaits a base")?;
+    let _hold = Hold::take(&store, &plan.base)?;
+    let (settings, mut least) = (Settings::default(), least.split(' ').flat_map(str::parse::<u64>));
+    for (shard, image) in (0..).zip(plan.images.clone()) {
+        let least = Index(least.next().unwrap_or(0).max(image.index));
+        if least == Index(u64::MAX) {
+            continue;
+        }
+        let own = wait(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), least))?;
+        let (Index(index), file) = own.ok_or(format!("no checkpoint of shard {shard} has come"))?;
+        let reaches = |newest: &Catalogue| {
+            newest.shards.get(usize::from(shard)).is_some_and(|it| it.index >= index)
+        };
+        let newest = wait(WAIT_S_MAX[1], || Ok(Catalogue::fetch(&*store)?.filter(reaches)))?;
+        let newest = newest.ok_or(format!("the archive lacks entry {index} of shard {shard}"))?;
+        if newest
+            .ranges
+            .iter()
+            .any(|it| it.end == End::Gap && it.last.number >= plan.cut.point.number)
+        {
+            return Err("the archive has got a gap meanwhile".into());
+        }
+        plan.cut.point.object = newest.object;
+        let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
+        replay.through = index;
+        let restored = summary(&*replay.run(&*store)?);
+        let own = load(
+            file,
+            &unlock(&config.dir, &config.encryption)?,
+            plan.images.len(),
+            random_hasher(),
+        )
+        .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
+        if own.is_some_and(|own| restored != summary(&own)) {
+            return Err(format!("shard {shard} is restored with other data than this node has"));
+        }
+    }
+    Ok(())
+}
+
+fn wait<T>(seconds: u32, mut look: impl FnMut() -> Result<Option<T>>) -> Result<Option<T>> {
+    for _ in 0..2 * seconds {
+        if let Some(found) = look()? {
+            return Ok(Some(found));
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    Ok(None)
+}
+
+/// `None` if the shard has moved away meanwhile.
+fn load(
+    file: OpenCheckpoint,
+    keyring: &Keyring,
+    shard_count: usize,
+    hasher: Hasher64,
+) -> std::result::Result<Option<Box<Shard>>, Box<dyn std::error::Error>> {
+    let mut reader = CheckpointReader::open(file, keyring)?;
+    let (found, limits) = (reader.summary(), Settings::default().encoding);
+    if found.group.members.is_vacant {
+        return Ok(None);
+    }
+    let (shard, contents) = (found.identity.shard.0, Contents::decode(&found.contents)?);
+    let mut loader = Loader::new(shard, shard_count, hasher, limits, contents, found.payload_bytes);
+    while let Some(block) = reader.next_payload()? {
+        loader.load(block)?;
+    }
+    Ok(Some(loader.finish(0)?))
+}
+
+fn summary(shard: &Shard) -> ([Digest; DATABASE_COUNT], Records) {
+    (std::array::from_fn(|db| digest_of_database(shard, db as u16)), shard.system.records().clone())
+}

@@ -1,0 +1,81 @@
+//! The address of an archive's objects.
+
+use archive::Result;
+
+use super::environment::Environment;
+use super::http::{Request, Url};
+use super::signature::encode;
+use base::config::archive::{PathStyle, S3Settings};
+
+pub struct Bucket {
+    pub name: String,
+    /// Empty, or it ends in `/`.
+    pub prefix: String,
+    pub region: String,
+    /// With the bucket, and without a last `/`.
+    pub endpoint: Url,
+}
+
+impl Bucket {
+    pub fn new(place: &str, settings: &S3Settings, environment: &Environment) -> Result<Bucket> {
+        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let folders = prefix.split('/').filter(|folder| !folder.is_empty());
+        if !is_word(name)
+            || place.contains('?')
+            || place.split('/').any(|it| matches!(it, "." | ".."))
+        {
+            return Err("an archive in S3 is named s3://BUCKET/PREFIX. The server's address goes \
+                        into --archive-endpoint"
+                .into());
+        }
+        if name.ends_with("--x-s3") {
+            return Err(
+                "a directory bucket lists in no order: take a general purpose bucket".into()
+            );
+        }
+        let region = environment
+            .choose(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
+            .unwrap_or("us-east-1");
+        if !is_word(region) {
+            return Err(format!("{region:?} is no region such as eu-west-1"));
+        }
+        let own = environment.endpoint(&settings.endpoint, "AWS_ENDPOINT_URL_S3");
+        let mut endpoint =
+            Url::parse("the archive's endpoint", own.unwrap_or(&aws_endpoint("s3", region)))?;
+        endpoint.path = endpoint.path.trim_end_matches('/').into();
+        // AWS's certificate covers one label.
+        let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        let is_in_path = match settings.path_style {
+            PathStyle::Auto => own.is_some() || !is_label,
+            style => style == PathStyle::Yes,
+        };
+        match is_in_path {
+            true => endpoint.path = format!("{}/{name}", endpoint.path),
+            false => endpoint.host = format!("{name}.{}", endpoint.host),
+        }
+        let prefix = folders.flat_map(|folder| [folder, "/"]).collect();
+        Ok(Bucket { name: name.into(), prefix, region: region.into(), endpoint })
+    }
+
+    pub fn object(&self, method: &'static str, name: &str) -> Request<'static> {
+        Request::new(method, self.endpoint.join(&encode(&format!("{}{name}", self.prefix), b"/")))
+    }
+
+    pub fn listing(&self, query: String) -> Request<'static> {
+        let url = if self.endpoint.path.is_empty() {
+            self.endpoint.join("")
+        } else {
+            self.endpoint.clone()
+        };
+        Request::new("GET", Url { query, ..url })
+    }
+}
+
+pub fn aws_endpoint(service: &str, region: &str) -> String {
+    let country = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("https://{service}.{region}.amazonaws.com{country}")
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
+}

@@ -1,0 +1,286 @@
+//! HTTP with timeouts and retries. It follows no redirection, which would pass a token on.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use archive::Result;
+use roxmltree::ParsingOptions;
+use ureq::http::Uri;
+use ureq::{Agent, Error};
+
+use runtime::tls::https;
+
+/// For a name's address, and again for the connection.
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// Without a byte in either direction.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// A whole request: 16 MiB at 10 kB/s, or an entry of 1 GiB at 600 kB/s.
+const REQUEST_MAX: Duration = Duration::from_secs(1800);
+
+/// A whole request for credentials.
+const QUESTION_MAX: Duration = Duration::from_secs(10);
+
+/// S3 takes no larger object in one request.
+const OBJECT_BYTES_MAX: u64 = 5 << 30;
+
+/// Any other reply. A page has 1,000 names of at most 1 KiB, each byte escaped as six at worst.
+const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
+
+/// A page has some 40 for each name. Each takes some 80 bytes of memory, and 4 of a document.
+const XML_NODES_MAX: u32 = 400_000;
+
+/// A larger body waits for `100 Continue`, or a refusal would show as a broken pipe.
+const UNASKED_BYTES_MAX: usize = 64 << 10;
+
+const RETRY_PAUSES_MS: [u64; 3] = [50, 200, 800];
+
+#[derive(Clone)]
+pub struct Url {
+    pub is_secure: bool,
+    /// With its port, unless that is the scheme's.
+    pub host: String,
+    pub address: Option<IpAddr>,
+    pub path: String,
+    pub query: String,
+}
+
+impl Url {
+    /// The error has `what` in place of the text, which may hold a password.
+    pub fn parse(what: &str, text: &str) -> Result<Url> {
+        let parse = || {
+            let uri: Uri = text.trim().parse().ok()?;
+            let (is_secure, usual_port) = match uri.scheme_str()? {
+                "https" => (true, ":443"),
+                "http" => (false, ":80"),
+                _ => return None,
+            };
+            let (name, host) = (uri.host()?, uri.authority()?.as_str());
+            if name.is_empty() || host.contains('@') || name != host && uri.port().is_none() {
+                return None;
+            }
+            let address = if name == "localhost" { "::1" } else { name.trim_matches(['[', ']']) };
+            Some(Url {
+                is_secure,
+                host: host.trim_end_matches(usual_port).to_ascii_lowercase(),
+                address: address.parse().ok(),
+                path: uri.path().into(),
+                query: uri.query().unwrap_or_default().into(),
+            })
+        };
+        parse().ok_or_else(|| format!("{what} must be http://HOST[:PORT] or https://HOST[:PORT]"))
+    }
+
+    pub fn join(&self, path: &str) -> Url {
+        Url { path: format!("{}/{path}", self.path.trim_end_matches('/')), ..self.clone() }
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        self.address.is_some_and(|address| address.is_loopback())
+    }
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.is_secure { "https" } else { "http" };
+        let mark = if self.query.is_empty() { "" } else { "?" };
+        write!(f, "{scheme}://{}{}{mark}{}", self.host, self.path, self.query)
+    }
+}
+
+#[derive(Clone)]
+pub struct Request<'a> {
+    pub method: &'static str,
+    pub url: Url,
+    /// Names are in lower case.
+    pub headers: BTreeMap<&'static str, String>,
+    pub body: &'a [u8],
+    /// It goes to an agent of this machine, so never through a proxy.
+    pub is_local: bool,
+}
+
+impl Request<'_> {
+    pub fn new(method: &'static str, url: Url) -> Self {
+        Request { method, is_local: url.is_loopback(), url, headers: BTreeMap::new(), body: &[] }
+    }
+
+    pub fn local(method: &'static str, url: Url) -> Self {
+        Request { is_local: true, ..Request::new(method, url) }
+    }
+
+    pub fn with(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.insert(name, value.into());
+        self
+    }
+}
+
+pub struct Reply {
+    pub status: u16,
+    /// The bucket's, where the store names it.
+    pub region: String,
+    pub body: Vec<u8>,
+}
+
+pub struct Xml<'a>(roxmltree::Document<'a>);
+
+impl Xml<'_> {
+    pub fn texts(&self, tag: &str) -> impl Iterator<Item = String> {
+        let found = self.0.descendants().filter(move |node| node.tag_name().name() == tag);
+        found.filter_map(|node| node.text()).map(String::from)
+    }
+}
+
+impl Reply {
+    pub fn xml(&self) -> Option<Xml<'_>> {
+        let options = ParsingOptions { nodes_limit: XML_NODES_MAX, ..ParsingOptions::default() };
+        let text = str::from_utf8(&self.body).ok()?.trim();
+        roxmltree::Document::parse_with_options(text, options).ok().map(Xml)
+    }
+
+    /// An error's name. The rest of its document may repeat a token or a signature.
+    pub fn code(&self) -> String {
+        first_word(&self.xml().and_then(|xml| xml.texts("Code").next()).unwrap_or_default())
+    }
+
+    pub fn refusal(&self, remedy: &str) -> Failure {
+        let (status, code) = (self.status, self.code());
+        let name = if code.is_empty() { "an unexpected reply" } else { &code };
+        let colon = if remedy.is_empty() { "" } else { ": " };
+        let text = format!("{name} (HTTP {status}){colon}{remedy}");
+        // 409: two conditional writes have met, and neither need have won.
+        let passes = matches!(status, 408 | 409 | 429 | 500 | 502..=504)
+            || matches!(
+                name,
+                "RequestTimeout" | "BadDigest" | "ExpiredToken" | "IDPCommunicationError"
+            );
+        if passes { Failure::Transient(text) } else { Failure::Lasting(text) }
+    }
+}
+
+pub enum Failure {
+    Transient(String),
+    Lasting(String),
+}
+
+pub type Attempt<T> = std::result::Result<T, Failure>;
+
+pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T> {
+    let mut pauses_ms = RETRY_PAUSES_MS.into_iter();
+    loop {
+        match (attempt(), pauses_ms.next()) {
+            (Ok(value), _) => return Ok(value),
+            (Err(Failure::Transient(_)), Some(ms)) => std::thread::sleep(Duration::from_millis(ms)),
+            (Err(Failure::Transient(text) | Failure::Lasting(text)), _) => return Err(text),
+        }
+    }
+}
+
+pub struct Client {
+    usual: Agent,
+    local: Agent,
+}
+
+impl Client {
+    pub fn new(ca_file: Option<&str>, needs_ca: bool) -> Result<Client> {
+        let tls = https::config(ca_file, needs_ca).map_err(|error| error.0)?;
+        let config = || {
+            Agent::config_builder()
+                .tls_config(tls.clone())
+                .user_agent(concat!("quoring/", env!("CARGO_PKG_VERSION")))
+                .http_status_as_error(false)
+                .max_redirects(0)
+                .timeout_resolve(Some(CONNECT_MAX))
+                .timeout_connect(Some(CONNECT_MAX))
+                .timeout_per_read(Some(SILENCE_MAX))
+                .timeout_per_write(Some(SILENCE_MAX))
+        };
+        Ok(Client { usual: config().build().into(), local: config().proxy(None).build().into() })
+    }
+
+    /// One try at the store.
+    pub fn send(&self, request: &Request<'_>) -> Attempt<Reply> {
+        let is_object = request.method == "GET" && request.url.query.is_empty();
+        let most = if is_object { OBJECT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
+        self.exchange(request, REQUEST_MAX, most).map_err(|error| explain(error, &request.url))
+    }
+
+    /// The successful reply of a source of credentials.
+    pub fn ask(&self, request: &Request<'_>) -> Result<Reply> {
+        retry(|| match self.exchange(request, QUESTION_MAX, DOCUMENT_BYTES_MAX) {
+            Ok(reply) if reply.status == 200 => Ok(reply),
+            Ok(reply) => Err(reply.refusal("")),
+            Err(error) => Err(explain(error, &request.url)),
+        })
+    }
+
+    /// The reply of a key service, also where it refuses. Each try makes its request anew.
+    pub fn ask_service<'a>(&self, make: impl Fn() -> Result<Request<'a>>) -> Result<Reply> {
+        retry(|| {
+            let request = make().map_err(Failure::Lasting)?;
+            match self.exchange(&request, QUESTION_MAX, DOCUMENT_BYTES_MAX) {
+                Ok(reply) if matches!(reply.status, 429 | 500 | 502..=504) => {
+                    let (host, status) = (&request.url.host, reply.status);
+                    Err(Failure::Transient(format!("{host} is sealed or busy (HTTP {status})")))
+                }
+                Ok(reply) => Ok(reply),
+                Err(error) => Err(explain(error, &request.url)),
+            }
+        })
+    }
+
+    fn exchange(
+        &self,
+        request: &Request<'_>,
+        time_max: Duration,
+        bytes_max: u64,
+    ) -> std::result::Result<Reply, Error> {
+        let agent = if request.is_local { &self.local } else { &self.usual };
+        let mut head =
+            ureq::http::Request::builder().method(request.method).uri(request.url.to_string());
+        for (name, value) in &request.headers {
+            head = head.header(*name, value);
+        }
+        if request.body.len() > UNASKED_BYTES_MAX {
+            head = head.header("expect", "100-continue");
+        }
+        let head = agent.configure_request(head.body(())?).timeout_global(Some(time_max)).build();
+        let mut response = match request.method {
+            "GET" | "DELETE" => agent.run(head)?,
+            _ => agent.run(head.map(|()| request.body))?,
+        };
+        let region = response.headers().get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
+        let (status, region) = (response.status(), first_word(region.unwrap_or_default()));
+        let most = if status.is_success() { bytes_max } else { DOCUMENT_BYTES_MAX };
+        let body = response.body_mut().with_config().limit(most).read_to_vec()?;
+        Ok(Reply { status: status.as_u16(), region, body })
+    }
+}
+
+fn explain(error: Error, Url { host, .. }: &Url) -> Failure {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    if let Some(cause) = https::explain(&error) {
+        return Failure::Lasting(format!("{host} {cause}"));
+    }
+    Failure::Transient(match error {
+        Error::Http(_) => return Failure::Lasting("a key or token is not printable ASCII".into()),
+        Error::Timeout(_) => format!("{host} does not answer in time"),
+        Error::Protocol(_) => format!("{host} does not answer in HTTP"),
+        Error::Io(error)
+            if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) =>
+        {
+            format!("{host} broke off the connection")
+        }
+        error => format!("{host}: {}", error.into_io()),
+    })
+}
+
+/// A stranger's text, fit for a line of INFO.
+fn first_word(text: &str) -> String {
+    text.chars()
+        .take_while(|it| it.is_ascii_alphanumeric() || "-.".contains(*it))
+        .take(64)
+        .collect()
+}

@@ -1,0 +1,234 @@
+//! The checkpoints of a data directory: read by as many threads as there are processors, and what
+//! is not needed of them removed.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use engine::hash::Hasher64;
+use engine::keyspace::{Shard, Shards};
+use engine::limits::DATABASE_COUNT;
+use engine::settings::Settings;
+use replication::checkpoint::CheckpointSource;
+use replication::checkpoint::catalogue::parse_name;
+use replication::ids::ShardId;
+use replication::version::Versions;
+
+use super::catalogue::Files;
+use super::checkpoints::{CheckpointDirectory, LoadPlan, LoadedShard};
+use super::error::StartError;
+use super::identity::Identity;
+use super::orders::{Piece, PieceOrder, VerifyOrder};
+use super::progress::Progress;
+use super::replay::Bases;
+use base::limits::TRANSFER_PIECE_BYTES;
+use runtime::disk::{FileReader, list_files};
+use runtime::error::RuntimeError;
+use runtime::jobs::spawn_scoped;
+
+/// Where checkpoints lie in a data directory.
+pub const DIRECTORY: &str = "checkpoints";
+
+pub struct Directory<'p> {
+    path: &'p Path,
+    progress: &'p Progress,
+}
+
+pub struct File<'p> {
+    reader: FileReader,
+    progress: &'p Progress,
+}
+
+impl<'p> CheckpointDirectory for Directory<'p> {
+    type Source = File<'p>;
+
+    fn open(&self, name: &str) -> Result<File<'p>, String> {
+        let reader = FileReader::open(&self.path.join(name)).map_err(|error| error.to_string())?;
+        Ok(File { reader, progress: self.progress })
+    }
+}
+
+impl CheckpointSource for File<'_> {
+    fn size_bytes(&mut self) -> Result<u64, String> {
+        Ok(self.reader.size_bytes())
+    }
+
+    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        self.progress.add(into.len() as u64);
+        self.reader.read_at(offset, into).map_err(|error| error.to_string())
+    }
+}
+
+/// A file whose reading is not counted.
+pub struct FileSource(FileReader);
+
+impl FileSource {
+    pub fn open(path: &Path) -> Result<FileSource, RuntimeError> {
+        FileReader::open(path).map(FileSource)
+    }
+}
+
+impl CheckpointSource for FileSource {
+    fn size_bytes(&mut self) -> Result<u64, String> {
+        Ok(self.0.size_bytes())
+    }
+
+    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        self.0.read_at(offset, into).map_err(|error| error.to_string())
+    }
+}
+
+/// The shards of a directory as their checkpoints have them.
+pub struct Loaded {
+    pub shards: Shards,
+    /// By shard, those that are there.
+    pub files: Vec<Files>,
+    pub bases: Bases,
+    /// Files that are of no use any more: to be removed once it is known that the logs fit.
+    pub outdated: Vec<PathBuf>,
+}
+
+/// Loads every shard from its newest sound checkpoint, or empty.
+pub fn load_checkpoints(
+    data: &Path,
+    identity: &Identity,
+    settings: &Settings,
+    hasher: Hasher64,
+) -> Result<Loaded, StartError> {
+    let directory = data.join(DIRECTORY);
+    let names = list_files(&directory)?;
+    let applied = Versions::OWN;
+    let plan = LoadPlan { identity, settings, hasher: &hasher, names: &names, applied };
+    let progress = Progress::begin("checkpoints", newest_bytes(&names));
+    let loaded = load_all(&plan, &Directory { path: &directory, progress: &progress }, |_| {})?;
+    let keys = loaded.iter().filter_map(|loaded| loaded.shard.as_deref()).map(key_count);
+    let (shards_found, keys) = keys.fold((0, 0), |(shards, all), keys| (shards + 1, all + keys));
+    if shards_found > 0 {
+        progress.end(&format!("{keys} keys of {shards_found} shards"));
+    }
+    let mut shards = Shards::new(identity.shards, hasher.clone());
+    let (mut files, mut outdated) = (Vec::new(), Vec::new());
+    let bases = Bases::new(identity, applied, loaded.iter().map(|loaded| loaded.base.clone()));
+    for (id, loaded) in loaded.into_iter().enumerate() {
+        let LoadedShard { shard, files: found, decision, .. } = loaded;
+        for (name, error) in &decision.damaged {
+            tracing::error!(
+                "{}/{name}: {error}; an older checkpoint and the log are used instead",
+                directory.display()
+            );
+        }
+        outdated.extend(decision.remove.iter().map(|name| directory.join(name)));
+        shards.put(shard.unwrap_or_else(|| Box::new(Shard::new(id as u16, hasher.clone()))));
+        files.push(found);
+    }
+    outdated.retain(|path| path.exists());
+    Ok(Loaded { shards, files, bases, outdated })
+}
+
+/// Gives `read` the directory's checkpoints and the names and sizes there.
+pub fn with_checkpoints<T>(
+    data: &Path,
+    read: impl FnOnce(&Directory<'_>, &[(String, u64)]) -> Result<T, StartError>,
+) -> Result<T, StartError> {
+    let directory = data.join(DIRECTORY);
+    let names = list_files(&directory)?;
+    let progress = Progress::begin("checkpoints", newest_bytes(&names));
+    read(&Directory { path: &directory, progress: &progress }, &names)
+}
+
+/// More than the kernel's largest unit of cache, which it drops only as a whole.
+const CACHED_BEHIND_BYTES: u64 = 4 << 20;
+
+/// A piece of a checkpoint's file. Blocks.
+pub fn read_piece(order: &PieceOrder) -> Result<Piece, StartError> {
+    let file = FileSource::open(&order.directory.join(DIRECTORY).join(&order.name))?;
+    // Else a transfer would fill the page cache with gigabytes that nobody reads again.
+    if let Some(behind) = order.offset.checked_sub(CACHED_BEHIND_BYTES) {
+        file.0.uncache(behind.saturating_sub(CACHED_BEHIND_BYTES), CACHED_BEHIND_BYTES);
+    }
+    Ok(order.read(file, TRANSFER_PIECE_BYTES)?)
+}
+
+/// Reads all of a checkpoint. Blocks.
+pub fn verify_checkpoint(order: &VerifyOrder) -> Result<(), StartError> {
+    let reader = FileReader::open(&order.directory.join(DIRECTORY).join(order.file_name()))?;
+    let progress = &Progress::begin("a checkpoint", reader.size_bytes());
+    Ok(order.verify(File { reader, progress }).map_err(|error| error.to_string())?)
+}
+
+/// The checkpoints of a directory, by shard: each is read, none is kept in memory. Changes nothing.
+pub fn inspect_checkpoints(
+    data: &Path,
+    identity: &Identity,
+) -> Result<Vec<LoadedShard>, StartError> {
+    inspect_checkpoints_but(data, identity, &[])
+}
+
+/// The same as if some files were not there.
+pub fn inspect_checkpoints_but(
+    data: &Path,
+    identity: &Identity,
+    absent: &[String],
+) -> Result<Vec<LoadedShard>, StartError> {
+    let directory = data.join(DIRECTORY);
+    let mut names = list_files(&directory)?;
+    names.retain(|(name, _)| !absent.contains(name));
+    let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
+    let applied = Versions::OWN;
+    let plan = LoadPlan { identity, settings: &settings, hasher: &hasher, names: &names, applied };
+    let progress = Progress::begin("checkpoints", newest_bytes(&names));
+    let directory = Directory { path: &directory, progress: &progress };
+    load_all(&plan, &directory, |loaded| loaded.shard = None)
+}
+
+fn key_count(shard: &Shard) -> usize {
+    (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum()
+}
+
+/// Bytes of the newest file of each shard, which are read if none is damaged.
+fn newest_bytes(names: &[(String, u64)]) -> u64 {
+    let mut newest = BTreeMap::new();
+    for (name, bytes) in names {
+        if let Some((shard, index)) = parse_name(name) {
+            let found = newest.entry(shard).or_insert((index, *bytes));
+            *found = (*found).max((index, *bytes));
+        }
+    }
+    newest.values().map(|(_, bytes)| bytes).sum()
+}
+
+/// `look` sees each shard as soon as it is loaded.
+fn load_all(
+    plan: &LoadPlan<'_>,
+    directory: &Directory<'_>,
+    look: impl Fn(&mut LoadedShard) + Sync,
+) -> Result<Vec<LoadedShard>, StartError> {
+    let shards = plan.identity.shards;
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let mut loaded = Vec::new();
+        loop {
+            let shard = next.fetch_add(1, Ordering::Relaxed);
+            if shard >= shards {
+                return Ok(loaded);
+            }
+            let mut one = plan.load(directory, ShardId(shard as u16))?;
+            look(&mut one);
+            loaded.push((shard, one));
+        }
+    };
+    let mut all = Vec::new();
+    std::thread::scope(|scope| -> Result<(), StartError> {
+        let threads: Vec<_> =
+            (0..processors.min(shards)).map(|_| spawn_scoped(scope, work)).collect();
+        for thread in threads {
+            let loaded: Result<Vec<(usize, LoadedShard)>, StartError> =
+                thread.join().map_err(|_| "a thread reading a checkpoint panicked")?;
+            all.extend(loaded?);
+        }
+        Ok(())
+    })?;
+    all.sort_by_key(|(shard, _)| *shard);
+    Ok(all.into_iter().map(|(_, loaded)| loaded).collect())
+}

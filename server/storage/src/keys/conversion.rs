@@ -1,0 +1,274 @@
+//! A start encrypts a plain directory: each checkpoint by itself, and each core's log as a whole.
+//! Records keep their numbers and segments. Any step may be interrupted, and is then repeated.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use replication::checkpoint::FileError;
+use replication::checkpoint::catalogue::{is_temporary, parse_name};
+use replication::checkpoint::encrypted::{FileEncryptor, PlainFile};
+use replication::checkpoint::writer::WRITE_BYTES;
+use replication::cipher::Keyring;
+use replication::ids::{Index, Lsn, ShardId, Term};
+use replication::log::envelope::{Decryptor, Encryptor};
+use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
+use replication::log::record::{Fragment, RecordHeader, RecordKind};
+use replication::log::segment::SegmentHeader;
+use replication::log::walk::{Stored, walk_segment};
+use replication::log::{BlockBuffer, LogIdentity, Tail, recover};
+
+use crate::checkpoint_files::{DIRECTORY, FileSource};
+use crate::error::StartError;
+use crate::identity::Identity;
+use crate::segments::{SegmentFiles, core_directories};
+use runtime::disk::{
+    FileReader, await_writes, list_files, remove_file, remove_leftovers, segment_path, volume_of,
+};
+
+/// Behind the name of a segment's successor.
+const SUFFIX: &str = ".encrypted";
+
+/// In a core's directory while all successors are whole and not all have their names.
+const COMMITTED: &str = "encryption-committed";
+
+/// Refuses a directory with encrypted files, or with a damaged log.
+pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartError> {
+    let (none, folder) = (Keyring::default(), directory.join(DIRECTORY));
+    for (name, _) in list_files(&folder)?.iter().filter(|(name, _)| parse_name(name).is_some()) {
+        let path = folder.join(name);
+        if let Err(FileError::Cipher { error, .. }) =
+            PlainFile::open(FileSource::open(&path)?, &none)
+        {
+            return Err(format!("{}: {error}", path.display()).into());
+        }
+    }
+    let cores = core_directories(directory)?;
+    await_writes(&cores)?;
+    (0..)
+        .zip(&cores)
+        .try_for_each(|(core, path)| read_log(path, identity.log(core), &none).map(drop))
+}
+
+/// Refuses before the first step, since there is no way back from it.
+pub fn check_space(directory: &Path) -> Result<(), StartError> {
+    let folder = directory.join(DIRECTORY);
+    let largest = list_files(&folder)?.into_iter().map(|(_, bytes)| bytes).max();
+    let mut needs = Vec::from_iter(largest.map(|bytes| (folder, bytes)));
+    for core in core_directories(directory)? {
+        let bytes = list_files(&core)?.into_iter().map(|(_, bytes)| bytes).sum();
+        needs.push((core, bytes));
+    }
+    // Tags and envelopes add a few in a hundred to all files.
+    let growth_bytes = needs.iter().map(|(_, bytes)| bytes / 16).sum::<u64>();
+    for (folder, bytes) in needs {
+        let (needed, free) = (bytes + growth_bytes, volume_of(&folder)?.available_bytes);
+        if free < needed {
+            let (folder, needed, free) = (folder.display(), needed.div_ceil(1 << 20), free >> 20);
+            return Err(format!(
+                "encrypting {folder} needs {needed} MiB of free space, and there are {free}. \
+                 Nothing was changed"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+pub fn encrypt_directory(
+    directory: &Path,
+    identity: &Identity,
+    keyring: &Keyring,
+) -> Result<(), StartError> {
+    let (keyring, cores) = (keyring.taking_plain(), core_directories(directory)?);
+    if !cores.is_empty() {
+        tracing::info!("the files of the directory are encrypted first, once");
+    }
+    let interrupted = |path: &Path, error: StartError| {
+        let path = path.display();
+        format!("cannot encrypt {path}: {error}. The next start with this key goes on from here")
+    };
+    for (core, path) in (0..).zip(&cores) {
+        encrypt_log(path, identity.log(core), &keyring)
+            .map_err(|error| interrupted(path, error))?;
+    }
+    let folder = directory.join(DIRECTORY);
+    let (temporary, named): (Vec<_>, Vec<_>) =
+        list_files(&folder)?.into_iter().partition(|(name, _)| is_temporary(name));
+    temporary.iter().try_for_each(|(name, _)| remove_file(&folder.join(name)))?;
+    for (name, _) in named.iter().filter(|(name, _)| parse_name(name).is_some()) {
+        let path = folder.join(name);
+        encrypt_checkpoint(&path, &keyring).map_err(|error| interrupted(&path, error))?;
+    }
+    Ok(if folder.exists() { sync(&folder) } else { Ok(()) }?)
+}
+
+/// Byte for byte: a damaged file stays as damaged as it was.
+fn encrypt_checkpoint(path: &Path, keyring: &Keyring) -> Result<(), StartError> {
+    if PlainFile::open(FileSource::open(path)?, keyring).is_ok_and(|file| file.is_encrypted()) {
+        return Ok(());
+    }
+    let (reader, successor) = (FileReader::open(path)?, with_suffix(path, ".new"));
+    let (mut file, mut encryptor) = (create(&successor)?, FileEncryptor::new(keyring));
+    for offset in (0..reader.size_bytes()).step_by(WRITE_BYTES) {
+        let left = reader.size_bytes() - offset;
+        let mut pages = vec![0; left.min(WRITE_BYTES as u64) as usize];
+        reader.read_at(offset, &mut pages)?;
+        pages.resize(pages.len().next_multiple_of(BLOCK_BYTES), 0);
+        file.write_all(encryptor.write(&pages, left <= WRITE_BYTES as u64).1.bytes())?;
+    }
+    file.sync_all()?;
+    Ok(fs::rename(successor, path)?)
+}
+
+/// A record names the checksum of the one before, so all segments change at once.
+fn encrypt_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<(), StartError> {
+    let committed = path.join(COMMITTED);
+    if !committed.exists() {
+        successors(path)?.iter().try_for_each(|name| remove_file(&path.join(name)))?;
+        let tail = read_log(path, log, keyring)?;
+        remove_leftovers(path)?;
+        tail.leftovers.iter().try_for_each(|number| remove_file(&segment_path(path, *number)))?;
+        let mut source = SegmentFiles::list(path)?;
+        let mut copy = LogCopy::new(log, keyring, &tail);
+        for file in source.files().to_vec().iter().filter(|file| file.number <= tail.newest) {
+            let mut out = create(&with_suffix(&file.path, SUFFIX))?;
+            copy.segment(&mut source, (file.number, file.size_bytes), &mut out)?;
+            out.sync_all()?;
+        }
+        sync(path)?;
+        create(&committed)?;
+        sync(path)?;
+    }
+    for name in successors(path)? {
+        fs::rename(path.join(&name), path.join(name.trim_end_matches(SUFFIX)))?;
+    }
+    sync(path)?;
+    remove_file(&committed)?;
+    Ok(sync(path)?)
+}
+
+/// The chain of a log's records, written anew. Whatever else lies in its segments is left out.
+struct LogCopy<'t> {
+    log: LogIdentity,
+    tail: &'t Tail,
+    decryptor: Decryptor,
+    encryptor: Encryptor,
+    /// The last record, with its checksums in the source and in the copy.
+    last: Option<(RecordHeader, u32, u32)>,
+    record: BlockBuffer,
+    /// The segment so far.
+    bytes: Vec<u8>,
+}
+
+impl<'t> LogCopy<'t> {
+    fn new(log: LogIdentity, keyring: &Keyring, tail: &'t Tail) -> LogCopy<'t> {
+        let (decryptor, encryptor) = (Decryptor::new(log, keyring), Encryptor::new(log, keyring));
+        let record = BlockBuffer::with_capacity(RECORD_BYTES_MAX);
+        LogCopy { log, tail, decryptor, encryptor, last: None, record, bytes: Vec::new() }
+    }
+
+    /// The copy is longer where its records need that.
+    fn segment(
+        &mut self,
+        source: &mut SegmentFiles,
+        (number, size_bytes): (u64, u64),
+        out: &mut File,
+    ) -> Result<(), StartError> {
+        self.bytes = vec![0; BLOCK_BYTES];
+        let (log, mut copied) = (self.log, Ok(()));
+        walk_segment(source, &log, (number, size_bytes), BLOCK_BYTES as u64, &mut |stored| {
+            if copied.is_ok() && self.continues(&stored) {
+                copied = self.copy(&stored);
+            }
+        })?;
+        copied?;
+        if number == self.tail.segment {
+            self.end()?;
+        }
+        let len = self.bytes.len().next_multiple_of(BLOCK_BYTES).max(size_bytes as usize);
+        self.bytes.resize(len, 0);
+        let header = SegmentHeader { identity: log, number, size_bytes: len as u64 }.encode();
+        self.bytes[..BLOCK_BYTES].copy_from_slice(header.bytes());
+        Ok(out.write_all(&self.bytes)?)
+    }
+
+    fn continues(&self, Stored { header, .. }: &Stored<'_>) -> bool {
+        let follows = |(last, crc, _): (RecordHeader, u32, u32)| {
+            (header.lsn.0, header.previous_crc) == (last.lsn.0 + 1, crc)
+                && header.incarnation >= last.incarnation
+        };
+        header.lsn <= self.tail.last_lsn && self.last.is_none_or(follows)
+    }
+
+    fn copy(&mut self, stored: &Stored<'_>) -> Result<(), StartError> {
+        if stored.offset.is_multiple_of(BLOCK_BYTES as u64) {
+            self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+        }
+        let previous_crc = self.last.map_or(stored.header.previous_crc, |(.., crc)| crc);
+        let header = RecordHeader { previous_crc, ..stored.header };
+        let payload = self.decryptor.payload(&stored.header, stored.payload)?;
+        self.record.clear();
+        let crc = self.encryptor.write(&header, [&[], payload], &mut self.record);
+        self.bytes.extend_from_slice(self.record.bytes());
+        self.last = Some((header, stored.crc, crc));
+        Ok(())
+    }
+
+    /// A start of which only a cut tail was left keeps its number: a seal says it.
+    fn end(&mut self) -> Result<(), StartError> {
+        let (lsn, incarnation) = (self.tail.last_lsn, self.tail.incarnation);
+        if self.last.map_or((Lsn(0), 0), |(last, crc, _)| (last.lsn, crc))
+            != (lsn, self.tail.last_crc)
+        {
+            return Err("the log has changed meanwhile".into());
+        }
+        if self.last.map_or(0, |(last, ..)| last.incarnation.0) == incarnation.0 {
+            return Ok(());
+        }
+        let header = RecordHeader {
+            kind: RecordKind::Seal,
+            fragment: Fragment::WHOLE,
+            lsn: Lsn(lsn.0 + 1),
+            incarnation,
+            durable: lsn,
+            term: Term(0),
+            index: Index(0),
+            shard: ShardId(0),
+            participants: 0,
+            decided: Index(0),
+            is_encrypted: false,
+            payload_len: 0,
+            previous_crc: self.last.map_or(0, |(.., crc)| crc),
+        };
+        self.record.clear();
+        self.encryptor.write(&header, [&[], &[]], &mut self.record);
+        self.bytes.extend_from_slice(self.record.bytes());
+        Ok(())
+    }
+}
+
+fn read_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<Tail, StartError> {
+    let read = recover(&mut SegmentFiles::list(path)?, log, keyring, &mut |_| Ok(()));
+    read.map_err(|error| format!("{}/{error}", path.display()).into())
+}
+
+fn successors(path: &Path) -> Result<Vec<String>, StartError> {
+    let names = list_files(path)?.into_iter().map(|(name, _)| name);
+    Ok(names.filter(|name| name.ends_with(SUFFIX)).collect())
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(path)
+}
+
+fn sync(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}

@@ -1,0 +1,222 @@
+//! The data keys of a directory: made, unwrapped, rotated and wrapped anew. It blocks (ADR 50).
+//!
+//! Invariant: a key is on stable storage before it encrypts anything, and is never dropped.
+//!
+//! - [`file`]: `keys.toml`. [`wrapper`]: the key-encrypting key, from a `provider`: [`local`],
+//!   `vault` or `kms`.
+//! - `conversion`: a plain directory becomes an encrypted one.
+
+mod conversion;
+pub mod file;
+mod kms;
+pub mod local;
+mod provider;
+mod vault;
+pub mod wrapper;
+
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use replication::cipher::{DataKey, KeyId, Keyring};
+use replication::link::hello::DirectoryId;
+
+use super::checkpoint_files::DIRECTORY;
+use super::error::StartError;
+use super::identity::Identity;
+use super::orders::KeysOrder;
+use base::config::encryption::Encryption;
+use file::KeysFile;
+use runtime::secrets::random_bytes;
+use wrapper::Wrapper;
+
+/// Between two looks at the files of the keys, and at the age of the newest.
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Between two tries at a rotation.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The directory of the running server, and its `keys.toml`. Locked while that is replaced.
+static OWN: Mutex<Option<(DirectoryId, KeysFile)>> = Mutex::new(None);
+
+/// The keys for a start, which has locked the directory. Plain files are encrypted first.
+pub fn open(
+    directory: &Path,
+    identity: &Identity,
+    settings: &Encryption,
+) -> Result<Keyring, StartError> {
+    let found = KeysFile::load(directory)?;
+    let Some(wrapper) = wrapper_for(directory, found.as_ref(), settings)? else {
+        return Ok(Keyring::default());
+    };
+    wrapper.warn_of_place(directory);
+    let (keyring, is_whole) = match found {
+        Some(found) => reopen(directory, &found, &wrapper)?,
+        None => {
+            // A lost `keys.toml` is not replaced by a new one.
+            conversion::check_plain(directory, identity)?;
+            conversion::check_space(directory)?;
+            (create(directory, &wrapper, false)?, false)
+        }
+    };
+    let mut file = KeysFile::load(directory)?.ok_or("keys.toml has gone")?;
+    if !is_whole {
+        conversion::encrypt_directory(directory, identity, &keyring)?;
+        file.mark_whole(&keyring.keys())?;
+        file.store(directory)?;
+    }
+    *own() = Some((identity.directory, file));
+    Ok(keyring)
+}
+
+/// The keys of a directory that has no data yet.
+pub fn begin(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
+    file::remove(directory)?;
+    Wrapper::of(settings)
+        .map_or(Ok(Keyring::default()), |wrapper| create(directory, &wrapper, true))
+}
+
+/// The keys with which a new node writes its first `node.toml`. Files of data keep the keys that
+/// they have: the start judges them later.
+pub fn begin_node(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
+    let has_data = ["core-0", DIRECTORY].iter().any(|name| directory.join(name).exists());
+    if has_data { Ok(Keyring::default()) } else { begin(directory, settings) }
+}
+
+/// The keys for a reader. Changes nothing.
+pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
+    let found = KeysFile::load(directory)?;
+    let wrapper = wrapper_for(directory, found.as_ref(), settings)?;
+    let Some((found, wrapper)) = found.zip(wrapper) else { return Ok(Keyring::default()) };
+    let opened = found.open(&wrapper).map_err(|error| refusal(directory, &error))?;
+    match opened.is_whole {
+        true => Ok(Keyring::new(random_bytes()?, opened.keys)),
+        false => Err(format!(
+            "the encryption of {} was interrupted. Start its server to complete it",
+            directory.display()
+        )),
+    }
+}
+
+/// ENCRYPTION ROTATE and REWRAP.
+pub fn obey(order: &KeysOrder) -> Result<(), String> {
+    let _ = runtime::processors::unpin_thread();
+    let commit = || replace(&order.directory, &order.encryption, order.rotates);
+    match Wrapper::of(&order.encryption).filter(|_| !order.rotates && order.archive.is_on()) {
+        Some(wrapper) => super::archive::rewrap(order, wrapper, commit),
+        None => commit(),
+    }
+}
+
+/// Keeps the files of the keys in place, and rotates the data key on schedule. Never returns.
+pub fn tend(directory: &Path, settings: &Encryption) {
+    let mut failed: Option<(Instant, String)> = None;
+    loop {
+        std::thread::sleep(LOOK_PAUSE);
+        put_back(directory);
+        let age_ms = |key: DataKey| now_s().abs_diff(key.made_s).saturating_mul(1000);
+        let age_ms = settings.keyring.newest().map(age_ms);
+        let is_due = settings.rotate_every_ms.is_some_and(|every_ms| age_ms >= Some(every_ms));
+        if !is_due || failed.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_PAUSE) {
+            continue;
+        }
+        let error = replace(directory, settings, true).err();
+        if let Some(error) = error.as_ref().filter(|it| failed.iter().all(|(_, last)| last != *it))
+        {
+            tracing::error!("the data key cannot be rotated, and stays in use: {error}");
+        }
+        failed = error.map(|error| (Instant::now(), error));
+    }
+}
+
+/// Writes `keys.toml` and its copy again if one was removed. The data would be lost without them.
+pub fn put_back(directory: &Path) {
+    let own = own();
+    let Some((id, file)) = own.as_ref().filter(|_| file::is_missing(directory)) else { return };
+    // A failure is tried again at the next look.
+    if let Ok(names) = check_own(directory, *id).and_then(|()| file.complete_copies(directory)) {
+        tracing::warn!("{} had been removed, and is written anew", names.join(" and "));
+    }
+}
+
+fn own() -> MutexGuard<'static, Option<(DirectoryId, KeysFile)>> {
+    OWN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Another directory may have come to the same path. Its keys must not be overwritten.
+fn check_own(directory: &Path, id: DirectoryId) -> Result<(), String> {
+    match Identity::load(directory)?.directory == id {
+        true => Ok(()),
+        false => Err(format!("{} is not this server's directory any more", directory.display())),
+    }
+}
+
+/// Wraps the keys in memory by the key-encrypting key as it is now.
+fn replace(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(), String> {
+    let mut own = own();
+    let (id, stored) = own.as_mut().ok_or("the directory is not encrypted")?;
+    let wrapper = Wrapper::of(settings).ok_or("there is no --encryption-key")?;
+    let mut keys = settings.keyring.keys();
+    keys.extend(rotates.then(new_key).transpose()?);
+    let mut file = KeysFile::new(&keys, &wrapper, true)?;
+    check_own(directory, *id)?;
+    file.store(directory)?;
+    keys.pop().into_iter().for_each(|key| settings.keyring.add(key));
+    let what = if rotates { "a new data key encrypts" } else { "the data keys are wrapped anew" };
+    tracing::info!(data_key = file.newest.id, wrapped_by = file.newest.by, "{what}");
+    *stored = file;
+    Ok(())
+}
+
+fn reopen(
+    directory: &Path,
+    found: &KeysFile,
+    wrapper: &Wrapper,
+) -> Result<(Keyring, bool), String> {
+    let opened = found.open(wrapper).map_err(|error| refusal(directory, &error))?;
+    if opened.is_current {
+        for name in found.complete_copies(directory)? {
+            tracing::warn!(
+                "{name} was missing, damaged or older than its twin: it is written anew"
+            );
+        }
+    } else {
+        let mut file = KeysFile::new(&opened.keys, wrapper, opened.is_whole)?;
+        file.store(directory)?;
+        tracing::info!(wrapped_by = file.newest.by, "the data keys are wrapped anew");
+    }
+    Ok((Keyring::new(random_bytes()?, opened.keys), opened.is_whole))
+}
+
+fn create(directory: &Path, wrapper: &Wrapper, is_whole: bool) -> Result<Keyring, String> {
+    let keys = [new_key()?];
+    KeysFile::new(&keys, wrapper, is_whole)?.store(directory)?;
+    Ok(Keyring::new(random_bytes()?, keys))
+}
+
+fn wrapper_for(
+    directory: &Path,
+    found: Option<&KeysFile>,
+    settings: &Encryption,
+) -> Result<Option<Wrapper>, String> {
+    match (Wrapper::of(settings), found) {
+        (None, Some(found)) => Err(refusal(
+            directory,
+            &format!("It needs the key {}: give --encryption-key", found.newest.by.escape_debug()),
+        )),
+        (wrapper, _) => Ok(wrapper),
+    }
+}
+
+fn refusal(directory: &Path, why: &str) -> String {
+    format!("{} is encrypted. {why}. Nothing was changed", directory.display())
+}
+
+fn new_key() -> Result<DataKey, String> {
+    let id = KeyId(u64::from_le_bytes(random_bytes()?));
+    Ok(DataKey { id, bytes: random_bytes()?, made_s: now_s() })
+}
+
+fn now_s() -> i64 {
+    jiff::Timestamp::now().as_second()
+}

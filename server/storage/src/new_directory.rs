@@ -1,0 +1,147 @@
+//! A new data directory of a lone server, filled by a restore or an import.
+//!
+//! Invariant: no server starts on it until it is whole.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use engine::checkpoint::Contents;
+use engine::checkpoint::output::Output;
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation};
+use replication::cipher::Keyring;
+use replication::ids::{Index, ShardId, Term};
+use replication::log::LogIdentity;
+
+use super::checkpoint_files::DIRECTORY;
+use super::error::StartError;
+use super::identity::{Identity, new_directory, random};
+use super::segments::create_first_segment;
+use base::config::encryption::Encryption;
+use base::limits::SEGMENT_BYTES_LEAST;
+use runtime::disk::DataLock;
+
+/// One line about the source of the data, which their next archive repeats.
+pub(super) const PARENT_FILE: &str = "restored-from";
+
+/// A folder that is there until the directory is whole.
+const UNFINISHED: &str = "unfinished";
+
+/// For a start: the source of a directory's data, or nothing.
+pub fn parent_of(directory: &Path) -> Result<String, StartError> {
+    if directory.join(UNFINISHED).exists() && !Identity::exists(directory) {
+        let shown = directory.display();
+        return Err(format!("a restore or import into {shown} was interrupted. Repeat it").into());
+    }
+    Ok(fs::read_to_string(directory.join(PARENT_FILE)).unwrap_or_default().trim().into())
+}
+
+pub struct NewDirectory {
+    path: PathBuf,
+    cluster: u128,
+    keyring: Keyring,
+    _lock: DataLock,
+}
+
+impl NewDirectory {
+    /// It must be absent, empty, or left by an attempt that was interrupted.
+    pub fn check(path: &Path) -> Result<(), StartError> {
+        let is_used = |entry: fs::DirEntry| {
+            !["LOCK", "lost+found"].contains(&&*entry.file_name().to_string_lossy())
+        };
+        let has_files = fs::read_dir(path).into_iter().flatten().flatten().any(is_used);
+        match Identity::exists(path) || has_files && !path.join(UNFINISHED).exists() {
+            true => Err(format!("{} is not empty. Name a new directory", path.display()).into()),
+            false => Ok(()),
+        }
+    }
+
+    pub fn begin(path: &Path, encryption: &Encryption) -> Result<NewDirectory, StartError> {
+        NewDirectory::check(path)?;
+        let (_lock, keyring) = (DataLock::acquire(path)?, Keyring::default());
+        let mut new = NewDirectory { _lock, path: path.into(), cluster: random()?, keyring };
+        NewDirectory::check(path)?;
+        fs::create_dir_all(new.scratch())?;
+        File::open(path)?.sync_all()?;
+        for folder in [DIRECTORY, "core-0"].map(|name| path.join(name)) {
+            if folder.exists() {
+                fs::remove_dir_all(&folder)?;
+            }
+            fs::create_dir(folder)?;
+        }
+        new.keyring = super::keys::begin(path, encryption)?;
+        Ok(new)
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.keyring.is_on()
+    }
+
+    /// A folder for what a further attempt can use. It goes at the end.
+    pub fn scratch(&self) -> PathBuf {
+        self.path.join(UNFINISHED)
+    }
+
+    /// Writes the checkpoint of one shard from its parts.
+    pub fn write_shard(&self, shard: u16, parts: Vec<(Contents, Output)>) -> io::Result<()> {
+        let keys =
+            std::array::from_fn(|db| parts.iter().map(|(contents, _)| contents.keys[db]).sum());
+        let (shard, index, term) = (ShardId(shard), Index(1), Term(1));
+        let identity = CheckpointIdentity {
+            cluster: self.cluster,
+            node: 1,
+            shard,
+            index,
+            term,
+            stamp: shard.0.into(),
+        };
+        let mut writer =
+            CheckpointWriter::new(identity, None, &Contents { keys }.encode(), &self.keyring);
+        let mut file = None;
+        for (_, mut blocks) in parts {
+            blocks.seal();
+            while let Some(block) = blocks.take() {
+                writer.add_block(&block);
+                self.carry_out(&mut writer, &mut file)?;
+            }
+        }
+        writer.end_blocks();
+        writer.on_released();
+        self.carry_out(&mut writer, &mut file)
+    }
+
+    pub fn finish(self, shards: usize, parent: &str) -> Result<(), StartError> {
+        let cluster = self.cluster;
+        create_first_segment(
+            &self.path,
+            LogIdentity { cluster, node: 1, core: 0 },
+            SEGMENT_BYTES_LEAST,
+        )?;
+        fs::write(self.path.join(PARENT_FILE), format!("{parent}\n"))?;
+        Identity { cluster, node: 1, shards, directory: new_directory()?, ..Identity::default() }
+            .create(&self.path)?;
+        Ok(fs::remove_dir_all(self.scratch())?)
+    }
+
+    fn carry_out(&self, writer: &mut CheckpointWriter, file: &mut Option<File>) -> io::Result<()> {
+        let folder = self.path.join(DIRECTORY);
+        while let Some(operation) = writer.poll_operation() {
+            match (operation, &mut *file) {
+                (FileOperation::Create { name }, _) => {
+                    *file = Some(File::create(folder.join(name))?)
+                }
+                (FileOperation::Write { buffer, .. }, Some(file)) => {
+                    file.write_all(buffer.bytes())?
+                }
+                (FileOperation::Sync, Some(file)) => file.sync_all()?,
+                (FileOperation::Rename { from, to }, _) => {
+                    fs::rename(folder.join(from), folder.join(to))?
+                }
+                (FileOperation::SyncDirectory, _) => File::open(&folder)?.sync_all()?,
+                (other, _) => unreachable!("{other:?} follows only a failure"),
+            }
+            writer.on_done(Ok(()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,223 @@
+//! The check whether the logs have all segments that were made and go as far as they did, and
+//! whether the checkpoints are of the same time. A log whose newest segments are gone looks like
+//! one that never had them, so that is known otherwise: see [`NewestFiles`].
+
+use std::path::Path;
+
+use replication::checkpoint::catalogue::file_name as file_name_of;
+use replication::fault::{Fault, is_planted};
+use replication::ids::{Incarnation, Index, Lsn, ShardId};
+use replication::log::Tail;
+use replication::log::segment::file_name;
+
+use super::checkpoint_files::DIRECTORY;
+use super::error::StartError;
+use super::identity::Identity;
+use runtime::newest::{NewestFiles, may_lack};
+
+/// Which segment of each core's log was made last, as of a start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Newest {
+    pub incarnation: u64,
+    /// Core and segment.
+    pub segments: Vec<(u16, u64)>,
+    /// Up to where shards had entries in logs that are no more, if that was noted: of a cluster's
+    /// node it is not, which may be sent checkpoints.
+    pub ends: Option<Vec<(ShardId, Index)>>,
+    /// Core, and a record that its log has had.
+    pub reached: Vec<(u16, Lsn)>,
+    /// Files of several moments lie beside each other.
+    pub mixed: bool,
+}
+
+impl Newest {
+    pub fn load(directory: &Path) -> Result<Newest, StartError> {
+        let found = NewestFiles::load(directory);
+        let found = found.map_err(|error| cannot("read", directory, &error))?.unwrap_or_default();
+        let NewestFiles { incarnation, segments, ends, reached, mixed, .. } = found;
+        let end = |(shard, index)| (ShardId(shard), Index(index));
+        let ends = ends.map(|ends| ends.into_iter().map(end).collect());
+        let reached = reached.into_iter().map(|(core, record)| (core, Lsn(record))).collect();
+        Ok(Newest { incarnation, segments, ends, reached, mixed })
+    }
+
+    /// A server that has grown since its last start may have been sent checkpoints.
+    pub fn for_node(self, identity: &Identity) -> Newest {
+        Newest { ends: self.ends.filter(|_| !identity.grown), ..self }
+    }
+
+    /// Refuses a backup that was copied over the directory that it was made of: its shards would be
+    /// of different days.
+    pub fn check_unmixed(&self, directory: &Path) -> Result<(), StartError> {
+        if !self.mixed {
+            return Ok(());
+        }
+        Err(format!(
+            "{} has files of different times: was a backup copied over what was there? Nothing was \
+             changed. Copy the backup into an empty directory. If there is none any more, \
+             `quoring-ctl repair` goes on with what is there",
+            directory.display()
+        )
+        .into())
+    }
+
+    /// What is missing, if anything is. `newest`: of each core's log, the last segment that is
+    /// there and was not only being made.
+    pub fn missing(&self, newest: impl Fn(u16) -> u64) -> Option<String> {
+        let gone = |(core, segment): &&(u16, u64)| newest(*core) < *segment;
+        let (core, segment) = self.segments.iter().find(gone)?;
+        let file = file_name(*segment);
+        Some(format!(
+            "core-{core}/{file} is missing, or empty, and the log of core {core} had been going on \
+             there: what it had is acknowledged. Nothing was changed. Bring the file back; if this \
+             is a copy, was it made while the server ran? A lone server goes on without what is \
+             lost after `quoring-ctl repair`; take a cluster's node out (remove-node), and have an \
+             empty one join"
+        ))
+    }
+
+    /// The same of logs that were read.
+    pub fn check(&self, tails: &[Tail]) -> Result<(), String> {
+        if is_planted(Fault::SegmentsUnmissed) {
+            return Ok(());
+        }
+        if !self.lost(tails).is_empty() {
+            return self.missing(|core| newest_of(tails, core)).map_or(Ok(()), Err);
+        }
+        let Some((core, record)) = self.shortened(tails).first().copied() else { return Ok(()) };
+        let tail = &tails[usize::from(core)];
+        Err(format!(
+            "core-{core}/{} is older than it was: the log of core {core} had gone on to record {}, \
+             and ends with record {}. What it had is acknowledged. Was an older file copied over a \
+             newer one, or a backup not to its end? Nothing was changed. Bring the newer file \
+             back, or copy the whole backup into an empty directory. A lone server goes on without \
+             what is lost after `quoring-ctl repair`; take a cluster's node out (remove-node), and \
+             have an empty one join",
+            file_name(tail.segment),
+            record.0,
+            tail.last_lsn.0
+        ))
+    }
+
+    /// Cores whose logs end before a record that they have had, and that record.
+    pub fn shortened(&self, tails: &[Tail]) -> Vec<(u16, Lsn)> {
+        let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
+        let is_short = |(core, record): &&(u16, Lsn)| {
+            tails.get(usize::from(*core)).is_some_and(|tail| tail.last_lsn < *record)
+        };
+        match latest > self.incarnation || is_planted(Fault::ReachForgotten) {
+            true => Vec::new(),
+            false => self.reached.iter().filter(is_short).copied().collect(),
+        }
+    }
+
+    /// Refuses checkpoints that were put beside older logs, or logs in the place of newer ones: the
+    /// shards would be of different times. `covered`: up to where a checkpoint has each shard.
+    pub fn check_checkpoints(&self, tails: &[Tail], covered: &[Index]) -> Result<(), String> {
+        let Some(shard) = self.shards_beyond(tails, covered).first().copied() else {
+            return Ok(());
+        };
+        let (index, has) = (covered[usize::from(shard.0)], lasts_in(tails, covered.len()));
+        Err(format!(
+            "{DIRECTORY}/{} and the logs are of different times: it has shard {} up to entry {}, \
+             and the logs never went further than entry {}. Was a backup copied over what was \
+             there, or not to its end? Nothing was changed. Copy the backup into an empty \
+             directory, whole. If there is none any more, `quoring-ctl repair` goes on with what \
+             is there",
+            file_name_of(shard, index),
+            shard.0,
+            index.0,
+            has[usize::from(shard.0)].0
+        ))
+    }
+
+    /// Shards whose checkpoints have what no log ever had.
+    pub fn shards_beyond(&self, tails: &[Tail], covered: &[Index]) -> Vec<ShardId> {
+        let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
+        let Some(ends) = self.ends.as_ref().filter(|_| latest <= self.incarnation) else {
+            return Vec::new();
+        };
+        if is_planted(Fault::TimesUnchecked) {
+            return Vec::new();
+        }
+        let beyond = beyond_logs(tails, covered).into_iter();
+        beyond.filter(|end| !ends.contains(end)).map(|(shard, _)| shard).collect()
+    }
+
+    /// Core and newest segment of each log that lacks that. Programs that know nothing of this may
+    /// have run since, and have removed what was not needed any more.
+    pub fn lost(&self, tails: &[Tail]) -> Vec<(u16, u64)> {
+        let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
+        let gone = |(core, segment): &&(u16, u64)| newest_of(tails, *core) < *segment;
+        match latest > self.incarnation {
+            true => Vec::new(),
+            false => self.segments.iter().filter(gone).copied().collect(),
+        }
+    }
+
+    /// Of a start behind these logs. `covered`: up to where a checkpoint has each shard, of a
+    /// server that is sent none.
+    pub fn of(tails: &[Tail], covered: Option<&[Index]>) -> Newest {
+        let there = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
+        let segments = there.map(|(core, tail)| (core, tail.newest)).collect();
+        let ends = covered.map(|covered| beyond_logs(tails, covered));
+        let there = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
+        let reached = there.map(|(core, tail)| (core, tail.last_content())).collect();
+        Newest { incarnation: next_incarnation(tails).0, segments, ends, reached, mixed: false }
+    }
+
+    /// Says it for the next start. On a full disk a directory may have to go without.
+    pub fn keep(&self, directory: &Path) -> Result<(), StartError> {
+        let before = NewestFiles::load(directory);
+        let ends = self.ends.as_ref().map(|ends| {
+            ends.iter().map(|(ShardId(shard), Index(index))| (*shard, *index)).collect::<Vec<_>>()
+        });
+        let renewed = before.and_then(|before| {
+            let (incarnation, segments) = (self.incarnation, &self.segments);
+            let reached = self.reached.iter().map(|(core, Lsn(record))| (*core, *record));
+            let reached: Vec<_> = reached.collect();
+            NewestFiles::renew(before, directory, incarnation, segments, ends.as_deref(), &reached)
+        });
+        match renewed {
+            Err(error) if !may_lack(&error) => Err(cannot("write", directory, &error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Shards whose checkpoints go further than these logs, and how far.
+fn beyond_logs(tails: &[Tail], covered: &[Index]) -> Vec<(ShardId, Index)> {
+    let lasts = lasts_in(tails, covered.len());
+    let ends = (0..).map(ShardId).zip(covered.iter().copied());
+    ends.filter(|(shard, end)| *end > lasts[usize::from(shard.0)]).collect()
+}
+
+/// The last entry of each shard that is in these logs, or was. One whose segments are to go has
+/// none.
+fn lasts_in(tails: &[Tail], shards: usize) -> Vec<Index> {
+    let mut lasts = vec![Index(0); shards];
+    for tail in tails.iter().filter(|tail| tail.newest > 0) {
+        let there = tail.uses.iter().flat_map(|segment| &segment.lasts);
+        for (shard, last) in there.chain(&tail.released) {
+            if let Some(known) = lasts.get_mut(usize::from(shard.0)) {
+                *known = last.max(known).to_owned();
+            }
+        }
+    }
+    lasts
+}
+
+fn newest_of(tails: &[Tail], core: u16) -> u64 {
+    tails.get(usize::from(core)).map_or(0, |tail| tail.newest)
+}
+
+fn cannot(what: &str, directory: &Path, error: &std::io::Error) -> StartError {
+    format!("cannot {what} newest-* in {}: {error}", directory.display()).into()
+}
+
+/// Of a start behind these logs.
+pub fn next_incarnation(tails: &[Tail]) -> Incarnation {
+    let highest = tails.iter().map(|tail| tail.incarnation).max().unwrap_or_default();
+    let kept = highest.0 > 0 && is_planted(Fault::IncarnationKept);
+    Incarnation(highest.0 + u64::from(!kept))
+}

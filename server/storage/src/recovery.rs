@@ -1,0 +1,178 @@
+//! Shards from logs. Every core directory's log is read and checked by a thread of its own; the
+//! entries meet here, where it is decided which of them take effect, whichever logs they lie in: so
+//! a node may start with another number of cores than last time. Then the threads that have the
+//! shards apply them.
+
+use std::path::{Path, PathBuf};
+
+use engine::hash::Hasher64;
+use engine::keyspace::Shards;
+use engine::settings::Settings;
+use replication::log::Tail;
+
+use super::appliers::apply_by_threads;
+use super::catalogue::Files;
+use super::checkpoint_files::{Loaded, load_checkpoints};
+use super::error::StartError;
+use super::identity::Identity;
+use super::newest::Newest;
+use super::readers::{Reading, read_logs};
+use super::replay::{Bases, Replayed, take_in_order};
+use super::segments::{core_directories, lacks_logs};
+use runtime::disk::{
+    await_writes, flush, list_segments, remove_file, remove_leftovers, segment_path,
+};
+
+pub struct Recovered {
+    pub shards: Shards,
+    /// Where each core directory's log goes on.
+    pub tails: Vec<Tail>,
+    pub replayed: Replayed,
+    /// Checkpoint files by shard.
+    pub files: Vec<Files>,
+}
+
+pub fn recover_directory(
+    directory: &Path,
+    identity: &Identity,
+    settings: &Settings,
+    hasher: Hasher64,
+) -> Result<Recovered, StartError> {
+    let Loaded { mut shards, files, bases, outdated } =
+        load_checkpoints(directory, identity, settings, hasher)?;
+    let directories = core_directories(directory)?;
+    for directory in &directories {
+        remove_leftovers(directory)?;
+    }
+    await_writes(&directories)?;
+    let (replayed, tails) = read_whole(directory, identity, &directories, &bases, || {
+        read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
+            let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
+            apply_by_threads(&mut shards, settings, threads_max, |take_effect| {
+                take_in_order(logs, &bases, take_effect)
+            })
+        })
+    })?;
+    replayed.resume(&mut shards);
+    check_released(&tails, &bases)?;
+    outdated.iter().try_for_each(|path| remove_file(path))?;
+    for (directory, tail) in directories.iter().zip(&tails) {
+        make_durable(directory, tail)?;
+        for number in &tail.leftovers {
+            remove_file(&segment_path(directory, *number))?;
+        }
+    }
+    Ok(Recovered { shards, tails, replayed, files })
+}
+
+/// Whether the transactions of a directory whose logs are sound are whole or cut: what a start
+/// would find behind these checkpoints. Changes nothing.
+pub fn check_transactions(
+    directory: &Path,
+    identity: &Identity,
+    bases: &Bases,
+) -> Result<Replayed, StartError> {
+    let directories = core_directories(directory)?;
+    let read = || check_what_is_there(&directories, identity, bases);
+    Ok(read_whole(directory, identity, &directories, bases, read)?.0)
+}
+
+/// The same, whatever may be missing at the logs' ends.
+pub fn check_what_is_there(
+    cores: &[PathBuf],
+    identity: &Identity,
+    bases: &Bases,
+) -> Result<(Replayed, Vec<Tail>), StartError> {
+    let (replayed, tails) = read_logs(cores, identity, bases, Reading::ToRecover, |logs| {
+        take_in_order(logs, bases, |_, _, _| Ok(()))
+    })?;
+    check_released(&tails, bases)?;
+    Ok((replayed, tails))
+}
+
+/// Refuses logs of another time than what lies beside them, and those that are gone, whole or their
+/// newest segments. Where a transaction lacks what was there, that is the reason.
+fn read_whole(
+    directory: &Path,
+    identity: &Identity,
+    cores: &[PathBuf],
+    bases: &Bases,
+    read: impl FnOnce() -> Result<(Replayed, Vec<Tail>), StartError>,
+) -> Result<(Replayed, Vec<Tail>), StartError> {
+    let newest = Newest::load(directory)?.for_node(identity);
+    newest.check_unmixed(directory)?;
+    check_logs_there(directory, cores)?;
+    match read() {
+        Ok((replayed, tails)) => {
+            newest.check(&tails)?;
+            newest.check_checkpoints(&tails, &bases.indexes())?;
+            Ok((replayed, tails))
+        }
+        Err(error) => {
+            let there = cores.iter().map(|core| list_segments(core));
+            let there = there.collect::<Result<Vec<_>, _>>()?;
+            let last = |core: u16| {
+                let whole = there.get(usize::from(core))?.iter().rfind(|file| file.size_bytes > 0);
+                whole.map(|file| file.number)
+            };
+            match newest.missing(|core| last(core).unwrap_or_default()) {
+                Some(missing) => Err(format!("{missing} ({error})").into()),
+                None => Err(error),
+            }
+        }
+    }
+}
+
+/// Every server has logs before it has a checkpoint.
+fn check_logs_there(directory: &Path, cores: &[PathBuf]) -> Result<(), StartError> {
+    if !lacks_logs(directory, cores)? {
+        return Ok(());
+    }
+    Err(format!(
+        "{} has checkpoints, and no log (core-*/*.log): it is missing, with what was written since \
+         the checkpoints. Nothing was changed. Bring the files back; if this is a copy, were they \
+         left out? A lone server goes on without them after `quoring-ctl repair`; take a cluster's \
+         node out (remove-node), and have an empty one join",
+        directory.display()
+    )
+    .into())
+}
+
+/// What the logs have let go must be in checkpoints.
+pub fn check_released(tails: &[Tail], bases: &Bases) -> Result<(), StartError> {
+    for (shard, last) in tails.iter().flat_map(|tail| &tail.released) {
+        let base = bases.index(*shard);
+        if base < *last {
+            return Err(format!(
+                "entries {} to {} of shard {} are in no log any more, and no sound checkpoint has \
+                 them; restore the directory from a backup, but that of a cluster's node never: \
+                 take the node out (remove-node), and have an empty one join",
+                base.0 + 1,
+                last.0,
+                shard.0
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// What is shown from now on must not be lost by a later power cut: a write that was under way at
+/// the end of the last start may be in the drive's cache only.
+fn make_durable(directory: &Path, tail: &Tail) -> Result<(), StartError> {
+    for number in tail.segment.saturating_sub(1)..=tail.segment {
+        let path = segment_path(directory, number);
+        if path.exists() {
+            flush(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether logs that were copied one after the other may have been written to meanwhile. Those that
+/// the last start did not use, having fewer cores, were not.
+pub fn may_be_torn(tails: &[Tail]) -> bool {
+    let last = tails.iter().map(|tail| tail.incarnation).max();
+    let used = |tail: &&Tail| tail.last_lsn.0 > 0 && Some(tail.incarnation) == last;
+    tails.len() > 1 && tails.iter().filter(used).any(|tail| !tail.sealed)
+}

@@ -1,0 +1,276 @@
+//! A core's log as far as it can be read, where it is to end, and how it gets that end.
+
+use std::cmp::Ordering;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use replication::cipher::Keyring;
+use replication::ids::{Index, ShardId, Term};
+use replication::log::envelope::Encryptor;
+use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
+use replication::log::record::{Fragment, RecordHeader, RecordKind};
+use replication::log::recovery::{Entry, read_chain};
+use replication::log::segment::{SegmentHeader, number_of};
+use replication::log::uses::encode_release;
+use replication::log::{BlockBuffer, LogIdentity, RecoveryError, Tail, recover};
+
+use super::StartError;
+use super::fit::{Step, Steps};
+use crate::segments::SegmentFiles;
+use runtime::disk::{FileReader, SegmentFile, create_segment, list_segments, remove_file};
+
+/// A segment and an offset there: what stands behind it goes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct End {
+    pub segment: u64,
+    pub offset: u64,
+}
+
+#[derive(Debug)]
+pub struct CoreLog {
+    pub directory: PathBuf,
+    identity: LogIdentity,
+    keyring: Keyring,
+    /// Those that are read.
+    files: Vec<SegmentFile>,
+    pub tail: Tail,
+    /// Why a start would not take it.
+    pub damage: Vec<Damage>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// The log goes no further than it is read, for this reason.
+    End(String),
+    /// A segment before those that are read is missing, or else is of no use.
+    Before { file: String, is_missing: bool },
+}
+
+impl CoreLog {
+    /// `bases`: up to where a checkpoint has each shard.
+    pub fn read(
+        directory: &Path,
+        identity: LogIdentity,
+        keyring: &Keyring,
+        bases: &[Index],
+    ) -> Result<(CoreLog, Steps), StartError> {
+        let (directory, keyring) = (directory.to_owned(), keyring.clone());
+        let files = list_segments(&directory)?;
+        let mut steps = Vec::new();
+        let mut source = SegmentFiles::of(files.clone());
+        let read =
+            recover(&mut source, identity, &keyring, &mut |entry| note(&entry, bases, &mut steps));
+        let broken = match read {
+            Ok(tail) => {
+                let log = CoreLog { directory, identity, keyring, files, tail, damage: Vec::new() };
+                return Ok((log, Steps::new(steps)));
+            }
+            Err(error) => Broken::of(error).map_err(|e| format!("{}/{e}", directory.display()))?,
+        };
+        let mut rows = find_rows(&files, identity, broken.number)?;
+        while let Some(files) = rows.pop() {
+            steps.clear();
+            let mut source = SegmentFiles::of(files.clone());
+            let read = &mut |entry: Entry<'_>| note(&entry, bases, &mut steps);
+            let tail = read_chain(&mut source, identity, &keyring, read);
+            let tail = tail.map_err(|error| format!("{}/{error}", directory.display()))?;
+            if !rows.is_empty() && !goes_on(&steps, bases) {
+                continue;
+            }
+            let mut damage = vec![Damage::End(broken.why())];
+            if broken.number < files[0].number {
+                // What was let go is not asked for.
+                let Broken { file, is_missing, .. } = broken;
+                damage = vec![Damage::Before { file, is_missing }];
+                if let Err(error @ RecoveryError::Corrupt { .. }) =
+                    recover(&mut source, identity, &keyring, &mut |_| Ok(()))
+                {
+                    damage.push(Damage::End(Broken::of(error)?.why()));
+                }
+            }
+            return Ok((
+                CoreLog { directory, identity, keyring, files, tail, damage },
+                Steps::new(steps),
+            ));
+        }
+        let (files, tail, damage) = (Vec::new(), Tail::default(), vec![Damage::End(broken.why())]);
+        Ok((CoreLog { directory, identity, keyring, files, tail, damage }, Steps::new(Vec::new())))
+    }
+
+    /// Where the log ends if no more of it stays than this.
+    pub fn end(&self, steps: &Steps) -> Result<End, StartError> {
+        if steps.kept == steps.all.len() {
+            return Ok(End { segment: self.tail.segment, offset: self.tail.last_end });
+        }
+        let mut left = steps.kept;
+        let mut source = SegmentFiles::of(self.files.clone());
+        let read = read_chain(&mut source, self.identity, &self.keyring, &mut |entry| {
+            let counts = Step::of(&entry).is_some();
+            if counts && left == 0 {
+                return Err(String::new());
+            }
+            left -= usize::from(counts);
+            Ok(())
+        });
+        match read {
+            Err(RecoveryError::Refused { file, offset, .. }) => {
+                let segment = number_of(&file).ok_or("a segment without a number")?;
+                Ok(End { segment, offset })
+            }
+            Err(error) => Err(format!("{}/{error}", self.directory.display()).into()),
+            Ok(_) => Err(format!("{} changed meanwhile", self.directory.display()).into()),
+        }
+    }
+
+    /// Removes what stands behind the end, and before what is read.
+    pub fn cut(&self, end: End) -> Result<(), StartError> {
+        let first = self.files.first().map_or(0, |file| file.number);
+        for file in list_segments(&self.directory)?.iter().filter(|file| file.number < first) {
+            remove_file(&file.path)?;
+        }
+        for file in list_segments(&self.directory)?.iter().rev() {
+            let path = &file.path;
+            match file.number.cmp(&end.segment) {
+                Ordering::Greater => remove_file(path)?,
+                Ordering::Equal => truncate(path, end.offset, file.size_bytes)
+                    .map_err(|error| format!("cannot write {}: {error}", path.display()))?,
+                Ordering::Less => {}
+            }
+        }
+        let synced = File::open(&self.directory).and_then(|directory| directory.sync_all());
+        synced.map_err(|error| format!("cannot sync {}: {error}", self.directory.display()).into())
+    }
+
+    /// Says in a new segment which earlier ones are not needed, where the record that did is gone.
+    /// `released`: up to where each shard needs no log.
+    pub fn renew_release(&self, released: &[(ShardId, Index)]) -> Result<(), StartError> {
+        let mut source = SegmentFiles::list(&self.directory)?;
+        match recover(&mut source, self.identity, &self.keyring, &mut |_| Ok(())) {
+            Ok(_) => return Ok(()),
+            Err(RecoveryError::Missing { .. }) => {}
+            Err(error) => return Err(format!("{}/{error}", self.directory.display()).into()),
+        }
+        let tail = read_chain(&mut source, self.identity, &self.keyring, &mut |_| Ok(()))?;
+        let first = tail.uses.first().ok_or("a log without a segment")?.number;
+        let (number, size_bytes) = (tail.newest + 1, tail.segment_bytes);
+        let payload = encode_release(first, released);
+        let record = RecordHeader {
+            kind: RecordKind::Release,
+            fragment: Fragment::WHOLE,
+            lsn: replication::ids::Lsn(tail.last_lsn.0 + 1),
+            incarnation: tail.incarnation,
+            durable: tail.last_lsn,
+            term: Term(0),
+            index: Index(0),
+            shard: ShardId(0),
+            participants: 0,
+            decided: Index(0),
+            is_encrypted: false,
+            payload_len: payload.len() as u32,
+            previous_crc: tail.last_crc,
+        };
+        let header = SegmentHeader { identity: self.identity, number, size_bytes }.encode();
+        let mut blocks = BlockBuffer::with_capacity(BLOCK_BYTES + RECORD_BYTES_MAX);
+        blocks.extend(header.bytes());
+        Encryptor::new(self.identity, &self.keyring).write(&record, [&[], &payload], &mut blocks);
+        Ok(create_segment(&self.directory, number, blocks.bytes(), size_bytes)?)
+    }
+}
+
+/// A segment at which a start gives up.
+struct Broken {
+    file: String,
+    number: u64,
+    is_missing: bool,
+    offset: u64,
+}
+
+impl Broken {
+    /// Gives back what no repair helps against.
+    fn of(error: RecoveryError) -> Result<Broken, RecoveryError> {
+        let (file, offset, is_missing) = match error {
+            RecoveryError::Corrupt { file, offset, .. } => (file, offset, false),
+            RecoveryError::DamagedHeader { file } => (file, 0, false),
+            RecoveryError::Missing { file } => (file, 0, true),
+            error => return Err(error),
+        };
+        let number = number_of(&file).unwrap_or_default();
+        Ok(Broken { file, number, is_missing, offset })
+    }
+
+    fn why(&self) -> String {
+        match self.offset {
+            _ if self.is_missing => format!("{} is missing", self.file),
+            0 => format!("{} is empty or damaged", self.file),
+            offset => format!("{} is damaged at offset {offset}", self.file),
+        }
+    }
+}
+
+fn note(entry: &Entry<'_>, bases: &[Index], steps: &mut Vec<Step>) -> Result<(), String> {
+    if usize::from(entry.shard.0) >= bases.len() {
+        return Err(format!("there is no shard {} in this directory", entry.shard.0));
+    }
+    steps.extend(Step::of(entry));
+    Ok(())
+}
+
+/// Whether the first entry of each shard follows its checkpoint.
+fn goes_on(steps: &[Step], bases: &[Index]) -> bool {
+    let mut seen = vec![false; bases.len()];
+    steps.iter().all(|step| {
+        let shard = usize::from(step.shard.0);
+        std::mem::replace(&mut seen[shard], true) || step.index.0 <= bases[shard].0 + 1
+    })
+}
+
+/// The log's segments that can be read, each row without a gap, without those behind the last one
+/// that was written to: a file that was made ahead has no record, or those that it had under an
+/// earlier number. The one that is broken ends its row.
+fn find_rows(
+    files: &[SegmentFile],
+    identity: LogIdentity,
+    broken: u64,
+) -> Result<Vec<Vec<SegmentFile>>, StartError> {
+    let mut begun = Vec::new();
+    for file in files.iter().filter(|file| file.size_bytes > BLOCK_BYTES as u64) {
+        let reader = FileReader::open(&file.path)?;
+        let len = file.size_bytes.min((BLOCK_BYTES + RECORD_BYTES_MAX) as u64);
+        let mut bytes = vec![0; len as usize];
+        reader.read_at(0, &mut bytes)?;
+        let (block, records) = bytes.split_at(BLOCK_BYTES);
+        if SegmentHeader::decode(block).is_ok_and(|header| header.size_bytes == file.size_bytes) {
+            let first = RecordHeader::read(records, identity.checksum_start());
+            begun.push((file, first.ok().map(|(header, ..)| header.lsn)));
+        }
+    }
+    let last = begun.iter().filter_map(|(_, lsn)| *lsn).max();
+    let end = begun.iter().rposition(|(_, lsn)| lsn.is_some() && *lsn == last);
+    begun.truncate(end.map_or(0, |end| end + 1));
+    let mut rows: Vec<Vec<SegmentFile>> = Vec::new();
+    for (file, _) in begun {
+        match rows.last_mut() {
+            Some(row)
+                if row.last().is_some_and(|last| {
+                    last.number + 1 == file.number && last.number != broken
+                }) =>
+            {
+                row.push(file.clone());
+            }
+            _ => rows.push(vec![file.clone()]),
+        }
+    }
+    Ok(rows)
+}
+
+/// The file keeps its length, with zeros behind the offset.
+fn truncate(path: &Path, offset: u64, size_bytes: u64) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    file.set_len(offset)?;
+    file.set_len(size_bytes)?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests;

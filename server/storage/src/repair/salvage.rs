@@ -1,0 +1,185 @@
+//! The remains that a server without peers can go on with: its logs cut so far that no transaction
+//! is half there, and checkpoints that have none either.
+
+use std::path::{Path, PathBuf};
+
+use replication::checkpoint::catalogue::{file_name as file_name_of, parse_name};
+use replication::ids::{Index, ShardId};
+use replication::log::Tail;
+use replication::log::segment::file_name;
+use replication::version::Versions;
+
+use super::StartError;
+use super::core_log::{CoreLog, Damage, End};
+use super::fit::{Steps, Unfit, fit};
+use crate::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
+use crate::identity::Identity;
+use crate::recovery::{check_released, check_what_is_there};
+use crate::replay::Bases;
+use runtime::disk::remove_file;
+
+pub struct Salvage {
+    logs: Vec<CoreLog>,
+    steps: Vec<Steps>,
+    /// Of the logs that do not stay as they are.
+    ends: Vec<Option<End>>,
+    /// Up to where a checkpoint has each shard.
+    covered: Vec<Index>,
+    bases: Bases,
+    /// Checkpoints that have a part of a transaction of which the rest is lost.
+    too_new: Vec<String>,
+}
+
+impl Salvage {
+    /// Changes nothing.
+    pub fn plan(
+        directory: &Path,
+        identity: &Identity,
+        cores: &[PathBuf],
+    ) -> Result<Salvage, StartError> {
+        let mut too_new = Vec::new();
+        loop {
+            let checkpoints = inspect_checkpoints_but(directory, identity, &too_new)?;
+            let covered: Vec<_> = checkpoints.iter().map(|shard| Index(shard.base.index)).collect();
+            let bases = checkpoints.into_iter().map(|shard| shard.base);
+            let bases = Bases::new(identity, Versions::OWN, bases);
+            let (mut logs, mut steps) = (Vec::new(), Vec::new());
+            for (core, path) in (0..).zip(cores) {
+                let (log, found) =
+                    CoreLog::read(path, identity.log(core), &identity.keyring, &covered)?;
+                logs.push(log);
+                steps.push(found);
+            }
+            let tails: Vec<_> = logs.iter().map(|log| log.tail.clone()).collect();
+            check_released(&tails, &bases).map_err(|error| explain(error, &too_new))?;
+            match fit(&mut steps, &covered, !identity.is_grouped()) {
+                Ok(()) => {
+                    check_begun(&too_new, &covered, &steps)?;
+                    let ends = logs.iter().zip(&steps).map(|(log, steps)| {
+                        let stays = log.damage.is_empty() && steps.kept == steps.all.len();
+                        (!stays).then(|| log.end(steps)).transpose()
+                    });
+                    let ends = ends.collect::<Result<_, _>>()?;
+                    return Ok(Salvage { logs, steps, ends, covered, bases, too_new });
+                }
+                Err(Unfit::Headless { shard, first }) => {
+                    return Err(explain(lacks_beginning(shard, first), &too_new));
+                }
+                Err(Unfit::TooNew(shards)) => too_new.extend(
+                    shards.iter().map(|shard| file_name_of(*shard, covered[usize::from(shard.0)])),
+                ),
+            }
+        }
+    }
+
+    pub fn tails(&self) -> Vec<Tail> {
+        self.logs.iter().map(|log| log.tail.clone()).collect()
+    }
+
+    /// Whether this log ends elsewhere than a start would have it.
+    pub fn is_cut(&self, core: u16) -> bool {
+        self.ends.get(usize::from(core)).is_some_and(Option::is_some)
+    }
+
+    /// What is lost, a sentence's part each.
+    pub fn costs(&self) -> Vec<String> {
+        let too_new = self.too_new.iter().map(|name| {
+            format!(
+                "what {DIRECTORY}/{name} has beyond the one before and the log: it has a part of a \
+                 transaction of which the rest is lost"
+            )
+        });
+        let mut costs: Vec<_> = too_new.collect();
+        for (core, ((log, steps), end)) in
+            self.logs.iter().zip(&self.steps).zip(&self.ends).enumerate()
+        {
+            let Some(End { segment, offset }) = end else { continue };
+            let behind = match segment {
+                0 => String::new(),
+                _ => format!(" behind byte {offset} of {}", file_name(*segment)),
+            };
+            costs.extend(log.damage.iter().map(|damage| match damage {
+                Damage::End(why) => format!("what the log of core {core} had{behind} ({why})"),
+                Damage::Before { file, is_missing: false } => {
+                    format!("what {file} of core {core} had that no checkpoint has")
+                }
+                Damage::Before { file, is_missing: true } => format!(
+                    "what {file} of core {core} had that no checkpoint has; or it is not needed, \
+                     and the log's last records are lost, which said so"
+                ),
+            }));
+            let count = steps.given_up(&self.covered);
+            if count > 0 {
+                costs.push(format!(
+                    "{count} entries that the log of core {core} has{behind}, where transactions \
+                     lack what is lost"
+                ));
+            }
+        }
+        costs
+    }
+
+    /// Stopped at any point, it leaves what a start refuses and what can be repaired again.
+    pub fn apply(&self, identity: &Identity, directory: &Path) -> Result<(), StartError> {
+        for name in &self.too_new {
+            remove_file(&directory.join(DIRECTORY).join(name))?;
+        }
+        let cut = || self.logs.iter().zip(&self.ends).filter_map(|(log, end)| Some((log, (*end)?)));
+        for (log, end) in cut() {
+            log.cut(end)?;
+        }
+        for (log, _) in cut() {
+            log.renew_release(&self.released())?;
+        }
+        let cores: Vec<_> = self.logs.iter().map(|log| log.directory.clone()).collect();
+        check_what_is_there(&cores, identity, &self.bases).map(drop)
+    }
+
+    /// Up to where each shard needs no log.
+    fn released(&self) -> Vec<(ShardId, Index)> {
+        let mut released = self.covered.clone();
+        for steps in &self.steps {
+            for step in &steps.all[..steps.kept] {
+                let shard = &mut released[usize::from(step.shard.0)];
+                *shard = (*shard).min(Index(step.index.0.saturating_sub(1)));
+            }
+        }
+        let released = (0..).map(ShardId).zip(released);
+        released.filter(|(_, index)| index.0 > 0).collect()
+    }
+}
+
+/// A shard whose checkpoints are all too new must have everything in the logs.
+fn check_begun(too_new: &[String], covered: &[Index], steps: &[Steps]) -> Result<(), StartError> {
+    for (shard, _) in too_new.iter().filter_map(|name| parse_name(name)) {
+        let mut all = steps.iter().flat_map(|steps| &steps.all);
+        if covered[usize::from(shard.0)].0 == 0
+            && !all.any(|step| step.shard == shard && step.index.0 == 1)
+        {
+            return Err(explain(lacks_beginning(shard, Index(2)), too_new));
+        }
+    }
+    Ok(())
+}
+
+fn lacks_beginning(shard: ShardId, first: Index) -> StartError {
+    format!(
+        "entries 1 to {} of shard {} are in no log and in no sound checkpoint; restore the \
+         directory from a backup",
+        first.0 - 1,
+        shard.0
+    )
+    .into()
+}
+
+fn explain(error: StartError, too_new: &[String]) -> StartError {
+    if too_new.is_empty() {
+        return error;
+    }
+    format!(
+        "{} cannot be used, for a part of a transaction is there of which the rest is lost, and \
+         without: {error}",
+        too_new.join(", ")
+    )
+    .into()
+}

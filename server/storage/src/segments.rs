@@ -1,0 +1,116 @@
+//! The log files of a data directory, for recovery, for other nodes and for tools.
+
+use std::path::{Path, PathBuf};
+
+use replication::checkpoint::catalogue::parse_name;
+use replication::log::segment::SegmentHeader;
+use replication::log::{LogIdentity, SegmentSource};
+
+use super::checkpoint_files::DIRECTORY;
+use super::error::StartError;
+use super::orders::LogPieceOrder;
+use runtime::disk::{
+    FileReader, SegmentFile, SegmentReader, create_segment, list_files, list_segments, segment_path,
+};
+use runtime::error::RuntimeError;
+
+/// `core-0`, `core-1` …, each there: one that is missing among them had entries of its own.
+pub fn core_directories(directory: &Path) -> Result<Vec<PathBuf>, StartError> {
+    let fail = |error| format!("cannot list {}: {error}", directory.display());
+    let mut cores = Vec::new();
+    for entry in std::fs::read_dir(directory).map_err(fail)? {
+        let name = entry.map_err(fail)?.file_name();
+        let number = |name: &str| name.strip_prefix("core-")?.parse::<u16>().ok();
+        let core = name.to_str().and_then(number);
+        cores.extend(core.filter(|core| name == *format!("core-{core}")));
+    }
+    cores.sort_unstable();
+    for (expected, core) in cores.iter().enumerate() {
+        if usize::from(*core) != expected {
+            return Err(format!(
+                "{}/core-{expected} is missing, but core-{core} is there; restore it from a backup",
+                directory.display()
+            )
+            .into());
+        }
+    }
+    Ok(cores.into_iter().map(|core| directory.join(format!("core-{core}"))).collect())
+}
+
+/// Whether there are checkpoints, but no segment of any log.
+pub fn lacks_logs(directory: &Path, cores: &[PathBuf]) -> Result<bool, StartError> {
+    for core in cores {
+        if !list_segments(core)?.is_empty() {
+            return Ok(false);
+        }
+    }
+    let files = list_files(&directory.join(DIRECTORY))?;
+    Ok(files.iter().any(|(name, _)| parse_name(name).is_some()))
+}
+
+/// The first segment of a core's log: nothing but its header.
+pub fn create_first_segment(
+    directory: &Path,
+    identity: LogIdentity,
+    size_bytes: u64,
+) -> Result<usize, StartError> {
+    let core = directory.join(format!("core-{}", identity.core));
+    let block = SegmentHeader { identity, number: 1, size_bytes }.encode();
+    create_segment(&core, 1, block.bytes(), size_bytes)?;
+    Ok(block.len())
+}
+
+/// A piece of a core's log while that is written. Blocks.
+pub fn read_log_piece(order: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
+    let directory = order.directory.join(format!("core-{}", order.core));
+    let path = segment_path(&directory, order.segment);
+    let reader = FileReader::open(&path)?;
+    let mut bytes = vec![0; order.len];
+    reader.read_at(order.offset, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// The segments of one core, the last one read kept open.
+pub struct SegmentFiles {
+    files: Vec<SegmentFile>,
+    open: Option<(u64, SegmentReader)>,
+}
+
+impl SegmentFiles {
+    /// The segments in a core's directory.
+    pub fn list(directory: &Path) -> Result<SegmentFiles, RuntimeError> {
+        Ok(SegmentFiles { files: list_segments(directory)?, open: None })
+    }
+
+    /// These, wherever they lie, ascending.
+    pub fn of(files: Vec<SegmentFile>) -> SegmentFiles {
+        SegmentFiles { files, open: None }
+    }
+
+    pub fn files(&self) -> &[SegmentFile] {
+        &self.files
+    }
+}
+
+impl SegmentSource for SegmentFiles {
+    type Error = String;
+
+    fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {
+        Ok(self.files.iter().map(|file| (file.number, file.size_bytes)).collect())
+    }
+
+    fn read(&mut self, segment: u64, offset: u64, out: &mut [u8]) -> Result<(), String> {
+        if self.open.as_ref().is_none_or(|(number, _)| *number != segment) {
+            let file = self.files.iter().find(|file| file.number == segment);
+            let file = file.ok_or("no such segment")?;
+            let reader = SegmentReader::open(file).map_err(|e| e.to_string())?;
+            self.open = Some((segment, reader));
+        }
+        let (_, reader) = self.open.as_ref().ok_or("no such segment")?;
+        let read = reader.read_at(offset, out).map_err(|e| e.to_string())?;
+        if read < out.len() {
+            return Err("the file became shorter while it was read".into());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! The new files of a split: a checkpoint of each shard, and a log that needs them all.
+//!
+//! Blocks go to their files as they come. No second copy of the data is in memory.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use engine::checkpoint::Contents;
+use engine::checkpoint::output::Output;
+use engine::checkpoint::packer::Packer;
+use engine::keyspace::Shards;
+use engine::slot::{first_slot_of, shard_of_slot};
+use replication::checkpoint::catalogue::file_name;
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, OfGroup};
+use replication::group::Members;
+use replication::ids::{Incarnation, Index, Lsn, ShardId, Term};
+use replication::log::BlockBuffer;
+use replication::log::envelope::Encryptor;
+use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
+use replication::log::record::{Fragment, RecordHeader, RecordKind};
+use replication::log::segment::SegmentHeader;
+use replication::log::uses::encode_release;
+
+use super::disk::{Disk, Step};
+use crate::checkpoint_files::DIRECTORY;
+use crate::identity::Identity;
+use crate::progress::Progress;
+use crate::recovery::Recovered;
+use base::limits::{SEGMENT_BYTES_LEAST, SPLIT_SHARDS_AT_ONCE};
+use runtime::disk::segment_path;
+
+/// The folder of the only log. A start adds those of the other cores.
+pub const LOG: &str = "core-0";
+
+/// Of every new checkpoint.
+const INDEX: Index = Index(1);
+
+/// Header, trailer and padding of a checkpoint, with room for encryption.
+const FRAME_BYTES: u64 = 4 * BLOCK_BYTES as u64;
+
+/// An estimate of the new files' size. A shard seldom takes more than its checkpoint with the
+/// entries behind it, or than its memory.
+pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
+    let of_shards = old.shards.held().zip(&old.files).zip(&old.replayed.bytes).map(
+        |((shard, files), logged_bytes)| {
+            (files.newest_bytes() + logged_bytes).min(shard.data_bytes() as u64)
+        },
+    );
+    of_shards.sum::<u64>() + bytes_beside_data(shard_count)
+}
+
+pub fn bytes_beside_data(shard_count: usize) -> u64 {
+    shard_count as u64 * FRAME_BYTES + SEGMENT_BYTES_LEAST
+}
+
+/// Deals the keys of `old` out to the shards of `identity`. Those of a cluster have `members`.
+pub fn write_checkpoints(
+    disk: &mut dyn Disk,
+    draft: &Path,
+    identity: &Identity,
+    members: Option<&Members>,
+    mut old: Shards,
+) -> io::Result<()> {
+    let group = members.map(|members| OfGroup { members: members.clone(), ended: None });
+    let (folder, count) = (draft.join(DIRECTORY), identity.shards);
+    disk.run(Step::MakeFolder(folder.clone()))?;
+    let contents = Packer::foresee(count, old.held());
+    let key_count: u64 = contents.iter().flat_map(|contents| contents.keys).sum();
+    let data_bytes: u64 = old.held().map(|shard| shard.data_bytes() as u64).sum();
+    let progress = Progress::begin("split", data_bytes);
+    let key_bytes = data_bytes / key_count.max(1);
+    for first in (0..count).step_by(SPLIT_SHARDS_AT_ONCE) {
+        let wanted = first..count.min(first + SPLIT_SHARDS_AT_ONCE);
+        let begin = |shard: usize| {
+            NewFile::new(&folder, identity, (shard, group.as_ref()), &contents[shard])
+        };
+        let mut files: Vec<_> = wanted.clone().map(begin).collect();
+        let (mut packer, mut told_keys) = (Packer::of_range(count, wanted.clone()), 0);
+        for source in sources(&wanted, count, old.count()) {
+            let shard = old.get_mut(source).expect("a start holds all shards");
+            packer.stream_shard(shard, |packer| {
+                let parts = &mut packer.shards[wanted.clone()];
+                let keys: u64 = parts.iter().flat_map(|(contents, _)| contents.keys).sum();
+                progress.add((keys - std::mem::replace(&mut told_keys, keys)) * key_bytes);
+                let mut pairs = files.iter_mut().zip(parts);
+                pairs.try_for_each(|(file, (_, blocks))| file.take_blocks(disk, blocks))
+            })?;
+        }
+        for (file, (_, blocks)) in files.into_iter().zip(&mut packer.shards[wanted]) {
+            file.finish(disk, blocks)?;
+        }
+    }
+    progress.end(&format!("{key_count} keys written to {count} shards"));
+    disk.run(Step::Sync(folder))
+}
+
+/// The only record is a release of all that the checkpoints have. So a start misses a checkpoint
+/// that is lost, and does not begin its shard empty.
+pub fn write_log(
+    disk: &mut dyn Disk,
+    draft: &Path,
+    identity: &Identity,
+    incarnation: Incarnation,
+) -> io::Result<()> {
+    let released: Vec<_> = (0..identity.shards as u16).map(|id| (ShardId(id), INDEX)).collect();
+    let (log, payload) = (identity.log(0), encode_release(1, &released));
+    let header = RecordHeader {
+        kind: RecordKind::Release,
+        fragment: Fragment::WHOLE,
+        lsn: Lsn(1),
+        incarnation,
+        durable: Lsn(0),
+        term: Term(0),
+        index: Index(0),
+        shard: ShardId(0),
+        participants: 0,
+        decided: Index(0),
+        is_encrypted: false,
+        payload_len: payload.len() as u32,
+        previous_crc: 0,
+    };
+    let mut record = BlockBuffer::with_capacity(RECORD_BYTES_MAX);
+    Encryptor::new(log, &identity.keyring).write(&header, [&[], &payload], &mut record);
+    let block =
+        SegmentHeader { identity: log, number: 1, size_bytes: SEGMENT_BYTES_LEAST }.encode();
+    let mut segment = [block.bytes(), record.bytes()].concat();
+    segment.resize(SEGMENT_BYTES_LEAST as usize, 0);
+    let folder = draft.join(LOG);
+    disk.run(Step::MakeFolder(folder.clone()))?;
+    disk.write_file(&segment_path(&folder, 1), segment)?;
+    disk.run(Step::Sync(folder))
+}
+
+/// The old shards that have slots of these new ones.
+fn sources(new: &Range<usize>, new_count: usize, old_count: usize) -> Range<usize> {
+    let (first, last) =
+        (first_slot_of(new.start, new_count), first_slot_of(new.end, new_count) - 1);
+    shard_of_slot(first, old_count)..shard_of_slot(last, old_count) + 1
+}
+
+/// One checkpoint. It has its final name at once, since nobody reads an unfinished draft.
+struct NewFile {
+    path: PathBuf,
+    writer: CheckpointWriter,
+}
+
+impl NewFile {
+    fn new(
+        folder: &Path,
+        identity: &Identity,
+        (shard, group): (usize, Option<&OfGroup>),
+        contents: &Contents,
+    ) -> NewFile {
+        let (Identity { cluster, node, .. }, shard) = (identity, ShardId(shard as u16));
+        let of_file = CheckpointIdentity {
+            cluster: *cluster,
+            node: *node,
+            shard,
+            index: INDEX,
+            term: Term(1),
+            stamp: shard.0.into(),
+        };
+        let writer = CheckpointWriter::new(of_file, group, &contents.encode(), &identity.keyring);
+        NewFile { path: folder.join(file_name(shard, INDEX)), writer }
+    }
+
+    fn take_blocks(&mut self, disk: &mut dyn Disk, blocks: &mut Output) -> io::Result<()> {
+        while let Some(block) = blocks.take() {
+            self.writer.add_block(&block);
+            self.carry_out(disk)?;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self, disk: &mut dyn Disk, blocks: &mut Output) -> io::Result<()> {
+        blocks.seal();
+        self.take_blocks(disk, blocks)?;
+        self.writer.end_blocks();
+        self.carry_out(disk)
+    }
+
+    fn carry_out(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
+        while let Some(operation) = self.writer.poll_operation() {
+            let path = self.path.clone();
+            disk.run(match operation {
+                FileOperation::Create { .. } => Step::Create(path),
+                FileOperation::Write { buffer, .. } => Step::Append(path, buffer.bytes().into()),
+                FileOperation::Sync => Step::Sync(path),
+                other => unreachable!("{other:?} follows only a release or a failure"),
+            })?;
+            self.writer.on_done(Ok(()));
+        }
+        Ok(())
+    }
+}

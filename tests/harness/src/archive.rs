@@ -1,0 +1,65 @@
+//! Data directories that earlier programs wrote, with the replies of Redis about their data.
+//! `tests/directories/make.py` makes the archives and describes them.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use tempfile::TempDir;
+
+/// The commits whose programs have an archive.
+pub const COMMITS: &[&str] = &["553194d"];
+
+/// No reply takes so long unless something hangs.
+const REPLY_MAX: Duration = Duration::from_secs(60);
+
+/// Shown on either side of a difference.
+const CONTEXT_BYTES: usize = 120;
+
+/// An unpacked archive.
+pub struct Archive(TempDir);
+
+impl Archive {
+    pub fn unpack(commit: &str) -> Result<Archive> {
+        let file =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../directories/{commit}.tar.xz"));
+        let folder = tempfile::tempdir()?;
+        let mut plain = tempfile::NamedTempFile::new()?;
+        lzma_rs::xz_decompress(&mut &std::fs::read(&file)?[..], &mut plain)?;
+        let mut tar = Command::new("tar");
+        tar.args(["--no-same-owner", "-xmf"]).arg(plain.path()).current_dir(folder.path());
+        ensure!(tar.status().context("tar")?.success(), "cannot unpack {}", file.display());
+        Ok(Archive(folder))
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Sends the commands of that name; the replies must be those of Redis, byte by byte.
+    pub fn replay(&self, name: &str, address: SocketAddr) -> Result<()> {
+        let commands = std::fs::read(self.path(&format!("{name}.commands")))?;
+        let expected = std::fs::read(self.path(&format!("{name}.replies")))?;
+        let stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(REPLY_MAX))?;
+        stream.set_write_timeout(Some(REPLY_MAX))?;
+        let mut got = Vec::new();
+        std::thread::scope(|scope| {
+            // A send that fails shows as missing replies.
+            scope.spawn(|| (&stream).write_all(&commands));
+            (&stream).read_to_end(&mut got)
+        })?;
+        if got == expected {
+            return Ok(());
+        }
+        let same = got.iter().zip(&expected).take_while(|(a, b)| a == b).count();
+        let around = |bytes: &[u8]| {
+            let range = same.saturating_sub(CONTEXT_BYTES)..bytes.len().min(same + CONTEXT_BYTES);
+            bytes[range].escape_ascii().to_string()
+        };
+        bail!("{name}, byte {same}:\n  got {}\nRedis {}", around(&got), around(&expected))
+    }
+}

@@ -1,0 +1,236 @@
+//! An operator grants and revokes numbered rights, each a user and a library. Probes try them.
+//!
+//! A right never works once its end was answered, and always works between its grant and its end.
+//! The nodes have `replica-serve-stale-data no`, so this holds at those that are cut off too.
+//! Every third user logs in by a short-lived JWT, and no command of it runs after the token's end.
+
+use super::client::Client;
+use super::probes::Probe;
+use super::world::{Event, World};
+use crate::sim::client::{Reply, parse};
+use harness::client::encode;
+use harness::issuer::SigningKey;
+
+const PROBES: usize = 3;
+const THINK_NS_MAX: u64 = 120_000_000;
+const PATIENCE_NS: u64 = 3_000_000_000;
+const TOKEN_MS: u64 = 120;
+/// A token has ended by then on the slowest clock.
+const TOKEN_OVER_NS: u64 = TOKEN_MS * 1_250_000;
+
+#[derive(Default)]
+pub struct Rights {
+    last: u64,
+    /// The right whose grant was answered, and whether its end was asked for.
+    granted: Option<(u64, bool)>,
+    /// Those whose end was answered.
+    revoked: Vec<u64>,
+}
+
+#[derive(Default)]
+pub struct Actor {
+    is_operator: bool,
+    /// It checks something other than rights.
+    probe: Option<Probe>,
+    /// The right as whose user this connection has logged in.
+    user: Option<u64>,
+    /// The time at which its token was made.
+    token_ns: Option<u64>,
+    step: Option<Step>,
+    received: Vec<u8>,
+}
+
+/// Commands under way.
+struct Step {
+    right: u64,
+    was_revoked: bool,
+    asked_ns: u64,
+    reply_count: usize,
+    replies: Vec<Reply>,
+}
+
+impl Actor {
+    pub fn on_disconnect(&mut self) {
+        *self = Actor { is_operator: self.is_operator, probe: self.probe, ..Actor::default() };
+    }
+}
+
+impl World {
+    pub fn add_actors(&mut self) {
+        for number in 0..=PROBES {
+            let mut client = Client::listener();
+            client.actor = Some(Actor { is_operator: number == 0, ..Actor::default() });
+            self.clients.push(client);
+        }
+    }
+
+    pub fn add_probes(&mut self) {
+        for probe in Probe::ALL {
+            let mut client = Client::listener();
+            client.actor = Some(Actor { probe: Some(probe), ..Actor::default() });
+            self.clients.push(client);
+        }
+    }
+
+    pub fn actor_step(&mut self, client: usize) {
+        let Some(Actor { is_operator, probe, user, ref step, .. }) = self.clients[client].actor
+        else {
+            return;
+        };
+        if step.as_ref().is_some_and(|step| self.now_ns >= step.asked_ns + PATIENCE_NS) {
+            return self.drop_client(client);
+        }
+        if step.is_some() || self.left == 0 || !self.connect_client(client) {
+            return;
+        }
+        let (right, lines) = match probe {
+            Some(probe) => self.probe_lines(probe, self.clients[client].connection, user.is_none()),
+            None if is_operator => self.next_change(),
+            None => self.next_probe(client, user),
+        };
+        self.history.note(self.now_ns, || format!("actor {client}: {lines:?}"));
+        let Client { wire: Some(wire), actor: Some(actor), .. } = &mut self.clients[client] else {
+            return;
+        };
+        let (was_revoked, reply_count) = (self.rights.revoked.contains(&right), lines.len());
+        actor.step = Some(Step {
+            right,
+            was_revoked,
+            asked_ns: self.now_ns,
+            reply_count,
+            replies: Vec::new(),
+        });
+        let bytes = lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>()));
+        let wire = *wire;
+        self.send_bytes(wire, 0, bytes.collect(), 0);
+        if is_operator {
+            self.after(PATIENCE_NS, Event::Step { client });
+        }
+    }
+
+    /// A grant in doubt is never used. An end in doubt is repeated.
+    fn next_change(&mut self) -> (u64, Vec<String>) {
+        self.rights.last += u64::from(self.rights.granted.is_none());
+        let n = self.rights.last;
+        let mut lines = match &mut self.rights.granted {
+            None => vec![
+                format!(
+                    "ACL SETUSER u{n} on {} ~* +@all",
+                    if has_token(n) { "login=jwt:idp" } else { ">p" }
+                ),
+                format!(
+                    "FUNCTION LOAD #!lua\tname=l{n}\nredis.register_function{{function_name='f{n}',\
+                     flags={{'no-writes'}},callback=function()return(redis.call('GET','none'))end}}"
+                ),
+            ],
+            Some((_, is_ending)) => {
+                *is_ending = true;
+                let user = match self.rng.below(3) {
+                    0 => format!("ACL SETUSER u{n} -get"),
+                    1 => format!("ACL SETUSER u{n} resetkeys"),
+                    _ => format!("ACL DELUSER u{n}"),
+                };
+                vec![user, format!("FUNCTION DELETE l{n}")]
+            }
+        };
+        lines.rotate_left(self.rng.below(2) as usize);
+        // The script makes a job, which is undone if it lacks the shard.
+        let others = ["SET audit 1", "EVAL return(redis.call('SET','audit',2)) 0"];
+        if let Some(other) = others.get(self.rng.below(4) as usize) {
+            lines.insert(0, "MULTI".into());
+            lines.extend([other, "EXEC"].map(String::from));
+        }
+        (n, lines)
+    }
+
+    /// The last command reads a key that is absent.
+    fn next_probe(&mut self, client: usize, user: Option<u64>) -> (u64, Vec<String>) {
+        let known = [self.rights.granted.map(|(n, _)| n), self.rights.revoked.last().copied()];
+        let n = user.or(known[self.rng.below(2) as usize]).unwrap_or(0);
+        let mut lines = vec![["READONLY", "READWRITE"][self.rng.below(2) as usize].to_owned()];
+        if client.is_multiple_of(PROBES) {
+            lines.push(format!("FCALL_RO f{n} 0"));
+        } else {
+            lines.extend(user.is_none().then(|| format!("AUTH u{n} {}", self.password(client, n))));
+            lines.push("GET none".into());
+        }
+        (n, lines)
+    }
+
+    /// A token is made by the clock of the client's node.
+    fn password(&mut self, client: usize, n: u64) -> String {
+        let Client { machine, actor: Some(actor), .. } = &mut self.clients[client] else {
+            return String::new();
+        };
+        if !has_token(n) {
+            return "p".into();
+        }
+        actor.token_ns = Some(self.now_ns);
+        let until_ms = self.machines[*machine].wall_ms(self.now_ns) + TOKEN_MS as i64;
+        SigningKey::new(1).token_until(&format!("u{n}"), until_ms)
+    }
+
+    pub fn on_actor_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
+        self.history.note(self.now_ns, || format!("actor {client}: {}", bytes.escape_ascii()));
+        let Some(actor) = &mut self.clients[client].actor else { return Ok(()) };
+        actor.received.extend_from_slice(bytes);
+        while let Some((reply, len)) = parse(&actor.received)? {
+            actor.received.drain(..len);
+            actor.step.as_mut().ok_or_else(|| format!("unasked: {reply:?}"))?.replies.push(reply);
+        }
+        let Some(step) = actor.step.take_if(|step| step.replies.len() >= step.reply_count) else {
+            return Ok(());
+        };
+        let (error, n) = (first_error(&step.replies), step.right);
+        if let (Some(probe), Some(last)) = (actor.probe, step.replies.last()) {
+            actor.user = Some(n);
+            let think_ns = self.rng.below(probe.think_ns_max());
+            match self.check_probe(probe, (n, step.asked_ns), last)? {
+                true => self.after(think_ns, Event::Step { client }),
+                false => self.drop_client(client),
+            }
+            return Ok(());
+        }
+        if actor.is_operator && error.is_none() {
+            match self.rights.granted.take() {
+                Some(_) => self.rights.revoked.push(n),
+                None => self.rights.granted = Some((n, false)),
+            }
+        } else if !actor.is_operator {
+            actor.user = Some(n);
+            self.outcome.revoked_tried += usize::from(step.was_revoked);
+            // A lease on the users outlives its time where a clock has leapt.
+            let is_certain = step.asked_ns >= self.history.leases_hold_ns();
+            if step.was_revoked && error.is_none() && is_certain {
+                return Err(format!("right {n} was taken away, and works for client {client}"));
+            }
+            let has_expired = actor.token_ns.is_some_and(|ns| step.asked_ns > ns + TOKEN_OVER_NS);
+            if has_expired && self.outcome.wall_leaps + self.outcome.leaps == 0 {
+                return Err(format!("the token of client {client} has expired, and it is served"));
+            }
+            // A node without a lease still takes logins.
+            let is_denied = |text: &str| text.starts_with("NOPERM") || text.contains("not found");
+            if self.rights.granted == Some((n, false)) && error.is_some_and(is_denied) {
+                return Err(format!("right {n} was granted, and client {client} gets {error:?}"));
+            }
+        }
+        let think_ns = self.rng.below(THINK_NS_MAX);
+        match error {
+            Some(_) => self.drop_client(client),
+            None => self.after(think_ns, Event::Step { client }),
+        }
+        Ok(())
+    }
+}
+
+fn has_token(right: u64) -> bool {
+    right % 3 == 1
+}
+
+fn first_error(replies: &[Reply]) -> Option<&str> {
+    replies.iter().find_map(|reply| match reply {
+        Reply::Error(text) if text != "ERR Library not found" => Some(text.as_str()),
+        Reply::Many(parts) => first_error(parts),
+        _ => None,
+    })
+}

@@ -1,0 +1,12 @@
+//! Deterministic simulators, which run the real cores on a virtual disk, network and clock.
+//!
+//! # Layout
+//! - [`sim`]: one node. [`cluster_sim`]: several nodes in one thread.
+//! - [`planted`]: deliberate bugs, which show that the simulators would find real ones.
+//! - `rot`: every byte of a data directory damaged, one at a time.
+
+pub mod cluster_sim;
+pub mod planted;
+#[cfg(test)]
+mod rot;
+pub mod sim;

@@ -1,0 +1,135 @@
+//! Rules of the product that are switched off, one at a time, to see that the simulators find it. A
+//! test a rule, with the seed that found it last; when code has moved what seeds meet, the next one
+//! that does is looked for.
+
+use std::fmt::Debug;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Result, ensure};
+use replication::fault::{Fault, plant};
+
+/// A seed whose run goes wrong while a rule is switched off, and only then.
+#[derive(Debug)]
+pub struct Finding {
+    pub seed: u64,
+    pub what: String,
+}
+
+/// The planted faults of one simulator.
+pub struct Table {
+    /// The source file with the kept seeds, below the workspace.
+    pub file: &'static str,
+    pub kept: &'static [(Fault, u64)],
+    pub seeds_max: u64,
+    pub try_seed: fn(Fault, u64) -> Option<Finding>,
+}
+
+impl Table {
+    /// The first seed from `first` on that finds a fault.
+    pub fn find(&self, fault: Fault, first: u64) -> Option<Finding> {
+        (first..first + self.seeds_max).find_map(|seed| (self.try_seed)(fault, seed))
+    }
+
+    /// Replaces the kept seeds that no longer find their fault, on all processors. Each is written
+    /// to the source file at once. Returns whether every fault has a seed.
+    pub fn renew(&self) -> Result<bool> {
+        let file = Mutex::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(self.file));
+        let next = AtomicUsize::new(0);
+        let work = || {
+            let mut all_found = true;
+            while let Some((fault, kept)) = self.kept.get(next.fetch_add(1, Ordering::Relaxed)) {
+                all_found &= self.renew_one(*fault, *kept, &file)?;
+            }
+            anyhow::Ok(all_found)
+        };
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+            threads.into_iter().try_fold(true, |all_found, thread| {
+                Ok(thread.join().unwrap_or_else(|panic| resume_unwind(panic))? && all_found)
+            })
+        })
+    }
+
+    fn renew_one(&self, fault: Fault, kept: u64, file: &Mutex<PathBuf>) -> Result<bool> {
+        let Some(Finding { seed, what }) = self.find(fault, kept) else {
+            println!("{fault:?}: none of {} seeds from {kept} on finds it", self.seeds_max);
+            return Ok(false);
+        };
+        if seed != kept {
+            println!("{fault:?}: seed {kept} becomes {seed}: {what}");
+            let file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let text = std::fs::read_to_string(&*file)?;
+            let [old, new] = [kept, seed].map(|seed| format!(" {fault:?} {seed}\n"));
+            ensure!(text.contains(&old), "{} has changed since the build", self.file);
+            std::fs::write(&*file, text.replace(&old, &new))?;
+        }
+        Ok(true)
+    }
+
+    /// Fails where no seed from the kept one on finds the fault.
+    #[cfg(test)]
+    pub fn expect(&self, fault: Fault, kept: u64) {
+        use std::io::Write;
+
+        let Some(Finding { seed, what }) = self.find(fault, kept) else {
+            panic!("no seed from {kept} on finds {fault:?}; see docs/internals/testing.md");
+        };
+        println!("{fault:?}: {what}");
+        if seed != kept {
+            // Not by `eprintln!`, which a test that passes keeps to itself.
+            let renew = "cargo run -p tests --bin simulate -- --renew";
+            let _ = writeln!(std::io::stderr(), "{fault:?} took seeds {kept} to {seed}: {renew}");
+        }
+    }
+}
+
+/// Makes a test of each line: its name, the fault, and the seed to begin with. `try_seed` of the
+/// module that uses this says whether a seed finds a fault. So many seeds are tried.
+macro_rules! planted {
+    ($seeds_max:literal; $($name:ident $fault:ident $seed:literal)*) => {
+        /// Each fault with the seed that found it last.
+        pub const KEPT: &[(Fault, u64)] = &[$((Fault::$fault, $seed)),*];
+
+        /// Seeds that are tried.
+        pub const SEEDS_MAX: u64 = $seeds_max;
+
+        pub const TABLE: crate::planted::Table =
+            crate::planted::Table { file: file!(), kept: KEPT, seeds_max: SEEDS_MAX, try_seed };
+
+        #[cfg(test)]
+        mod found {
+            use replication::fault::Fault;
+
+            $(#[test]
+            fn $name() {
+                super::TABLE.expect(Fault::$fault, $seed);
+            })*
+        }
+    };
+}
+pub(crate) use planted;
+
+/// What is wrong in a seed's run while a rule is switched off; nothing must be otherwise.
+pub fn try_plan<P: Copy + Debug, O>(
+    fault: Fault,
+    seed: u64,
+    plan: P,
+    run: fn(P) -> Result<O, String>,
+) -> Option<Finding> {
+    plant(Some(fault));
+    let verdict = catch_unwind(AssertUnwindSafe(|| run(plan)));
+    plant(None);
+    let what = match &verdict {
+        Ok(Ok(_)) => return None,
+        Ok(Err(violation)) => violation.lines().next().unwrap_or_default(),
+        Err(_) => "the node ends",
+    };
+    if let Err(violation) = run(plan) {
+        panic!("{plan:?} is not right without the fault either: {violation}");
+    }
+    Some(Finding { seed, what: what.to_owned() })
+}

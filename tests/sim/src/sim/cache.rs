@@ -1,0 +1,246 @@
+//! A client with a cache that also subscribes to keyspace notifications. Both simulators run it.
+//!
+//! It caches the keys that the other clients write. It also sets marks: keys that are written once
+//! and never deleted. These rules hold:
+//! - At the end, each cached value is the server's, or its invalidation arrives.
+//! - A mark that was heard of exists at the end, whatever crashed.
+//! - Marks of one shard and connection are heard once and in order.
+//! - A connection that lasts hears of each mark that was acknowledged to it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use engine::classes::Classes;
+use engine::rng::Rng;
+use server::config::Config;
+
+use super::client::{Reply, parse};
+use harness::client::encode;
+
+/// Clients of this kind in a run that has any.
+pub const CACHES: usize = 2;
+/// The time that the audit has for its answers, and then for what is still under way.
+pub const AUDIT_NS_MAX: u64 = 5_000_000_000;
+
+const MODES: [&str; 5] = ["", " NOLOOP", " OPTIN", " OPTOUT", " BCAST"];
+
+/// Switches notifications on. A third of the seeds has a table that overflows.
+pub fn configure(config: &mut Config, seed: u64) {
+    config.notified = Classes::KEYEVENT | Classes::STRING;
+    config.tracked_keys_max = [5, 0, 1000][Rng::new(seed).below(3) as usize];
+}
+
+pub struct Cache {
+    rng: Rng,
+    keys: Vec<String>,
+    session: Session,
+    /// The last mark that was heard of, by hash tag.
+    last_heard: BTreeMap<String, u64>,
+    heard: Vec<String>,
+    last_mark: u64,
+    pub is_auditing: bool,
+    /// Cached values and marks that were compared with the server.
+    pub compared: usize,
+}
+
+/// The state that ends with a connection.
+#[derive(Default)]
+struct Session {
+    /// The options of CLIENT TRACKING, once they were sent.
+    mode: Option<&'static str>,
+    name: u64,
+    received: Vec<u8>,
+    expected: VecDeque<Expected>,
+    values: BTreeMap<String, Reply>,
+    /// Cached keys of which the server has another value.
+    stale: BTreeSet<String>,
+    unheard: BTreeSet<String>,
+    is_audited: bool,
+}
+
+enum Expected {
+    Success,
+    Values(Vec<String>),
+    Mark(String),
+    Audit,
+    Marks(usize),
+}
+
+impl Cache {
+    pub fn new(seed: u64, keys: Vec<String>) -> Cache {
+        Cache {
+            rng: Rng::new(seed),
+            keys,
+            session: Session::default(),
+            last_heard: BTreeMap::new(),
+            heard: Vec::new(),
+            last_mark: 0,
+            is_auditing: false,
+            compared: 0,
+        }
+    }
+
+    pub fn on_disconnect(&mut self) {
+        self.session = Session::default();
+    }
+
+    /// Whether it has something to send. `is_busy`: the other clients are still at work.
+    pub fn wants_step(&self, is_busy: bool) -> bool {
+        self.session.expected.is_empty() && (is_busy || self.is_auditing && !self.is_audited())
+    }
+
+    pub fn is_audited(&self) -> bool {
+        self.session.is_audited
+    }
+
+    /// The invalidations and notifications that it still has to get after its audit.
+    pub fn missed(&self) -> Option<String> {
+        let Session { stale, unheard, is_audited, .. } = &self.session;
+        (*is_audited && stale.len() + unheard.len() > 0)
+            .then(|| format!("a cache keeps old values of {stale:?}; not notified of {unheard:?}"))
+    }
+
+    /// Its next commands.
+    pub fn step(&mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let commands = match self.session.mode {
+            None => {
+                let mode = MODES[self.rng.below(MODES.len() as u64) as usize];
+                (self.session.mode, self.session.name) = (Some(mode), self.rng.next_u64());
+                // A subscriber is disconnected at a failover anyway, so not all subscribe.
+                let last = if self.subscribes() { "SUBSCRIBE __keyevent@0__:set" } else { "PING" };
+                let commands = ["HELLO 3", &format!("CLIENT TRACKING ON{mode}"), last];
+                commands.map(|command| (command.to_owned(), Expected::Success)).into()
+            }
+            Some(_) if self.is_auditing => {
+                let exists = format!("EXISTS none {}", self.heard.join(" "));
+                let all = format!("MGET {}", self.keys.join(" "));
+                vec![(all, Expected::Audit), (exists, Expected::Marks(self.heard.len()))]
+            }
+            Some(_) if self.rng.below(3) == 0 => vec![self.mark(), self.mark()],
+            Some(mode) => {
+                if self.rng.below(2) == 0 {
+                    // Without a reply, nothing but the release holds its notification back.
+                    bytes.extend(encode(&["CLIENT", "REPLY", "SKIP"]));
+                    bytes.extend(encode(&["SET", &self.next_mark(), "1"]));
+                }
+                self.read(mode)
+            }
+        };
+        for (command, expected) in commands {
+            bytes.extend(encode(&command.split_whitespace().collect::<Vec<_>>()));
+            self.session.expected.push_back(expected);
+        }
+        bytes
+    }
+
+    /// Takes bytes of the server. False if this node does not serve it.
+    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<bool, String> {
+        self.session.received.extend_from_slice(bytes);
+        while let Some((reply, len)) = parse(&self.session.received)? {
+            let is_push = self.session.received.drain(..len).next() == Some(b'>');
+            match reply {
+                Reply::Many(parts) if is_push && text(&parts[0]) != "subscribe" => {
+                    self.on_push(&parts)?;
+                }
+                reply if self.on_reply(&reply)? => {}
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    fn subscribes(&self) -> bool {
+        self.session.name.is_multiple_of(2)
+    }
+
+    fn next_mark(&mut self) -> String {
+        self.last_mark += 1;
+        let (name, lane) = (self.session.name, self.rng.below(3));
+        format!("mark{{{name:x}-{lane}}}:{}", self.last_mark)
+    }
+
+    fn mark(&mut self) -> (String, Expected) {
+        let key = self.next_mark();
+        if self.subscribes() {
+            self.session.unheard.insert(key.clone());
+        }
+        (format!("SET {key} 1"), Expected::Mark(key))
+    }
+
+    /// Reads some keys that it lacks, in one command or in a transaction.
+    fn read(&mut self, mode: &str) -> Vec<(String, Expected)> {
+        let lacking = self.keys.iter().filter(|key| !self.session.values.contains_key(*key));
+        let keys: Vec<String> = lacking.filter(|_| self.rng.below(3) == 0).cloned().collect();
+        let plain = |command: &str| (command.to_owned(), Expected::Success);
+        let mut commands = Vec::from_iter((mode == " OPTIN").then(|| plain("CLIENT CACHING YES")));
+        if keys.is_empty() {
+            commands.push(plain("PING"));
+        } else if self.rng.below(3) == 0 {
+            commands.push(plain("MULTI"));
+            commands.extend(keys.iter().map(|key| plain(&format!("GET {key}"))));
+            commands.push(("EXEC".into(), Expected::Values(keys)));
+        } else {
+            commands.push((format!("MGET {}", keys.join(" ")), Expected::Values(keys)));
+        }
+        commands
+    }
+
+    fn on_reply(&mut self, reply: &Reply) -> Result<bool, String> {
+        let session = &mut self.session;
+        match (session.expected.pop_front(), reply) {
+            (Some(Expected::Mark(key)), Reply::Error(_)) => session.unheard.retain(|it| *it != key),
+            (_, Reply::Error(text)) => {
+                return Ok(text.starts_with("OOM") || text.starts_with("EXEC"));
+            }
+            (Some(Expected::Success | Expected::Mark(_)), _) => {}
+            (Some(Expected::Values(keys)), Reply::Many(values)) => {
+                session.values.extend(keys.into_iter().zip(values.iter().cloned()));
+            }
+            (Some(Expected::Audit), Reply::Many(values)) => {
+                self.compared += session.values.len();
+                for (key, value) in self.keys.iter().zip(values) {
+                    if session.values.get(key).is_some_and(|cached| cached != value) {
+                        session.stale.insert(key.clone());
+                    }
+                }
+            }
+            (Some(Expected::Marks(heard)), Reply::Integer(found)) => {
+                if heard as i64 != *found {
+                    return Err(format!("notified of {heard} marks, of which {found} exist"));
+                }
+                self.compared += heard;
+                session.is_audited = true;
+            }
+            _ => return Err(format!("a cache did not expect {reply:?}")),
+        }
+        Ok(true)
+    }
+
+    fn on_push(&mut self, parts: &[Reply]) -> Result<(), String> {
+        match parts {
+            [_, Reply::Many(keys)] => keys.iter().map(text).for_each(|key| {
+                self.session.values.remove(key);
+                self.session.stale.remove(key);
+            }),
+            [_, _, key] => {
+                let key = text(key);
+                let mark = key.split_once("}:").filter(|_| key.starts_with("mark"));
+                let Some((tag, Ok(number))) = mark.map(|(tag, it)| (tag, it.parse())) else {
+                    return Ok(());
+                };
+                if self.last_heard.insert(tag.into(), number) >= Some(number) {
+                    return Err(format!("notified of {key} twice or out of order"));
+                }
+                self.session.unheard.remove(key);
+                self.heard.push(key.into());
+            }
+            _ => return Err(format!("a cache did not expect the push {parts:?}")),
+        }
+        Ok(())
+    }
+}
+
+fn text(reply: &Reply) -> &str {
+    let Reply::Bulk(bytes) = reply else { return "" };
+    std::str::from_utf8(bytes).unwrap_or_default()
+}

@@ -1,0 +1,471 @@
+//! One seed: a node, its clients, time, and the power cuts between.
+
+mod caches;
+mod clients;
+
+use std::collections::BTreeMap;
+
+use engine::rng::Rng;
+use engine::settings::Policy;
+use replication::buggify;
+use replication::log::limits::SEGMENT_BYTES_MIN;
+use server::config::Config;
+use server::machine::io::ConnId;
+
+use super::checker::Checker;
+use super::client::{Asked, Client};
+use super::disk::{Damage, Disk};
+use super::node::{Effect, Node, Waiting};
+use super::outcome::Outcome;
+use super::trouble::Trouble;
+use super::workload::{COUNTERS, Operation, QUEUES};
+
+/// What a seed is run with; everything else comes from the seed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Plan {
+    pub seed: u64,
+    pub clients: usize,
+    pub operations: usize,
+    pub crashes: usize,
+    /// The power goes when the disk gets this operation, and again soon after the next start.
+    pub cut: Option<(u64, Damage)>,
+    /// Rare ways in production code are taken often.
+    pub buggify: bool,
+    /// Half of the operations are on streams, expiring fields and the tally.
+    pub streams: bool,
+    /// Further clients cache values and subscribe to notifications.
+    pub caches: bool,
+    pub encrypts: bool,
+}
+
+/// Virtual time without an answer after which the node counts as stuck.
+const STUCK_NS: u64 = 60_000_000_000;
+/// How often it is looked whether a paced operation may end.
+const PACED_NS: u64 = 1_000_000;
+const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
+
+enum Event {
+    Turn(u16),
+    Input(u16, Waiting),
+    Disk(u16, u64),
+    ToClient {
+        client: usize,
+        conn: ConnId,
+        bytes: Vec<u8>,
+    },
+    Dropped {
+        client: usize,
+        conn: ConnId,
+    },
+    /// A client says something.
+    Step(usize),
+    /// One that was gone is there again.
+    Back(usize),
+}
+
+struct World {
+    rng: Rng,
+    config: Config,
+    node: Node,
+    clients: Vec<Client>,
+    checker: Checker,
+    events: BTreeMap<(u64, u64), Event>,
+    last_event: u64,
+    now_ns: u64,
+    /// When each core's next turn is, if it has one.
+    turns: Vec<Option<(u64, u64)>>,
+    last_value: u64,
+    outcome: Outcome,
+    left: usize,
+    trouble: Trouble,
+    /// The process has ended because of its disk.
+    failed: bool,
+    /// SIGTERM was sent: the server may close connections.
+    stopping: bool,
+    /// Clients say no more, or are gone, while what they asked is under way.
+    leaving: bool,
+    plan: Plan,
+}
+
+/// Runs one seed. An error says what was violated.
+pub fn run(plan: Plan) -> Result<Outcome, String> {
+    buggify::end();
+    if plan.buggify {
+        buggify::begin(plan.seed);
+    }
+    let outcome = live(plan);
+    buggify::end();
+    outcome
+}
+
+fn live(plan: Plan) -> Result<Outcome, String> {
+    let mut world = World::new(plan)?;
+    if let Some((operation, damage)) = plan.cut {
+        world.run_until(|world| world.node.disk.operations() >= operation || world.is_over())?;
+        world.crash(Some(damage))?;
+        world.go_on_for(60)?;
+        world.crash(Some(damage))?;
+    }
+    let part = plan.operations / (plan.crashes + 1);
+    for crash in 0..plan.crashes {
+        let until = plan.operations.saturating_sub((crash + 1) * part);
+        world.run_until(|world| world.left <= until)?;
+        // Somewhere in what comes next.
+        world.go_on_for(40)?;
+        if world.rng.below(4) == 0 {
+            world.stop()?;
+        }
+        world.crash(None)?;
+    }
+    world.run_until(World::is_over)?;
+    world.audit_caches()?;
+    world.finish()?;
+    world.outcome.virtual_ns = world.now_ns;
+    (world.outcome.watches_kept, world.outcome.watches_broken) = world.checker.watched;
+    world.outcome.disk_operations = world.node.disk.operations();
+    world.outcome.checkpoints = world.node.disk.files.named();
+    world.outcome.popped = world.checker.popped;
+    for core in 0..world.node.cores() {
+        let (expired, evicted) = world.node.core(core).see().keys_gone();
+        world.outcome.expired += expired;
+        world.outcome.evicted += evicted;
+    }
+    Ok(world.outcome)
+}
+
+impl World {
+    fn new(plan: Plan) -> Result<World, String> {
+        let mut rng = Rng::new(plan.seed);
+        let shards = 1 + rng.below(5) as usize;
+        let mut config = Config {
+            cores: 1 + rng.below(4) as usize,
+            shards: Some(shards),
+            log_segment_bytes: SEGMENT_BYTES_MIN * (1 + rng.below(3)),
+            log_writes_in_flight: 1 + rng.below(3) as usize,
+            checkpoint_log_bytes: 50 + rng.below(1_500),
+            checkpoint_bytes_per_second: rng.below(2) * 100_000_000,
+            ..Config::default()
+        };
+        if plan.seed % 5 == 4 {
+            // Nearly every operation ends its entries: as with large values, before its turn does.
+            config.entry.closed_bytes = 60;
+        }
+        if matches!(plan.seed % 7, 2 | 3) {
+            config.large.command_elements = 1;
+        }
+        if plan.seed % 11 == 5 {
+            // Every string is treated as a large one.
+            config.large.string_bytes = 1;
+        }
+        if plan.caches {
+            super::cache::configure(&mut config, plan.seed);
+        }
+        if plan.encrypts || harness::encryption::is_on() {
+            super::encryption::configure(&mut config, plan.seed);
+        }
+        let trouble = Trouble::random(&mut rng);
+        let node = Node::start(&config, Disk::default(), &mut rng).map_err(|no| no.message)?;
+        let mut checker = Checker::of_shards(shards);
+        checker.may_evict = rng.below(5) == 0;
+        checker.may_refuse = checker.may_evict || !trouble.full_ns.is_empty();
+        if checker.may_evict {
+            // Only what has a time may go: the accounts must stay.
+            config.eviction.policy =
+                [Policy::VolatileLru, Policy::VolatileTtl, Policy::VolatileRandom]
+                    [rng.below(3) as usize];
+        }
+        let mut world = World {
+            turns: vec![None; config.cores],
+            checker,
+            clients: caches::clients(plan),
+            events: BTreeMap::new(),
+            last_event: 0,
+            now_ns: 1,
+            last_value: 0,
+            outcome: Outcome::default(),
+            left: plan.operations,
+            failed: false,
+            stopping: false,
+            leaving: plan.seed % 6 == 5,
+            plan,
+            trouble,
+            rng,
+            config,
+            node,
+        };
+        world.begin();
+        Ok(world)
+    }
+
+    fn is_over(&self) -> bool {
+        self.left == 0 && self.is_quiet()
+    }
+
+    fn begin(&mut self) {
+        for core in 0..self.node.cores() {
+            self.schedule_turn(core, self.now_ns);
+        }
+        for client in 0..self.clients.len() {
+            let delay_ns = self.rng.below(1_000_000);
+            self.schedule(self.now_ns + delay_ns, Event::Step(client));
+        }
+    }
+
+    fn waiting(&self) -> String {
+        let clients = self.clients.iter().enumerate();
+        let waiting: Vec<_> = clients
+            .filter_map(|(number, client)| Some((number, client.connected, client.asked.front()?)))
+            .map(|(number, at, asked)| {
+                let Asked { operation, started_ns, replies } = asked;
+                format!("client {number} at {at:?}: {operation:?} since {started_ns}, {replies:?}")
+            })
+            .collect();
+        format!("left {}, waiting for answers: {waiting:#?}", self.left)
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.clients.iter().all(|client| client.asked.is_empty())
+    }
+
+    fn run_until(&mut self, done: impl Fn(&World) -> bool) -> Result<(), String> {
+        let (mut answered, mut since_ns) = (self.outcome.operations, self.now_ns);
+        while !done(self) {
+            self.step()?;
+            if self.outcome.operations > answered {
+                (answered, since_ns) = (self.outcome.operations, self.now_ns);
+            } else if self.now_ns > since_ns + STUCK_NS {
+                return Err(format!("stuck; {}", self.waiting()));
+            }
+        }
+        Ok(())
+    }
+
+    /// So many events at most, if there are as many.
+    fn go_on_for(&mut self, events_max: u64) -> Result<(), String> {
+        for _ in 0..self.rng.below(events_max) {
+            if self.events.is_empty() {
+                break;
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// The next event.
+    fn step(&mut self) -> Result<(), String> {
+        let Some(((at_ns, number), event)) = self.events.pop_first() else {
+            return Err(format!("nothing happens any more; {}", self.waiting()));
+        };
+        self.now_ns = at_ns.max(self.now_ns);
+        match event {
+            Event::Turn(core) => {
+                if self.turns[usize::from(core)] == Some((at_ns, number)) {
+                    self.turns[usize::from(core)] = None;
+                }
+                self.turn(core);
+            }
+            Event::Input(core, input) => {
+                self.node.add(core, input);
+                self.schedule_soon(core);
+            }
+            Event::Disk(core, operation) => self.end_disk_operation(core, operation),
+            Event::ToClient { client, conn, bytes } => self.on_answer(client, conn, &bytes)?,
+            Event::Dropped { client, conn } => {
+                if self.clients[client].hears(conn) {
+                    self.on_dropped(client)?;
+                }
+            }
+            Event::Back(client) => self.come_back(client),
+            Event::Step(client) if self.clients[client].cache.is_some() => self.cache_step(client),
+            Event::Step(client) => self.client_step(client),
+        }
+        if std::mem::take(&mut self.failed) {
+            self.outcome.disk_failures += 1;
+            self.crash(None)?;
+        }
+        Ok(())
+    }
+
+    fn end_disk_operation(&mut self, core: u16, operation: u64) {
+        let full = self.trouble.full_ns.contains(&self.now_ns);
+        if self.trouble.failing == Some(operation) {
+            self.node.fail_disk(core, operation, EIO, &mut self.rng);
+        } else if full && self.node.disk.takes_space(core, operation) {
+            self.outcome.checkpoints_failed +=
+                usize::from(self.node.disk.is_checkpoint(core, operation));
+            self.node.fail_disk(core, operation, ENOSPC, &mut self.rng);
+        } else if self.node.disk.awaits_writes(core, operation) {
+            self.schedule(self.now_ns + PACED_NS, Event::Disk(core, operation));
+            return;
+        } else {
+            self.node.finish_disk(core, operation);
+        }
+        self.schedule_soon(core);
+    }
+
+    fn turn(&mut self, core: u16) {
+        self.node.disk.set_full(self.trouble.full_ns.contains(&self.now_ns));
+        let effects = self.node.turn(core, self.now_ns);
+        // A turn takes some time.
+        let after_ns = self.now_ns + 1_000 + self.rng.below(20_000);
+        for effect in effects {
+            match effect {
+                Effect::Send { conn, bytes } => {
+                    let client = self.client_of(conn);
+                    let delay_ns = 1_000 + self.rng.below(100_000);
+                    let state = &mut self.clients[client];
+                    let at_ns = state.answered_until_ns.max(after_ns + delay_ns) + 1;
+                    state.answered_until_ns = at_ns;
+                    let event = Event::ToClient { client, conn, bytes: bytes.clone() };
+                    self.schedule(at_ns, event);
+                    let sent_ns = after_ns + self.rng.below(5_000);
+                    let sent = match self.clients[client].hears(conn) {
+                        true => Waiting::Sent(conn, bytes),
+                        false => Waiting::SendFailed(conn),
+                    };
+                    self.schedule(sent_ns, Event::Input(core, sent));
+                }
+                Effect::Close(conn) => {
+                    let client = self.client_of(conn);
+                    let at_ns = self.clients[client].answered_until_ns.max(after_ns) + 1;
+                    self.schedule(at_ns, Event::Dropped { client, conn });
+                }
+                // What was received already may still arrive, so nothing is held up here.
+                Effect::Pause(_) | Effect::Resume(_) => {}
+                Effect::Mesh(to) => self.schedule_soon(to),
+                Effect::Disk(operation) => {
+                    // Mostly fast, now and then slow.
+                    let most_ns = if self.rng.below(20) == 0 { 20_000_000 } else { 300_000 };
+                    let at_ns = after_ns + 20_000 + self.rng.below(most_ns);
+                    self.schedule(at_ns, Event::Disk(core, operation));
+                }
+                Effect::Wake(at_ns) => self.schedule_turn(core, at_ns.max(after_ns)),
+                Effect::Connect { .. } | Effect::HandOver { .. } | Effect::EndSend(_) => {
+                    unreachable!("a node without peers connects to none")
+                }
+                Effect::Fail(_) => self.failed = true,
+            }
+        }
+    }
+
+    /// SIGTERM: whatever is under way comes to an end by itself.
+    fn stop(&mut self) -> Result<(), String> {
+        let (crashes, began_ns) = (self.outcome.crashes, self.now_ns);
+        self.stopping = true;
+        for core in 0..self.node.cores() {
+            self.schedule(self.now_ns + 1, Event::Input(core, Waiting::Shutdown));
+        }
+        while !self.node.has_stopped() && self.outcome.crashes == crashes {
+            self.step()?;
+            if self.now_ns > began_ns + STUCK_NS {
+                return Err("an orderly stop does not end".into());
+            }
+        }
+        self.outcome.stops += usize::from(self.outcome.crashes == crashes);
+        Ok(())
+    }
+
+    /// The power goes, and comes back to a node with perhaps another number of cores.
+    fn crash(&mut self, damage: Option<Damage>) -> Result<(), String> {
+        self.outcome.crashes += 1;
+        self.stopping = false;
+        self.events.clear();
+        for (number, client) in self.clients.iter_mut().enumerate() {
+            self.checker.on_lost(number, &client.disconnect(), self.now_ns);
+        }
+        let mut disk = std::mem::take(&mut self.node.disk);
+        disk.cut_power(&mut self.rng, damage);
+        self.config.cores = 1 + self.rng.below(4) as usize;
+        self.turns = vec![None; self.config.cores];
+        self.node = self.start(disk)?;
+        self.now_ns += 1_000_000;
+        self.begin();
+        Ok(())
+    }
+
+    /// Starts, now and then with a bit of the logs flipped: then the start is refused and the bit
+    /// mended, or nothing is wrong.
+    fn start(&mut self, mut disk: Disk) -> Result<Node, String> {
+        if self.last_value % 4 == 1 {
+            disk = self.start_without_newest(disk)?;
+        }
+        let rot = self.rng.below(3) == 0;
+        let flipped = if rot { disk.acknowledged_bit(&mut self.rng) } else { None };
+        flipped.into_iter().for_each(|bit| disk.flip(bit));
+        if flipped.is_none()
+            && self.outcome.checkpoints_rotten == 0
+            // There may be one checkpoint alone.
+            && self.trouble.full_ns.is_empty()
+            && self.rng.below(3) == 0
+            && disk.files.rot(&mut self.rng).is_some()
+        {
+            // The one before and the log have everything.
+            self.outcome.checkpoints_rotten += 1;
+        }
+        match (Node::start(&self.config, disk, &mut self.rng), flipped) {
+            (Ok(node), _) if self.outcome.checkpoints_rotten == 0 => match node.disk.damaged[..] {
+                [] => Ok(node),
+                ref damaged => Err(format!("checkpoints damaged by a power cut: {damaged:?}")),
+            },
+            (Ok(node), _) => Ok(node),
+            (Err(refused), None) => Err(refused.message),
+            (Err(refused), Some(bit)) => {
+                let mut disk = refused.disk;
+                self.outcome.rot_refused += 1;
+                disk.flip(bit);
+                Node::start(&self.config, disk, &mut self.rng).map_err(|no| no.message)
+            }
+        }
+    }
+
+    /// A start that lacks a core's newest segment is refused; then that is there again.
+    fn start_without_newest(&mut self, mut disk: Disk) -> Result<Disk, String> {
+        let Some(lost) = disk.lose_newest(self.last_value) else { return Ok(disk) };
+        match Node::start(&self.config, disk, &mut Rng::new(self.last_value)) {
+            Ok(_) => Err(format!("a start does not miss the newest segment: {lost:.0?}")),
+            Err(mut refused) => {
+                self.outcome.segments_missed += 1;
+                refused.disk.bring_back(lost);
+                Ok(refused.disk)
+            }
+        }
+    }
+
+    /// Everything is answered: what is left must be what the answers say.
+    fn finish(&mut self) -> Result<(), String> {
+        loop {
+            let crashes = self.outcome.crashes;
+            let rest = (0..QUEUES).map(|queue| Operation::Rest { queue });
+            let counters = (0..COUNTERS).map(|counter| Operation::ReadCounter { counter });
+            self.ask(0, rest.chain(counters).chain([Operation::Audit]).collect());
+            self.run_until(World::is_quiet)?;
+            // The disk may fail even now.
+            if self.outcome.crashes == crashes {
+                return self.checker.check_end();
+            }
+            self.checker.forget_rest();
+        }
+    }
+
+    fn schedule(&mut self, at_ns: u64, event: Event) {
+        self.last_event += 1;
+        self.events.insert((at_ns, self.last_event), event);
+    }
+
+    /// A core has something to do: it gets to it soon, or after the machine had it wait.
+    fn schedule_soon(&mut self, core: u16) {
+        let pause_ns = if self.rng.below(200) == 0 { 5_000_000 } else { 5_000 };
+        let delay_ns = self.rng.below(pause_ns);
+        self.schedule_turn(core, self.now_ns + delay_ns);
+    }
+
+    fn schedule_turn(&mut self, core: u16, at_ns: u64) {
+        let place = usize::from(core);
+        if self.turns[place].is_some_and(|(other_ns, _)| other_ns <= at_ns) {
+            return;
+        }
+        self.schedule(at_ns, Event::Turn(core));
+        self.turns[place] = Some((at_ns, self.last_event));
+    }
+}

@@ -1,0 +1,185 @@
+//! Imports within the server's crates: the layers of the core, and cycles of files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+const CIRCLE_FILES_MAX: usize = 3;
+
+/// Each module of a crate, from the bottom up, and the paths of that crate that it may use.
+pub type Layers = &'static [(&'static str, &'static str)];
+
+/// The source folders that are checked. Without layers, only cycles are.
+pub const CRATES: &[(&str, Layers)] = &[
+    ("server/base/src/", BASE),
+    ("server/core/src/", CORE),
+    ("server/runtime/src/", &[]),
+    ("server/storage/src/", &[]),
+    ("server/src/", &[]),
+];
+
+const BASE: Layers = &[
+    ("limits", "machine::limits"),
+    ("placement", "limits"),
+    ("resp", "limits"),
+    ("acl", "limits machine"),
+    ("machine", "acl limits"),
+    ("config", "acl limits machine placement"),
+    ("directory", "config limits machine"),
+];
+
+/// The parts of a core never use `core`.
+const CORE: Layers = &[
+    ("connection", ""),
+    ("metrics", "connection"),
+    ("completion", "metrics::probe"),
+    ("mesh", "connection metrics"),
+    ("links", "mesh"),
+    ("context", "connection mesh metrics"),
+    ("store", "connection context mesh metrics::stages"),
+    ("eviction", "context mesh store"),
+    ("checkpoint", "context mesh metrics store"),
+    ("replica", "checkpoint connection context links mesh metrics store"),
+    ("clients", "connection context mesh metrics store"),
+    ("crossing", "clients connection context mesh"),
+    ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
+    ("script", "connection context crossing mesh metrics"),
+    ("tunnel", "clients connection context replica"),
+    (
+        "admin",
+        "checkpoint clients connection context crossing mesh metrics pubsub replica script store",
+    ),
+    (
+        "core",
+        "admin checkpoint clients completion connection context crossing eviction links mesh \
+         pubsub replica script store tunnel",
+    ),
+    (
+        "dispatch",
+        "admin clients connection context core crossing eviction mesh metrics pubsub replica \
+         script store tunnel",
+    ),
+];
+
+/// Checks the files of a crate, given by their paths below its source folder and their texts.
+pub fn check(
+    (folder, layers): (&str, Layers),
+    files: &BTreeMap<String, String>,
+    out: &mut Vec<String>,
+) {
+    let modules: BTreeSet<String> = files.keys().map(|file| module_of(file)).collect();
+    let mut imports = BTreeMap::new();
+    for (file, text) in files {
+        let module = module_of(file);
+        let paths = used_paths(&module, text, &modules);
+        let own = module.split("::").next().unwrap_or_default();
+        let allowed = layers.iter().find(|(name, _)| *name == own).map_or("", |(_, to)| to);
+        for path in &paths {
+            let mut allowed = allowed.split(' ').chain([own]);
+            if !layers.is_empty() && !allowed.any(|outer| is_within(path, outer)) {
+                out.push(format!("{folder}{file}: {own} must not use {path}"));
+            }
+        }
+        // A module sorts behind the one that contains it.
+        let owner = |path: &String| modules.iter().rfind(|module| is_within(path, module)).cloned();
+        imports.insert(module, paths.iter().filter_map(owner).collect());
+    }
+    for circle in circles(&imports).iter().filter(|circle| circle.len() > CIRCLE_FILES_MAX) {
+        let (count, names) = (circle.len(), circle.join(", "));
+        out.push(format!("{folder}: {count} files import each other in a circle: {names}"));
+    }
+}
+
+fn module_of(file: &str) -> String {
+    file.trim_end_matches(".rs").trim_end_matches("/mod").replace('/', "::")
+}
+
+fn is_within(path: &str, outer: &str) -> bool {
+    path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+/// The paths into this crate that a file names outside comments and tests, from the crate's root.
+fn used_paths(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<String> {
+    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines: Vec<&str> = text.lines().filter_map(|line| line.split("//").next()).collect();
+    let code = lines.join(" ");
+    let mut written = Vec::new();
+    // The beginnings of the `a::{b, c}` that are open.
+    let mut groups: Vec<String> = Vec::new();
+    let ends_path = |c: char| !c.is_alphanumeric() && c != '_' && c != ':';
+    for piece in code.split_inclusive(ends_path) {
+        let word = piece.trim_end_matches(ends_path);
+        let path = format!("{}{word}", groups.last().map_or("", String::as_str));
+        if piece.ends_with("::{") {
+            groups.push(path);
+        } else if !word.is_empty() {
+            written.push(path);
+        }
+        if piece.ends_with('}') {
+            groups.pop();
+        }
+    }
+    written.iter().filter_map(|path| resolve(module, path, modules)).collect()
+}
+
+fn resolve(module: &str, path: &str, modules: &BTreeSet<String>) -> Option<String> {
+    let below = |module: &str, path: &str| format!("{module}::{path}").trim_matches(':').to_owned();
+    let parent = module.rsplit_once("::").map_or("", |(parent, _)| parent);
+    match path.split_once("::")? {
+        ("crate", rest) => Some(rest.to_owned()),
+        ("super", rest) if rest.starts_with("super::") => resolve(parent, rest, modules),
+        ("super", rest) => Some(below(parent, rest)),
+        (child, _) => modules.contains(&below(module, child)).then(|| below(module, path)),
+    }
+}
+
+/// The sets of modules in which each reaches all others.
+fn circles(imports: &BTreeMap<String, Vec<String>>) -> BTreeSet<Vec<&str>> {
+    let mut reached: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for start in imports.keys() {
+        let (seen, mut next) = (reached.entry(start).or_default(), vec![start]);
+        while let Some(module) = next.pop() {
+            next.extend(imports[module].iter().filter(|import| seen.insert(import)));
+        }
+    }
+    let circles = reached.iter().map(|(module, others)| {
+        others.iter().copied().filter(|other| reached[other].contains(module)).collect()
+    });
+    circles.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn findings(files: &[(&str, &str)]) -> Vec<String> {
+        let mut out = Vec::new();
+        check(
+            CRATES[1],
+            &files.iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
+            &mut out,
+        );
+        out
+    }
+
+    #[test]
+    fn part_that_names_core_is_found_in_any_spelling() {
+        for text in [
+            "use crate::core::Core;",
+            "use crate::{context::Context, core::{Core}};",
+            "fn f(_: &super::super::core::Core) {}",
+        ] {
+            let expected = "server/core/src/store/gate.rs: store must not use core::Core";
+            assert_eq!(findings(&[("store/gate.rs", text)]), [expected]);
+        }
+        assert!(findings(&[("store/gate.rs", "use crate::mesh::M; // crate::core")]).is_empty());
+    }
+
+    #[test]
+    fn circle_of_four_files_is_found_and_one_of_three_is_not() {
+        let circles_with = |third| {
+            let first = [("store/mod.rs", "use a::A;"), ("store/a.rs", "use super::b::B;")];
+            let rest = [("store/b.rs", third), ("store/c.rs", "use super::Store;")];
+            findings(&[first, rest].concat()).len()
+        };
+        assert_eq!((circles_with("use super::Store;"), circles_with("use super::{c};")), (0, 1));
+    }
+}
