@@ -4,8 +4,8 @@
 //! From the top down. A module uses only modules below it; the tidy check enforces this.
 //! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
 //! - [`admin`]: the handlers of server commands.
-//! - The parts of a core: [`tunnel`], [`script`], [`pubsub`], [`crossing`], [`clients`], [`replica`]
-//!   with its [`links`], [`checkpoint`], [`eviction`], [`store`], and their shared [`context`].
+//! - The parts of a core: [`tunnel`], [`script`], [`jobs`], [`pubsub`], [`crossing`], [`clients`],
+//!   [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the [`context`].
 //! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
 //!   [`completion`] of background work.
 
@@ -21,6 +21,7 @@ pub mod core;
 pub mod crossing;
 pub mod dispatch;
 pub mod eviction;
+pub mod jobs;
 pub mod links;
 pub mod mesh;
 pub mod metrics;

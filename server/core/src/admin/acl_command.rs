@@ -38,11 +38,11 @@ pub(crate) fn acl_command(
     let (own, db) = (connection.login.user().clone(), connection.db);
     // A transaction sees its own changes.
     let drafted = context.system.draft.as_ref().map(|records| {
-        let mut users = context.users.clone();
+        let mut users = context.auth.users.clone();
         users.set_records(records);
         users
     });
-    let users = drafted.as_ref().unwrap_or(&context.users);
+    let users = drafted.as_ref().unwrap_or(&context.auth.users);
     if sub == "save" || sub == "log" && args.len() == 3 && args.is(2, "reset") {
         audit_order(context, connection, args.iter_from(0).take(3));
     }
@@ -70,7 +70,7 @@ pub(crate) fn acl_command(
 
 /// The records that SETUSER, DELUSER or LOAD has to write.
 pub fn changes_of(context: &Context, sub: &str, args: Args<'_>) -> Result<Changes, CommandError> {
-    let present = Present { users: &context.users, records: context.system.records() };
+    let present = Present { users: &context.auth.users, records: context.system.records() };
     match sub {
         "setuser" => {
             let (name, rules) = (args.at(2), args.tail(3));

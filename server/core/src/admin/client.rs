@@ -17,9 +17,11 @@ use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::{Answer, Asker, Question};
+use crate::replica::leadership::Leadership;
 
 pub(crate) fn client_command(
     context: &Context,
+    leadership: &Leadership,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
     sub: &str,
@@ -47,7 +49,7 @@ pub(crate) fn client_command(
             let line = client_line(context, connection, true) + "\n";
             connection.reply(|reply| reply.verbatim(&line));
         }
-        "list" => match ClientFilter::of_list(&context.users, args) {
+        "list" => match ClientFilter::of_list(&context.auth.users, args) {
             Ok(filter) => {
                 let question = Question::Clients(filter);
                 inquiries.ask(question, Purpose::ClientList);
@@ -62,7 +64,9 @@ pub(crate) fn client_command(
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(inquiries, connection, args),
         // Elsewhere clients get the error that they know of Redis.
-        "maint_notifications" if context.is_spread && context.config.discovery.has_move_notices => {
+        "maint_notifications"
+            if leadership.routes_by_slot() && context.config.discovery.has_move_notices =>
+        {
             client_switch(connection, args, |c, on| c.hears_moves = on)
         }
         _ => {
@@ -133,7 +137,7 @@ fn client_kill(
         };
         (ClientFilter::of_peer(peer), Purpose::KillOne)
     } else {
-        match ClientFilter::of_kill(&context.users, connection.client_id, args) {
+        match ClientFilter::of_kill(&context.auth.users, connection.client_id, args) {
             Ok(filter) => (filter, Purpose::Count),
             Err(text) => return connection.reply(|reply| reply.error(&text)),
         }

@@ -34,7 +34,8 @@ pub(crate) fn cluster_command(
     args: Args<'_>,
 ) {
     let core = connection.is_at_core_port().then_some(context.id);
-    let view = View::of(replication.topology(context, connection.local), context.homes.len(), core);
+    let view =
+        View::of(replication.topology(context, connection.local), context.shard_count(), core);
     connection.reply(|reply| {
         let result = match name {
             _ if !context.config.discovery.cluster_enabled => Err(NO_CLUSTER),
@@ -59,9 +60,10 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
         3 => return Err(SYNTAX),
         _ => return Err(unknown_or_arity(args)),
     }
-    let leader = replication.leader(context).filter(|node| replication.links.is_linked(*node));
+    let leader =
+        replication.leadership.leader(context).filter(|node| replication.links.is_linked(*node));
     Err(CommandError::new(match leader {
-        _ if replication.leads() => "ERR You should send CLUSTER FAILOVER to a replica",
+        _ if replication.leadership.leads() => "ERR You should send CLUSTER FAILOVER to a replica",
         _ if !replication.may_lead(context, NodeId(context.node.node)) => {
             "ERR This node is drained or removed, and may not lead"
         }

@@ -56,7 +56,7 @@ fn failover_order(
         };
     }
     let asked = parse(args)?;
-    if replication.is_spread() {
+    if replication.leadership.routes_by_slot() {
         return Err(CommandError::new(
             "ERR FAILOVER is not valid while leaders are spread. Use quoring-ctl drain, or \
              move-shard",
@@ -65,7 +65,7 @@ fn failover_order(
     if hands_over(context, replication) {
         return Err(CommandError::new("ERR FAILOVER already in progress."));
     }
-    if matches!(replication.replicas.serving, Serving::AsReplica(_)) {
+    if matches!(replication.leadership.serving(), Serving::AsReplica(_)) {
         return Err(CommandError::new("ERR FAILOVER is not valid when server is a replica."));
     }
     if !replication.replicas.is_grouped() || replication.candidates(context).next().is_none() {
@@ -100,7 +100,7 @@ fn failover_order(
 fn hands_over(context: &Context, replication: &Replication) -> bool {
     match context.is_coordinator() {
         true => !replication.handover.is_idle(),
-        false => replication.replicas.lead.is_handing_over,
+        false => replication.leadership.is_handing_over(),
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn hello(
         return connection.reply(|reply| reply.error(&text));
     }
     let id = connection.client_id as i64;
-    let role = if replication.replicas.is_grouped() && !replication.leads() {
+    let role = if replication.replicas.is_grouped() && !replication.leadership.leads() {
         "replica"
     } else {
         "master"
@@ -108,7 +108,7 @@ fn try_hello(
     if let Some(login) = login {
         log_in(context, connection, args.at(0), login, in_exec)?;
     }
-    if context.is_unauthenticated(connection) {
+    if context.auth.is_unauthenticated(connection) {
         return Err(HELLO_UNAUTHENTICATED.into());
     }
     if let Some(name) = name {

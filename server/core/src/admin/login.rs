@@ -30,7 +30,7 @@ pub(crate) fn auth(
     in_exec: bool,
 ) {
     let result = match args.len() {
-        2 if context.users.default_user().passwords == Passwords::Any => Err(NO_PASSWORD_SET),
+        2 if context.auth.users.default_user().passwords == Passwords::Any => Err(NO_PASSWORD_SET),
         2 => log_in(context, connection, args.at(0), (DEFAULT, args.at(1)), in_exec),
         3 => log_in(context, connection, args.at(0), (args.at(1), args.at(2)), in_exec),
         _ => Err("ERR syntax error"),
@@ -63,7 +63,7 @@ pub(crate) fn log_in(
         }
         Err(rejection) => {
             let name = if is_like_token(name) { b"(redacted)" } else { name };
-            if context.users.get(name).is_some_and(|user| !user.method.takes_password()) {
+            if context.auth.users.get(name).is_some_and(|user| !user.method.takes_password()) {
                 let Rejection { reason, detail } = &rejection;
                 tokens::tell_refusal(context, connection, name, reason, detail);
             }
@@ -80,7 +80,7 @@ pub fn log_in_by_certificate(
     connection: &mut Connection,
     names: &[impl AsRef<[u8]>],
 ) {
-    let mut named = names.iter().filter_map(|name| context.users.get(name.as_ref()));
+    let mut named = names.iter().filter_map(|name| context.auth.users.get(name.as_ref()));
     let fits = |user: &User| user.is_enabled && !user.is_open() && user.method.takes_certificate();
     if let Some(user) = named.find(|user| fits(user)) {
         connection.login = Login::new(user, true);
@@ -135,10 +135,10 @@ fn authenticate(
     password: &[u8],
     in_exec: bool,
 ) -> Result<(Arc<User>, Option<Pass>), Rejection> {
-    if let Some(user) = context.users.authenticate(name, password) {
+    if let Some(user) = context.auth.users.authenticate(name, password) {
         return Ok((Arc::clone(user), None));
     }
-    match context.users.get(name) {
+    match context.auth.users.get(name) {
         None => reject("unknown-user", "there is no such user"),
         Some(user) if !user.is_enabled => reject("user-off", "the user is off"),
         Some(user) if user.method.takes_password() => reject("wrong-password", "it does not fit"),
@@ -165,6 +165,6 @@ fn refuse(
 }
 
 fn delay_ms(context: &Context, connection: &Connection) -> u64 {
-    let delay_ms = context.failed_logins.delay_ms(connection.peer.ip(), context.now.mono_ns);
+    let delay_ms = context.auth.failed_logins.delay_ms(connection.peer.ip(), context.now.mono_ns);
     delay_ms.min(context.config.access.delay_ms_max)
 }

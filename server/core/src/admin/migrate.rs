@@ -90,7 +90,7 @@ pub(crate) fn on_exchanged(
     if let Some(command) = clients.migrations.on_exchanged(context, exchange)
         && let Some(connection) = clients.connections.get_mut(client)
         && !connection.closing
-        && !context.draining
+        && !context.lifecycle.is_draining()
     {
         waiting.enter(connection, Waiting::Release { command });
     }

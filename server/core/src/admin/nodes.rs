@@ -75,7 +75,7 @@ pub(crate) fn describe_nodes(
     replication: &Replication,
     groups: &GroupsSeen,
 ) -> String {
-    let (own, leader) = (NodeId(context.node.node), replication.leader(context));
+    let (own, leader) = (NodeId(context.node.node), replication.leadership.leader(context));
     let mut text = String::new();
     for known in &replication.roster().nodes {
         let node = known.node;
@@ -127,13 +127,13 @@ pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answ
     if !context.is_coordinator() {
         return Answer::Done;
     }
-    let state = match (replication.roster().layout.split, &replication.membership.split.failure) {
+    let state = match (replication.roster().layout.split, replication.membership.split_failure()) {
         (Split::None, None) => "none".into(),
         (Split::None, Some(why)) => format!("given-up why={why}"),
         (Split::Asked(count), _) => format!("asked into={count}"),
         (Split::Decided(count), _) => format!("decided into={count}"),
     };
-    Answer::Text(format!("shards={} split={state}\r\n", context.homes.len()))
+    Answer::Text(format!("shards={} split={state}\r\n", context.shard_count()))
 }
 
 /// Only the first core can tell silence.

@@ -33,7 +33,7 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
     if !replication.replicas.is_grouped() {
         return seen;
     }
-    let is_spread = replication.is_spread();
+    let is_spread = replication.leadership.routes_by_slot();
     let is_held = |(shard, replica): &(u16, &Replica)| {
         !is_spread || *shard == 0 || replica.group.members().contains(NodeId(context.node.node))
     };
@@ -109,9 +109,10 @@ pub(super) fn info_replication(
             .to_owned()
             + &info_history(context);
     }
-    let (others, leader) = (others(context, replication, groups), replication.leader(context));
-    let mut text = match replication.leads() {
-        true if replication.is_spread() => info_leader(&[]),
+    let (others, leader) =
+        (others(context, replication, groups), replication.leadership.leader(context));
+    let mut text = match replication.leadership.leads() {
+        true if replication.leadership.routes_by_slot() => info_leader(&[]),
         true => info_leader(&others),
         false => info_follower(&others, leader, groups.applied),
     };
@@ -139,7 +140,7 @@ pub(super) fn info_replication(
     text += &format!(
         "quoring_leaders:{}\r\nquoring_shards_led:{served}\r\nquoring_shards_held:{}\r\n\
          quoring_shards_down:{}\r\n",
-        if replication.is_spread() { "spread" } else { "together" },
+        if replication.leadership.routes_by_slot() { "spread" } else { "together" },
         groups.shards.len(),
         replication.shards_down().count(),
     );
@@ -149,7 +150,7 @@ pub(super) fn info_replication(
         let link = if other.linked { "up" } else { "down" };
         let applies = text_of_range(replication.links.applied_by(other.node));
         text += &format!("quoring_peer{place}:node={},link={link},applies={applies}", other.node.0);
-        if replication.leads() {
+        if replication.leadership.leads() {
             let behind = groups.last.saturating_sub(other.matched);
             text += &format!(",matched={},behind={behind}", other.matched);
             text += &info_catch_up(groups, other.node);
@@ -173,7 +174,7 @@ fn info_history(context: &Context) -> String {
 
 /// REPLICAOF host port | NO ONE. Nobody follows a Redis; who leads is what it is asked to be.
 pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, args: Args<'_>) {
-    let leads = !replication.replicas.is_grouped() || replication.leads();
+    let leads = !replication.replicas.is_grouped() || replication.leadership.leads();
     if leads && args.is(1, "no") && args.is(2, "one") {
         return connection.reply_ok();
     }
@@ -206,12 +207,14 @@ pub(crate) fn role(
         return reply.array(0);
     }
     let others = others(context, replication, &sum.groups);
-    if replication.leads() {
+    if replication.leadership.leads() {
         reply.array(3);
         reply.bulk(b"master");
         reply.integer(sum.groups.committed as i64);
-        let linked: Vec<&Other> =
-            others.iter().filter(|other| other.linked && !replication.is_spread()).collect();
+        let linked: Vec<&Other> = others
+            .iter()
+            .filter(|other| other.linked && !replication.leadership.routes_by_slot())
+            .collect();
         reply.array(linked.len());
         for other in linked {
             reply.array(3);
@@ -221,7 +224,8 @@ pub(crate) fn role(
         }
         return;
     }
-    let leader = others.iter().find(|other| Some(other.node) == replication.leader(context));
+    let leader =
+        others.iter().find(|other| Some(other.node) == replication.leadership.leader(context));
     reply.array(5);
     reply.bulk(b"slave");
     reply.bulk(leader.map_or("", |other| &other.host).as_bytes());

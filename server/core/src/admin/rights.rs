@@ -158,10 +158,10 @@ pub(crate) fn report(
 
 pub(crate) fn note_refusal(context: &mut Context, refusal: &Refusal) {
     if refusal.reason == Reason::Password {
-        context.failed_logins.note(refusal.address, context.now.mono_ns);
+        context.auth.failed_logins.note(refusal.address, context.now.mono_ns);
     }
     if context.is_coordinator() {
         let entries_max = context.config.access.log_entries_max;
-        context.acl_log.add(refusal.clone(), context.now.unix_us / 1000, entries_max);
+        context.auth.acl_log.add(refusal.clone(), context.now.unix_us / 1000, entries_max);
     }
 }

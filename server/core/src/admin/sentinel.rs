@@ -64,7 +64,7 @@ pub(crate) fn run(
     }
     let name = ["sentinel", "info", "role"].into_iter().find(|name| args.is(0, name));
     let name = name.ok_or_else(|| unknown_command(args))?;
-    if context.is_unauthenticated(connection) {
+    if context.auth.is_unauthenticated(connection) {
         return Err(CommandError::new("NOAUTH Authentication required."));
     }
     if connection.is_subscribed() && connection.protocol == Protocol::Resp2 {
@@ -199,12 +199,12 @@ fn check_failover(
     replication: &Replication,
     watched: &Watched<'_>,
 ) -> CommandResult {
-    if !context.users.is_open() && !context.config.discovery.sentinel_auth {
+    if !context.auth.users.is_open() && !context.config.discovery.sentinel_auth {
         return Err(CommandError::new(
             "NOPERM This port has no password. Send FAILOVER to the leader",
         ));
     }
-    if !watched.is_master_up() || replication.replicas.lead.is_handing_over {
+    if !watched.is_master_up() || replication.leadership.is_handing_over() {
         return Err(CommandError::new("INPROG Failover already in progress"));
     }
     if !watched.replicas().any(|one| one.is_up && replication.may_lead(context, one.node)) {

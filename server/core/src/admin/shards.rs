@@ -18,7 +18,7 @@ pub(crate) fn answer_shards(context: &Context, replication: &Replication, is_pla
         () if !context.is_coordinator() => Answer::Done,
         () if !replication.replicas.is_grouped() => refusal("this node is not part of a cluster"),
         () if !is_plan => Answer::Text(describe_shards(context, replication)),
-        () if !replication.is_spread() => {
+        () if !replication.leadership.routes_by_slot() => {
             refusal("leaders are together: there is nothing to balance")
         }
         () => match replication.plan_moves(context) {
@@ -45,7 +45,7 @@ fn refusal(why: &str) -> Answer {
 
 /// A line of the cluster, one of each node, and one of each shard.
 fn describe_shards(context: &Context, replication: &Replication) -> String {
-    let (roster, count) = (replication.roster(), context.homes.len());
+    let (roster, count) = (replication.roster(), context.shard_count());
     let (leaders, replicas) = match roster.layout.leaders {
         Leaders::Together => ("together", roster.nodes.len()),
         Leaders::Spreading => ("spreading", roster.nodes.len()),
@@ -66,7 +66,7 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
         text += &format!("shard={shard} slots={first}-{last} ");
         text += &match replication.report_of(shard as u16) {
             _ if !roster.layout.is_spread() => {
-                let leader = replication.leader(context).map_or(0, |node| node.0);
+                let leader = replication.leadership.leader(context).map_or(0, |node| node.0);
                 format!("leader={leader} voters={} learners=", list(&all))
             }
             Some(report) => describe_report(context, replication, report),

@@ -25,10 +25,11 @@ pub(super) fn delay_until_ns(
     connection: &mut Connection,
     (name, token): (&[u8], &[u8]),
 ) -> Option<u64> {
-    let user = context.users.get(name).filter(|it| it.is_enabled && it.method.takes_token())?;
+    let user =
+        context.auth.users.get(name).filter(|it| it.is_enabled && it.method.takes_token())?;
     let (login, now_ns) = (&mut connection.login, context.now.mono_ns);
     // The waiting room bounds those that it wakes in a turn.
-    if !login.has_waited && !context.tokens.admit_check(context.stats.turns) {
+    if !login.has_waited && !context.auth.tokens.admit_check(context.stats.turns) {
         return Some(now_ns);
     }
     let Method::Jwt { issuer, .. } = &user.method else { return None };
@@ -83,7 +84,8 @@ pub(super) fn warn_of_issuer(context: &Context, name: &[u8], method: &Method) {
 pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pass: &Pass) {
     let at_ns = context.now.mono_ns.saturating_add(pass.lasts_ms.saturating_mul(1_000_000));
     connection.login.expires_ns = at_ns - at_ns % LOGIN_EXPIRY_STEP_NS;
-    context.tokens.next_expiry_ns = context.tokens.next_expiry_ns.min(connection.login.expires_ns);
+    context.auth.tokens.next_expiry_ns =
+        context.auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
 }
 
 /// The connections whose token has ended. The caller disconnects them.
@@ -99,7 +101,7 @@ pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64
             expired.push(connection.id);
         }
     }
-    context.tokens.next_expiry_ns = next_ns;
+    context.auth.tokens.next_expiry_ns = next_ns;
     expired
 }
 
@@ -111,7 +113,7 @@ pub(super) fn tell_refusal(
     reason: &'static str,
     detail: &str,
 ) {
-    let lines = &mut context.tokens.refusal_lines;
+    let lines = &mut context.auth.tokens.refusal_lines;
     if lines.admits((user.to_vec(), reason), context.now.mono_ns) {
         let (client, user, left_out) =
             (connection.peer, user.escape_ascii(), lines.take_left_out());

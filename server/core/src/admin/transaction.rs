@@ -81,7 +81,7 @@ pub(crate) fn unwatch_keys(
     let mut by_core = vec![Vec::new(); context.config.cores];
     for watched in keys {
         let shard = store.shards.shard_of(&watched.key);
-        let core = if store.shards.holds(shard) { context.id } else { context.homes[shard] };
+        let core = if store.shards.holds(shard) { context.id } else { context.homes()[shard] };
         by_core[usize::from(core)].push(watched);
     }
     for (core, keys) in by_core.into_iter().enumerate() {

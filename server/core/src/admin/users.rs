@@ -22,7 +22,7 @@ pub(crate) fn store_configured(
     store: &mut Store,
     replication: &Replication,
 ) {
-    if context.users.has_stored_configured
+    if context.auth.users.has_stored_configured
         || !replication.may_edit_system(context, store)
         || replication.lack_of_log(store).is_some()
     {
@@ -30,10 +30,10 @@ pub(crate) fn store_configured(
     }
     let held = store.shards.get_mut(SYSTEM_SHARD.into());
     let Some(held) = held.filter(|held| !held.system.awaits_version) else { return };
-    let mut edits = context.users.configured_records(held.system.records());
+    let mut edits = context.auth.users.configured_records(held.system.records());
     let all_count = edits.len();
     edits.retain(|edit| !(held.system.awaits_login_rules && Record::has_login_rule(edit)));
-    context.users.has_stored_configured = edits.len() == all_count;
+    context.auth.users.has_stored_configured = edits.len() == all_count;
     if edits.is_empty() {
         return;
     }
@@ -50,13 +50,15 @@ pub(crate) fn renew(
     clients: &mut Clients,
     before: Option<Users>,
 ) -> Vec<ConnId> {
-    context.users.set_records(&context.system.released);
+    context.auth.users.set_records(&context.system.released);
     let mut lost = Vec::new();
     for connection in clients.connections.iter_mut() {
         let User { name, generation, .. } = &*Arc::clone(connection.login.user());
         let is_in_doubt = connection.login.is_proven
-            && before.as_ref().is_some_and(|before| before.get(name) != context.users.get(name));
-        if !is_in_doubt && renew_login(&context.users, connection) {
+            && before
+                .as_ref()
+                .is_some_and(|before| before.get(name) != context.auth.users.get(name));
+        if !is_in_doubt && renew_login(&context.auth.users, connection) {
             continue;
         }
         // The client that has made the change still gets its reply, here or from the leader.

@@ -133,7 +133,7 @@ impl Archiving {
         if self.figures.error.as_deref() == Some(OTHER_HISTORY) {
             return Err(OTHER_HISTORY.into());
         }
-        let (cluster, shard_count) = (context.node.cluster, context.homes.len());
+        let (cluster, shard_count) = (context.node.cluster, context.shard_count());
         Ok(Owner { cluster, shard_count, copy_id: self.policy(context).copy_id })
     }
 
@@ -246,7 +246,7 @@ impl Archiving {
         let situation = Situation {
             share,
             cluster: context.node.cluster,
-            shard_count: context.homes.len(),
+            shard_count: context.shard_count(),
             is_grouped: context.config.cluster.is_some(),
             cores,
             keyring: context.config.encryption.keyring.clone(),
@@ -318,7 +318,7 @@ impl Archiving {
         self.force_cut();
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
         let least = |shard| if lacks(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
-        let least = (0..context.homes.len() as u16).map(least).collect();
+        let least = (0..context.shard_count() as u16).map(least).collect();
         let order = StorageOperation::Rehearse(least, context.config.archive.clone().into());
         context.outputs.extend(starts.then_some(Output::Log(order)));
         starts

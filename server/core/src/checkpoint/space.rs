@@ -240,7 +240,7 @@ impl Checkpoints {
         }
         let mut files = self.files.iter().enumerate();
         let next = files.find_map(|(shard, files)| {
-            let index = files.to_read().filter(|_| context.homes[shard] == context.id)?;
+            let index = files.to_read().filter(|_| context.homes()[shard] == context.id)?;
             Some((ShardId(shard as u16), index))
         });
         self.space.reading = next;

@@ -132,7 +132,7 @@ pub(crate) fn read_ahead(
     ahead: &mut Ahead,
     bytes: &[u8],
 ) -> (usize, Next) {
-    let authenticated = !context.is_unauthenticated(connection);
+    let authenticated = !context.auth.is_unauthenticated(connection);
     let limits =
         ParseLimits { authenticated, bulk_bytes_max: context.settings.string_bytes_max as i64 };
     // AUTH changes how what follows it may look.

@@ -79,7 +79,7 @@ impl WaitingRoom {
             if store.shards.holds(shard) || context.is_home(shard) {
                 self.on_forget(store, db, &keys, waiter);
             } else {
-                context.outbox.send(context.homes[shard], Message::Forget { db, keys, waiter });
+                context.outbox.send(context.homes()[shard], Message::Forget { db, keys, waiter });
             }
         }
     }

@@ -105,11 +105,11 @@ impl Clients {
     ) {
         context.stats.connections_received += 1;
         let client_id = self.next_client_id(context);
-        let login = context.first_login();
+        let login = context.auth.first_login();
         let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
         if context.config.all_ports_of_cores().any(|own| own == (context.id, local.port())) {
-            let own = shards_of(context.id, context.homes.len(), context.config.cores);
+            let own = context.own_shards();
             connection.scope = Some((own.start, own.end));
         }
         connection.login.is_proven |=
@@ -121,18 +121,18 @@ impl Clients {
             .saturating_sub(context.id.into())
             .div_ceil(context.config.cores);
         let full = self.connections.served() >= clients_max;
-        let closed = context.config.is_closed_to(&context.users, peer.ip());
-        let refused = full || closed || context.draining;
+        let closed = context.config.is_closed_to(&context.auth.users, peer.ip());
+        let refused = full || closed || context.lifecycle.is_draining();
         if refused {
             context.stats.connections_refused += 1;
             connection.closing = true;
         }
         // A server that stops closes without a word, as one that does not listen any more: to say
         // that there are too many clients would send an operator the wrong way.
-        if full && !context.draining {
+        if full && !context.lifecycle.is_draining() {
             let (out, _) = connection.replies.begin();
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
-        } else if closed && !context.draining {
+        } else if closed && !context.lifecycle.is_draining() {
             context.audit("connection-refused", |line| {
                 line.text("client", peer.to_string()).text("reason", "protected-mode")
             });
@@ -226,7 +226,7 @@ pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: u
     context.stats.writes += 1;
     connection.closing
         || connection.ended
-        || context.draining
+        || context.lifecycle.is_draining()
         || connection.replies.has_held()
         || !connection.query.is_empty()
 }

@@ -23,7 +23,7 @@ impl Context {
         self.audit(event, |line| {
             let line = line.text("client", connection.peer.to_string());
             let line = line.number("id", connection.client_id);
-            fields(match self.is_unauthenticated(connection) {
+            fields(match self.auth.is_unauthenticated(connection) {
                 true => line,
                 false => line.text("user", &connection.login.user().name),
             })

@@ -69,6 +69,59 @@ impl Budget {
     }
 }
 
+/// Tracks clients that are not read from because a queue is full.
+#[derive(Default)]
+pub(crate) struct Backpressure {
+    is_mesh_full: bool,
+    has_stalled: bool,
+}
+
+impl Backpressure {
+    /// Another core takes this core's messages too slowly.
+    pub fn is_mesh_full(&self) -> bool {
+        self.is_mesh_full
+    }
+
+    pub fn set_mesh_full(&mut self, is_full: bool) {
+        self.is_mesh_full = is_full;
+    }
+
+    /// Clients must be resumed once there is room.
+    pub fn note_stalled(&mut self) {
+        self.has_stalled = true;
+    }
+
+    pub fn take_stalled(&mut self) -> bool {
+        std::mem::take(&mut self.has_stalled)
+    }
+}
+
+/// The schedule of expiry, eviction and other periodic work.
+#[derive(Default)]
+pub(crate) struct Housekeeping {
+    due_ns: u64,
+    has_backlog: bool,
+}
+
+impl Housekeeping {
+    pub fn due_ns(&self) -> u64 {
+        self.due_ns
+    }
+
+    pub fn note_run(&mut self, now_ns: u64) {
+        self.due_ns = now_ns + base::limits::HOUSEKEEPING_PERIOD_NS;
+    }
+
+    /// The work reached the bound of a turn, and continues in the next one.
+    pub fn has_backlog(&self) -> bool {
+        self.has_backlog
+    }
+
+    pub fn set_backlog(&mut self, has_backlog: bool) {
+        self.has_backlog = has_backlog;
+    }
+}
+
 #[inline]
 fn spend(left: &mut usize, unclocked: &mut usize, commands: usize, turn_ns: impl FnOnce() -> u64) {
     *left = left.saturating_sub(commands);

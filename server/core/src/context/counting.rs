@@ -8,6 +8,7 @@ use super::Context;
 use crate::connection::Connection;
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::{SlowCommand, kept_args};
+use crate::metrics::turns::TurnTimes;
 use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
 
 impl Context {
@@ -128,5 +129,13 @@ impl Context {
                 used_ns / 1_000_000
             );
         }
+    }
+
+    pub(crate) fn turn_times(&self) -> &TurnTimes {
+        &self.turn_meter.times
+    }
+
+    pub(crate) fn reset_turn_times(&mut self) {
+        self.turn_meter.times = TurnTimes::default();
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! - [`budget`]: the work of a turn. [`counting`]: commands and turns. [`pause`]: CLIENT PAUSE.
 //! - [`system`]: the copy of users and libraries. [`tokens`]: logins by token.
-//! - `audit`: events for the audit log.
+//! - [`auth`]: users and refused logins. `audit`: events for the audit log. `lifecycle`: shutdown.
 
 mod audit;
+pub mod auth;
 pub mod budget;
 pub mod counting;
+mod lifecycle;
 pub mod pause;
 pub mod system;
 pub mod tokens;
@@ -28,6 +30,7 @@ use crate::mesh::spread::SpreadNews;
 use crate::metrics::measure::Measures;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
+use auth::Auth;
 use base::acl::failures::Failures;
 use base::acl::log::Log;
 use base::acl::table::Users;
@@ -37,13 +40,14 @@ use base::directory::orders::{StorageOperation, VerifyOrder};
 use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
-use base::placement::home_of;
-use budget::Budget;
+use base::placement::{home_of, shards_of};
+use budget::{Backpressure, Budget, Housekeeping};
+use lifecycle::Lifecycle;
 use pause::Pause;
 use system::SystemCopy;
 use tokens::Tokens;
 
-/// Everything that any part may need.
+/// The environment of all parts of a core.
 pub struct Context {
     pub id: u16,
     /// The owner of the files; its `core` is of no account.
@@ -52,7 +56,7 @@ pub struct Context {
     /// The engine's part of the configuration, in its own form.
     pub settings: Settings,
     /// The core that owns each shard.
-    pub homes: Vec<u16>,
+    homes: Vec<u16>,
     pub now: Now,
     pub rng: Rng,
     pub host: Box<dyn Host>,
@@ -62,35 +66,19 @@ pub struct Context {
     pub outputs: Vec<Output<Message, StorageOperation>>,
     pub outbox: Outbox,
     /// For this core itself. Its flows take them in the turn of the groups.
-    pub own_news: Vec<SpreadNews>,
-    /// Leaders are spread, for the parts that do not know the groups.
-    pub is_spread: bool,
+    own_news: Vec<SpreadNews>,
 
-    pub users: Users,
-    pub failed_logins: Failures,
-    pub acl_log: Log,
-    pub tokens: Tokens,
-
+    pub auth: Auth,
     pub stats: CoreStats,
     pub measures: Measures,
-    pub turn_meter: TurnMeter,
+    turn_meter: TurnMeter,
 
     pub budget: Budget,
     pub pause: Pause,
     pub system: SystemCopy,
-    /// Another core takes our messages too slowly: clients wait.
-    pub mesh_pressed: bool,
-    /// Some client was stopped because too much waits for the log or for another core.
-    pub was_pressed: bool,
-    pub next_housekeeping_ns: u64,
-    /// Housekeeping stopped at its bound: it goes on in the next turn.
-    pub more_housekeeping: bool,
-
-    /// Set by a shutdown: no new commands, stop once everything acknowledged is out.
-    pub draining: bool,
-    pub stopped: bool,
-    /// The log has failed: only this text leaves the core.
-    pub failure: Option<String>,
+    pub(crate) backpressure: Backpressure,
+    pub(crate) housekeeping: Housekeeping,
+    pub(crate) lifecycle: Lifecycle,
 }
 
 pub const COORDINATOR: u16 = 0;
@@ -115,27 +103,19 @@ impl Context {
             rng: Rng::new(seed),
             host,
             own_news: Vec::new(),
-            is_spread: false,
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),
-            users: config.users(),
-            failed_logins: Failures::default(),
-            acl_log: Log::default(),
-            tokens: Tokens::default(),
             stats: CoreStats::default(),
             measures: Measures::new(&config),
             turn_meter: TurnMeter::default(),
             budget: Budget::default(),
             pause: Pause::default(),
             system: SystemCopy { settings: NodeSettings::new(&config), ..SystemCopy::default() },
-            mesh_pressed: false,
-            was_pressed: false,
-            next_housekeeping_ns: 0,
-            more_housekeeping: false,
-            draining: false,
-            stopped: false,
-            failure: None,
+            auth: Auth::new(config.users()),
+            backpressure: Backpressure::default(),
+            housekeeping: Housekeeping::default(),
+            lifecycle: Lifecycle::default(),
             config,
         }
     }
@@ -148,7 +128,9 @@ impl Context {
     /// Whether a follower applies these effects beside its core. At a stop nothing new begins.
     pub(crate) fn is_large_entry(&self, effects: &[u8]) -> bool {
         let least = self.config.large.command_elements;
-        least > 0 && !self.draining && engine::effect::apply::has_elements(effects, least)
+        least > 0
+            && !self.lifecycle.is_draining()
+            && engine::effect::apply::has_elements(effects, least)
     }
 
     /// Keys or channels that a turn watches, subscribes or forgets for one client.
@@ -201,17 +183,6 @@ impl Context {
     pub(crate) fn deadline_after(&self, timeout_ms: u64) -> Option<u64> {
         (timeout_ms > 0)
             .then(|| self.now.mono_ns.saturating_add(timeout_ms.saturating_mul(1_000_000)))
-    }
-
-    /// Whether a client has yet to give the password. As in Redis it need not once there is none.
-    #[inline]
-    pub(crate) fn is_unauthenticated(&self, connection: &Connection) -> bool {
-        !connection.login.is_proven && !self.users.is_open()
-    }
-
-    /// The login of a new connection.
-    pub(crate) fn first_login(&self) -> Login {
-        Login::new(self.users.default_user(), self.users.is_open())
     }
 
     #[inline]
@@ -273,6 +244,40 @@ impl Context {
 
     pub(crate) fn fail_replica(&mut self, shard: ShardId, why: &str) {
         let message = format!("replica of shard {}: {why}; the server stops", shard.0);
-        self.failure.get_or_insert(message);
+        self.lifecycle.fail(message);
+    }
+
+    pub(crate) fn shard_count(&self) -> usize {
+        self.homes.len()
+    }
+
+    /// The core that owns a shard.
+    pub(crate) fn home_of(&self, shard: u16) -> u16 {
+        self.homes[usize::from(shard)]
+    }
+
+    /// Sends news about shard leaders to any core, including this one.
+    pub(crate) fn send_news(&mut self, core: u16, news: SpreadNews) {
+        match core == self.id {
+            true => self.own_news.push(news),
+            false => self.outbox.send(core, Message::Spread(Box::new(news))),
+        }
+    }
+
+    pub(crate) fn has_own_news(&self) -> bool {
+        !self.own_news.is_empty()
+    }
+
+    pub(crate) fn take_own_news(&mut self) -> Vec<SpreadNews> {
+        std::mem::take(&mut self.own_news)
+    }
+
+    pub(crate) fn own_shards(&self) -> std::ops::Range<u16> {
+        shards_of(self.id, self.shard_count(), self.config.cores)
+    }
+
+    /// The owning core, by shard.
+    pub(crate) fn homes(&self) -> &[u16] {
+        &self.homes
     }
 }

@@ -47,11 +47,10 @@ fn schedule(core: &mut Core) {
         return;
     }
     own.has_peers = replication.other_nodes().next().is_some();
-    let is_spread = replication.is_spread();
-    let lead = (is_spread || !replication.has_left_lead()).then_some(replication.period());
+    let lead = (!replication.leadership.has_left_lead()).then_some(replication.leadership.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
     match lead {
-        Some(period) if is_spread => {
+        Some(period @ Period::SPREAD) => {
             if is_for_step {
                 own.poll =
                     Some(Poll { period, is_for_step, is_for_cut: false, answers: Vec::new() });
@@ -107,7 +106,7 @@ pub(super) fn on_news(core: &mut Core, news: ArchiveNews) {
             (checkpoints.archiving.archived, checkpoints.may_release) = (indexes, true);
         }
         ArchiveNews::CheckpointWanted(_) | ArchiveNews::AllCheckpointsWanted
-            if context.draining => {}
+            if context.lifecycle.is_draining() => {}
         ArchiveNews::AllCheckpointsWanted => {
             _ = checkpoints.ask_checkpoints(context, &core.store, None)
         }
@@ -120,7 +119,7 @@ pub(super) fn on_news(core: &mut Core, news: ArchiveNews) {
 #[cold]
 pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
     if let Need::Checkpoint(shard) = core.checkpoints.archiving.on_step(&core.context, step) {
-        tell(core, core.context.homes[usize::from(shard)], ArchiveNews::CheckpointWanted(shard));
+        tell(core, core.context.home_of(shard), ArchiveNews::CheckpointWanted(shard));
     }
     // The last cut stays in the log: by it the next archiver knows that the history is its own.
     let own = &core.checkpoints.archiving;
@@ -137,10 +136,10 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
 
 fn rehearse(core: &mut Core) {
     let (own, replication) = (NodeId(core.context.node.node), &core.replication);
-    let lacks = |shard| {
-        replication.is_spread()
-            && !replication.report_of(shard).is_some_and(|it| it.voters.contains(&own))
-    };
+    let all = 0..core.context.shard_count() as u16;
+    let lacking =
+        Vec::from_iter(all.filter(|it| !replication.voters_of(&core.context, *it).contains(&own)));
+    let lacks = |shard| lacking.contains(&shard);
     if core.checkpoints.archiving.start_rehearsal(&mut core.context, lacks) {
         tell_all(core, &ArchiveNews::AllCheckpointsWanted);
     }
@@ -177,11 +176,8 @@ pub(crate) fn on_trip(core: &mut Core, gather: Gather) {
 
 fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled> {
     let log = store.log.as_ref().filter(|_| replication.decides(context))?;
-    let own = (0..store.shards.count() as u16).filter(|shard| context.is_home((*shard).into()));
-    let is_spread = replication.is_spread();
-    let own = own.filter(|shard| !is_spread || replication.replicas.executes(*shard));
     // A leader that was replaced lacks entries that the archive may have.
-    own.clone().all(|shard| !is_spread || replication.is_leased(shard)).then_some(())?;
+    let own = replication.led_shards(context)?.into_iter();
     let view = CoreView {
         log: replication::log::LogIdentity { core: context.id, ..context.node },
         segment: log.current_segment().unwrap_or(0),
@@ -196,7 +192,8 @@ fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled
 fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: Poll) {
     let own = &mut core.checkpoints.archiving;
     let answers = answers.into_iter().collect::<Option<Vec<Polled>>>();
-    let Some(mut answers) = answers.filter(|_| period == core.replication.period()) else {
+    let Some(mut answers) = answers.filter(|_| period == core.replication.leadership.period())
+    else {
         own.pause(&core.context);
         if period != Period::SPREAD {
             leave_cut_out(core, NOT_SERVING);
@@ -213,7 +210,7 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
     match () {
         () if !is_for_cut || !own.wants_cut(answers.iter().map(|it| it.changes).sum()) => {}
         () if !answers.iter().all(|answer| answer.takes_entries) => leave_cut_out(core, NO_ROOM),
-        () if core.scripts.long.has_occupations() => leave_cut_out(core, OCCUPIED),
+        () if core.jobs.has_occupations() => leave_cut_out(core, OCCUPIED),
         () if !core.replication.decides(&core.context) => leave_cut_out(core, NOT_SERVING),
         () => {
             core.gatherings.last_id += 1;

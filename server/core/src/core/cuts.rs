@@ -20,10 +20,10 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::cuts::{CutMessage, Note, Reason, Step};
 use crate::mesh::question::Answer;
 use crate::mesh::spread::{Here, SpreadNews};
+use crate::replica::leadership::Mode;
 use crate::replica::spread::limits::{
     CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX, CUTS_MISSED_MAX,
 };
-use crate::replica::spread::reports::tell;
 use crate::replica::spread::verdict::Verdict;
 use base::placement::add_shard;
 
@@ -35,7 +35,7 @@ const TOO_LATE: &str = "no cut: the nodes do not answer each other in time";
 /// A cut is due.
 pub(super) fn begin(core: &mut Core) {
     let Core { context, checkpoints, replication, .. } = core;
-    let (own, count) = (&mut checkpoints.archiving, context.homes.len());
+    let (own, count) = (&mut checkpoints.archiving, context.shard_count());
     let is_led =
         |shard| matches!(replication.verdict(shard, false), Verdict::Run | Verdict::Moved(_));
     match () {
@@ -78,7 +78,7 @@ pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
     let (step, id, notes) = (message.step.clone(), message.id, &message.notes);
     if matches!(step, Step::Hold(_) | Step::Release) && core.context.is_coordinator() {
         for other in core.context.other_cores() {
-            tell(&mut core.context, other, SpreadNews::Cut(from, message.clone()));
+            core.context.send_news(other, SpreadNews::Cut(from, message.clone()));
         }
     }
     let attempt = core.checkpoints.archiving.cutting.attempt.as_mut().filter(|it| it.id == id);
@@ -135,13 +135,15 @@ pub(super) fn give_up(core: &mut Core, reason: Reason) {
 }
 
 fn hold(core: &mut Core, asker: NodeId, id: u64, most_ms: u8) {
-    let Core { context, replication, scripts, .. } = core;
-    if !replication.is_spread() || !replication.replicas.iter_awake().any(|(_, it)| it.executes()) {
+    let Core { context, replication, jobs, .. } = core;
+    if replication.leadership.mode() != Mode::PerShard
+        || !replication.replicas.iter_awake().any(|(_, it)| it.executes())
+    {
         return;
     }
     let obstacle = match () {
         () if !context.config.archive.is_on() => Some(Reason::NoArchive),
-        () if scripts.long.has_occupations() => Some(Reason::Occupied),
+        () if jobs.has_occupations() => Some(Reason::Occupied),
         () => None,
     };
     let most_ms = if is_planted(Fault::CutUnheld) { u8::MAX } else { most_ms };
@@ -152,7 +154,8 @@ fn hold(core: &mut Core, asker: NodeId, id: u64, most_ms: u8) {
         Some(Part { id, asker, held_until_ns, notes: Vec::new() });
     match obstacle {
         Some(reason) => decline(core, reason),
-        None => core.replication.spread.holds_replies = !is_planted(Fault::CutUnheld),
+        None if is_planted(Fault::CutUnheld) => {}
+        None => core.replication.spread.hold_replies(),
     }
 }
 
@@ -230,7 +233,7 @@ fn finish(core: &mut Core) {
 fn keep(Core { context, checkpoints, .. }: &mut Core, cut: MadeCut) {
     let own = &mut checkpoints.archiving;
     (own.cutting.made_ns, own.figures.obstacle) = (context.now.mono_ns, None);
-    let is_whole = cut.effect.indexes.len() == context.homes.len();
+    let is_whole = cut.effect.indexes.len() == context.shard_count();
     if is_whole && context.config.archive.is_on() && context.is_coordinator() {
         own.cutting.kept_ms = Some(cut.effect.time_ms);
         own.cuts.push(cut);
@@ -255,7 +258,7 @@ pub(super) fn answer(
     message: CutMessage,
 ) {
     if to.0 == context.node.node {
-        tell(context, COORDINATOR, SpreadNews::Cut(to, message));
+        context.send_news(COORDINATOR, SpreadNews::Cut(to, message));
     } else if replication.links.is_linked(to) {
         replication.links.send(to, ShardId(0), &message.encode());
     }

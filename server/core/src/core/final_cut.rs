@@ -15,6 +15,7 @@ use crate::checkpoint::departures::FinalCut;
 use crate::mesh::archive::ArchiveNews;
 use crate::mesh::cuts::{CutMessage, Departure, Step};
 use crate::mesh::spread::Here;
+use crate::replica::leadership::Mode;
 
 /// SIGTERM or SHUTDOWN, on every core. A second one does not wait.
 pub(crate) fn on_stop(core: &mut Core, at_once: bool) {
@@ -56,11 +57,7 @@ pub(super) fn tick(core: &mut Core) {
     let can_cut = core.context.config.archive.is_on()
         && has_majority(core, |stage| matches!(stage, None | Some(Departure::Waiting)));
     let is_done = drive_final_cut(core, goes_on, can_cut);
-    let replication = &core.replication;
-    let makes_cuts = match replication.is_spread() {
-        true => replication.spread.here(0) == Here::Serves,
-        false => !replication.has_left_lead(),
-    };
+    let makes_cuts = core.replication.serves(0);
     if makes_cuts && is_done {
         let waiting = core.checkpoints.archiving.departures.in_stage(Departure::Waiting);
         for node in waiting.collect::<Vec<_>>() {
@@ -99,7 +96,7 @@ fn announce(core: &mut Core) {
 fn may_announce(Core { replication, .. }: &Core) -> bool {
     replication.replicas.is_grouped()
         && replication.roster().version >= Version::SETTINGS
-        && !replication.membership.removed
+        && !replication.takes_no_part()
 }
 
 /// Whether each shard has a majority among the nodes that are up and whose stage `counts`.
@@ -111,14 +108,7 @@ fn has_majority(core: &Core, counts: impl Fn(Option<Departure>) -> bool) -> bool
             && counts(checkpoints.archiving.departures.stage_of(**node))
     };
     let suffice = |voters: &[NodeId]| 2 * voters.iter().filter(is_counted).count() > voters.len();
-    if replication.is_spread() {
-        let mut reports = (0..context.homes.len() as u16).map(|it| replication.report_of(it));
-        return reports.all(|report| report.is_some_and(|report| suffice(&report.voters)));
-    }
-    match replication.replicas.get(0) {
-        Some(replica) => suffice(&replica.group.members().voters),
-        None => suffice(&[own]),
-    }
+    (0..context.shard_count() as u16).all(|shard| suffice(&replication.voters_of(context, shard)))
 }
 
 /// Pauses writes until the stopping nodes have left. Returns whether they need not wait any more.
@@ -138,7 +128,8 @@ fn drive_final_cut(core: &mut Core, goes_on: bool, can_cut: bool) -> bool {
     let Some(FinalCut { until_ns, errors_max }) = own.departures.final_cut else { return true };
     let is_complete = !is_any_waiting || own.hurry();
     // The obstacles of spread leaders may pass within the time limit.
-    let obstacle = own.figures.obstacle.filter(|_| !core.replication.is_spread());
+    let obstacle =
+        own.figures.obstacle.filter(|_| core.replication.leadership.mode() != Mode::PerShard);
     let error = own.figures.error.as_deref().filter(|_| own.figures.errors >= errors_max);
     let is_done = is_complete || error.or(obstacle).map(warn).is_some();
     if now_ns < until_ns && !is_planted(Fault::StopUnpaused) {

@@ -25,7 +25,7 @@ pub(super) fn on_step(core: &mut Core, step: GrowthStep) {
         assert!(is_released(core), "groups begin behind entries that are all released");
         // No other node has led in between, so a MIGRATE goes on.
         for migration in core.clients.migrations.by_client.values_mut() {
-            migration.begun_at.1 = core.replication.replicas.period.next();
+            migration.begun_at.1 = core.replication.leadership.period().next();
         }
     }
     core.replication.on_growth_step(&mut core.context, &core.store, step);
@@ -48,7 +48,7 @@ pub(super) fn end_turn(core: &mut Core) {
 
 /// An empty entry says in the log that all before it are decided. Returns whether there was room.
 fn append_last_entries(core: &mut Core) -> bool {
-    if core.store.refuse_entries().is_some() || core.context.draining {
+    if core.store.refuse_entries().is_some() || core.context.lifecycle.is_draining() {
         return false;
     }
     for shard in (0..core.store.shards.count()).filter(|shard| core.context.is_home(*shard)) {
@@ -72,7 +72,7 @@ fn step_all(core: &mut Core, step: GrowthStep) {
 }
 
 fn answer(core: &mut Core, outcome: Result<(), String>) {
-    if let Some(asker) = core.replication.growth.asker.take() {
+    if let Some(asker) = core.replication.growth.take_asker() {
         core.tell_asker(asker, Answer::Members(outcome));
     }
 }

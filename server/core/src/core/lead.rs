@@ -26,18 +26,18 @@ impl Core {
         }
         self.replication.begin_driving(&mut self.context, &mut self.store, &self.checkpoints);
         self.replication.drive_stirred(&mut self.context, &mut self.store, &mut self.checkpoints);
-        while self.context.failure.is_none() && self.change_primary() {
+        while self.context.lifecycle.failure().is_none() && self.change_primary() {
             self.replication.drive_stirred(
                 &mut self.context,
                 &mut self.store,
                 &mut self.checkpoints,
             );
         }
-        if self.replication.is_spread() || self.replication.spread.is_wanted {
+        if self.replication.has_shard_leaders() {
             spread::drive(self);
         }
         spread::take_own_news(self);
-        for shard in std::mem::take(&mut self.replication.replicas.thrown_away) {
+        for shard in self.replication.replicas.take_discarded() {
             self.turn_back_parked(shard);
         }
         self.replication.drive_catch_up(&mut self.context, &mut self.store);
@@ -47,14 +47,12 @@ impl Core {
     /// Takes the next step that this core's shards take together. Returns whether there was one,
     /// after which their groups have to be driven again.
     pub(super) fn change_primary(&mut self) -> bool {
-        if self.replication.replicas.period.is_primary()
-            && (self.replication.replicas.overall().has_lost || self.replication.replicas.resigns)
-        {
+        if self.replication.must_step_down() {
             self.end_period(true);
             self.replication.say_stand(&mut self.context, &self.store);
             return true;
         }
-        if !self.replication.replicas.is_open {
+        if !self.replication.leadership.is_open() {
             // The cores of a new leader have all its users before they serve.
             system::drive(self);
         }
@@ -67,7 +65,7 @@ impl Core {
     /// As `on_word`, with what follows for clients.
     pub(crate) fn on_word_of_core(&mut self, word: Word) {
         let ends =
-            matches!(word, Word::Ended { period } if period == self.replication.replicas.period);
+            matches!(word, Word::Ended { period } if self.replication.leadership.is_in(period));
         let transfers = matches!(word, Word::HandOver(Step::Transfer { .. }));
         self.replication.on_word(&mut self.context, &mut self.store, word);
         if ends {
@@ -133,7 +131,7 @@ impl Core {
     pub(crate) fn refresh_serving(&mut self) {
         if self.replication.replicas.is_grouped() {
             let now = self.replication.serving_at(&self.context, self.context.lease_now_ns());
-            if std::mem::replace(&mut self.replication.replicas.serving, now) != now {
+            if self.replication.leadership.set_serving(now) {
                 self.on_serving_changed();
             }
         }
@@ -141,11 +139,11 @@ impl Core {
 
     /// What clients may do here has changed.
     pub(crate) fn on_serving_changed(&mut self) {
-        self.replication.system.due_ns = 0;
+        self.replication.system.wake_by(0);
         if let Some(leaders) = self.replication.note_leader(&self.context) {
             publish_switch(&self.context, &self.replication, &mut self.clients, leaders);
         }
-        if matches!(self.replication.replicas.serving, Serving::AsReplica(_)) {
+        if matches!(self.replication.leadership.serving(), Serving::AsReplica(_)) {
             self.dismiss_tunnelled(|_| true);
             self.replication.forget_moves();
         }
@@ -218,7 +216,7 @@ impl Core {
 
     /// Ends the turn of a hand-over, once the turn's replies are out.
     pub(crate) fn end_turn_of_handover(&mut self) {
-        self.replication.handover.wants_turn = false;
+        self.replication.handover.on_turn();
         if self.replication.handover.is_idle() {
             return;
         }
@@ -250,11 +248,11 @@ impl Core {
 
     /// Whether an operation has begun here that is not released yet.
     pub(super) fn has_operations(&self) -> bool {
-        let Core { store, waiting, gatherings, scripts, .. } = self;
+        let Core { store, waiting, gatherings, jobs, .. } = self;
         !store.touched.is_empty()
             || !store.gate.is_idle()
             || !gatherings.is_idle()
-            || !scripts.long.is_idle()
+            || !jobs.is_idle()
             || !waiting.forwards.has_run_all()
             || waiting.awaits_shards()
     }
@@ -262,11 +260,11 @@ impl Core {
     /// Whoever leaves its replies unread does not keep the server from stopping. Looked at a few
     /// times a second.
     pub(crate) fn close_unread_at_stop(&mut self) {
-        if !self.context.draining {
+        if !self.context.lifecycle.is_draining() {
             return;
         }
         let (now_ns, since_ns) =
-            (self.context.now.mono_ns, self.replication.handover.stopping.since_ns);
+            (self.context.now.mono_ns, self.replication.handover.stopping_since_ns());
         let is_stuck = |connection: &&Connection| {
             let taken_ns = connection.taken_ns.max(since_ns);
             connection.replies.is_sending() && now_ns >= taken_ns + UNREAD_DRAIN_NS_MAX
@@ -287,7 +285,7 @@ impl Core {
 
     /// Before the turn's messages leave: the first core hears whether this one has answered all.
     pub(crate) fn say_if_quiet(&mut self) {
-        if !self.context.draining || self.replication.handover.stopping.all_quiet {
+        if !self.context.lifecycle.is_draining() || self.replication.is_all_quiet(&self.context) {
             return;
         }
         // What a checkpoint would wait for is committed too: later nothing would be.
@@ -297,28 +295,16 @@ impl Core {
         let quiet = !self.has_answers()
             && self.clients.dirty.is_empty()
             && self.replication.replicas.iter().all(settled);
-        if quiet && is_planted(Fault::LeavesAlone) {
-            self.replication.on_all_quiet();
-        }
-        if std::mem::replace(&mut self.replication.handover.stopping.said, quiet) == quiet {
-            return;
-        }
-        match self.context.is_coordinator() {
-            true => self.replication.on_quiet(&mut self.context, COORDINATOR, quiet),
-            false => self
-                .context
-                .outbox
-                .send(COORDINATOR, Message::Quiet { from: self.context.id, quiet }),
-        }
+        self.replication.report_quiet(&mut self.context, quiet);
     }
 
     /// Something is under way that clients are to hear of.
     fn has_answers(&self) -> bool {
-        let Core { context, store, clients, waiting, gatherings, scripts, .. } = self;
+        let Core { context, store, clients, waiting, gatherings, jobs, .. } = self;
         !store.gate.is_idle()
             || !gatherings.is_idle()
-            || !scripts.long.is_idle()
-            || self.replication.replicas.applying > 0
+            || !jobs.is_idle()
+            || self.replication.replicas.is_applying_large_entry()
             || !waiting.for_script.is_empty()
             || !waiting.for_trip.is_empty()
             || waiting.has_woken()
@@ -332,10 +318,10 @@ impl Core {
 
     /// After SIGTERM: once every acknowledged write is durable and every reply out, the core stops.
     pub(crate) fn stop_if_drained(&mut self) {
-        if !self.context.draining || self.context.stopped {
+        if !self.context.lifecycle.is_draining() || self.context.lifecycle.is_stopped() {
             return;
         }
-        if self.replication.handover.stopping.all_quiet
+        if self.replication.is_all_quiet(&self.context)
             && self.replication.withholds_replies(&self.context)
         {
             // They came in between, and no lease will be had any more: nobody knows what is true.
@@ -343,7 +329,7 @@ impl Core {
                 self.close_connection(conn);
             }
         }
-        if !self.replication.handover.stopping.all_quiet
+        if !self.replication.is_all_quiet(&self.context)
             || self.has_answers()
             || self.tunnels.awaits_upstream(&self.context, &self.clients)
             || !self.checkpoints.finish_checkpoints(&self.context, &self.store)
@@ -360,7 +346,7 @@ impl Core {
             // A seal that is damaged costs nothing.
             self.checkpoints.tell_reach(&self.context, Lsn(durable.0.saturating_sub(1)));
         }
-        self.context.stopped = true;
+        self.context.lifecycle.stop();
         self.context.flush_outbox();
         self.context.outputs.push(Output::Stop);
     }

@@ -43,6 +43,7 @@ use crate::crossing::gatherings::Gatherings;
 use crate::crossing::inquiries::Inquiries;
 use crate::eviction::Memory;
 use crate::eviction::account::Account;
+use crate::jobs::LongJobs;
 use crate::links::Links;
 use crate::links::place::Place;
 use crate::mesh::lead::FailoverOrder;
@@ -74,6 +75,7 @@ pub struct Core {
     pub(crate) tunnels: Tunnels,
     pub(crate) gatherings: Gatherings,
     pub(crate) scripts: Scripts,
+    pub(crate) jobs: LongJobs,
     pub(crate) inquiries: Inquiries,
 }
 
@@ -133,6 +135,7 @@ impl Core {
             tunnels: Tunnels::default(),
             gatherings: Gatherings::default(),
             scripts: Scripts::default(),
+            jobs: LongJobs::default(),
             inquiries: Inquiries::default(),
         }
         .begun(start.system)

@@ -24,7 +24,7 @@ pub(super) fn announce_moves(
     claims: &[(u16, Claim)],
 ) {
     let move_of = |&(shard, claim): &(u16, Claim)| {
-        let before = replication.spread.leads[usize::from(shard)].claim?;
+        let before = replication.spread.lead(shard).claim?;
         let is_move = before.is_over && before.node != claim.node && !claim.is_over;
         is_move.then_some((shard, before.node, claim))
     };
@@ -46,7 +46,7 @@ fn write_notice(
     connection: &mut Connection,
     moves: &[Move],
 ) {
-    let (count, local) = (context.homes.len(), connection.local);
+    let (count, local) = (context.shard_count(), connection.local);
     let words_of = |&(shard, from, claim): &Move| {
         let [first, end] = [shard, shard + 1].map(|it| first_slot_of(it.into(), count));
         let address = |node| {

@@ -140,7 +140,7 @@ impl<'a> Inspection<'a> {
 
     pub fn handover(self) -> HandoverSeen {
         let is_under_way = self.0.replication.handover.awaits_leader();
-        HandoverSeen { done: self.0.replication.handover.done_count, is_under_way }
+        HandoverSeen { done: self.0.replication.handover.done_count(), is_under_way }
     }
 
     /// Checkpoints that came from other nodes since the start.

@@ -19,7 +19,7 @@ pub(crate) fn change(core: &mut Core, values: &[(String, Vec<u8>)]) {
             tracing::info!(name, value, "applied a cluster setting");
         }
     }
-    context.system.settings.apply_password(&mut context.config, &mut context.users);
+    context.system.settings.apply_password(&mut context.config, &mut context.auth.users);
     configure_parts(core, keepalive_s);
 }
 
@@ -88,7 +88,7 @@ fn set(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>)]) {
         // The core of the client has checked it.
         let _ = context.config.set_bytes(name, value);
         if name == PASSWORD {
-            context.users.set_requirepass(context.config.requirepass.as_deref());
+            context.auth.users.set_requirepass(context.config.requirepass.as_deref());
         }
     }
 }

@@ -19,11 +19,11 @@ use crate::mesh::cuts::{CutMessage, Reason, Step};
 use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
+use crate::replica::leadership::Mode;
 use crate::replica::spread::Spread;
 use crate::replica::spread::limits::{
     CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LINK_PUBLISHED_BYTES_MAX,
 };
-use crate::replica::spread::reports::tell;
 use crate::store::gate::Waiter;
 use crate::tunnel::redirect::moved_to;
 use base::machine::io::ConnId;
@@ -31,23 +31,24 @@ use base::placement::shards_of;
 
 /// Ends the turn of the shards' leads, behind that of their groups.
 pub(super) fn drive(core: &mut Core) {
-    if core.replication.spread.is_wanted && !core.replication.is_spread() {
-        switch(core, true);
+    if core.replication.leadership.mode() == Mode::Single {
+        switch(core, Mode::PerShard);
     }
     let Core { context, store, replication, .. } = core;
-    let has_ticked = std::mem::take(&mut replication.spread.has_ticked);
+    let has_ticked = replication.spread.take_tick();
     if has_ticked {
         replication.drive_moves(context, store, &core.checkpoints.archiving);
         replication.time_waits(context);
         replication.lend_memory(context);
         replication.drive_stirred(context, store, &mut core.checkpoints);
     }
-    while advance_driven(core) && core.context.failure.is_none() {
+    while advance_driven(core) && core.context.lifecycle.failure().is_none() {
         core.replication.drive_stirred(&mut core.context, &mut core.store, &mut core.checkpoints);
     }
     let replication = &mut core.replication;
-    if !replication.spread.is_wanted && !replication.replicas.iter().any(|(_, it)| it.executes()) {
-        switch(core, false);
+    if !replication.spread.is_wanted() && !replication.replicas.iter().any(|(_, it)| it.executes())
+    {
+        switch(core, Mode::Single);
     }
     core.memory.account.set_part_count(core.replication.held_max());
     core.replication.send_reports(&mut core.context);
@@ -56,17 +57,17 @@ pub(super) fn drive(core: &mut Core) {
         cuts::drive(core);
         take_own_news(core);
     }
-    if std::mem::take(&mut core.replication.spread.has_news) || has_ticked {
+    if core.replication.spread.take_news() || has_ticked {
         core.waiting.wake_for_leads();
     }
     let mut is_whole = true;
-    for body in std::mem::take(&mut core.replication.spread.published) {
+    for body in core.replication.spread.take_published() {
         is_whole &= core.pubsub.on_node_published(&mut core.context, &body);
     }
     if !is_whole {
         tracing::info!(core = core.context.id, "messages are lost: subscribers are disconnected");
         for other in core.context.other_cores() {
-            tell(&mut core.context, other, SpreadNews::MessagesLost);
+            core.context.send_news(other, SpreadNews::MessagesLost);
         }
         dismiss_deprived(core);
     }
@@ -77,7 +78,7 @@ pub(super) fn drive(core: &mut Core) {
 
 /// With each tick.
 fn tend_subscribers(core: &mut Core) {
-    if !core.replication.spread.have_missed.is_empty() {
+    if core.replication.spread.has_lost_publications() {
         send_publications(core);
     }
     for shard in core.replication.take_left_shards(core.context.now.mono_ns) {
@@ -101,15 +102,15 @@ fn end_shard_channels(core: &mut Core, shard: u16) {
 
 /// What this core has told itself.
 pub(super) fn take_own_news(core: &mut Core) {
-    while !core.context.own_news.is_empty() {
-        std::mem::take(&mut core.context.own_news).into_iter().for_each(|it| on_news(core, it));
+    while core.context.has_own_news() {
+        core.context.take_own_news().into_iter().for_each(|it| on_news(core, it));
     }
 }
 
 /// Returns whether a group has to be driven again.
 fn advance_driven(core: &mut Core) -> bool {
     let mut acted = false;
-    for shard in std::mem::take(&mut core.replication.replicas.driven) {
+    for shard in core.replication.replicas.take_driven() {
         let Core { context, store, replication, .. } = core;
         if !replication.must_end(context, store, shard) {
             acted |= replication.advance_tenure(context, store, shard);
@@ -120,7 +121,7 @@ fn advance_driven(core: &mut Core) -> bool {
             continue;
         }
         let (here, until_ns) = core.replication.see_here(shard);
-        core.replication.spread.leads[usize::from(shard)].leased_until_ns = until_ns;
+        core.replication.spread.set_lease(shard, until_ns);
         say_here(core, shard, here);
     }
     acted
@@ -129,7 +130,7 @@ fn advance_driven(core: &mut Core) -> bool {
 fn say_here(core: &mut Core, shard: u16, here: Here) {
     if core.replication.spread.here(shard) != here {
         for other in core.context.other_cores() {
-            tell(&mut core.context, other, SpreadNews::Here(shard, here));
+            core.context.send_news(other, SpreadNews::Here(shard, here));
         }
         on_here(core, shard, here);
     }
@@ -151,7 +152,7 @@ fn end_lead(core: &mut Core, shard: u16) {
                 context.outbox.send(to, Message::Answers(errors));
             }
             Waiter::Gathering { core: to, id } => {
-                tell(context, to, SpreadNews::InDoubt { gathering: id })
+                context.send_news(to, SpreadNews::InDoubt { gathering: id })
             }
             Waiter::Connection(_) => {}
         }
@@ -213,12 +214,12 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
 
 fn on_here(core: &mut Core, shard: u16, here: Here) {
     let before = core.replication.set_here(shard, here);
-    core.replication.spread.has_news = true;
-    if core.replication.is_spread() {
+    core.replication.spread.note_news();
+    if let Some(here) = core.replication.shard_state(shard) {
         core.store.set_access(shard, here);
     }
-    let left = &mut core.replication.spread.left;
-    if here != Here::No && left.extract_if(.., |it| it.0 == shard).count() > 0 {
+
+    if here != Here::No && core.replication.cancel_unsubscribe(shard) {
         // Another node may have led in between.
         end_shard_channels(core, shard);
     }
@@ -236,11 +237,7 @@ fn on_here(core: &mut Core, shard: u16, here: Here) {
 
 /// This core's clients have nothing more to expect of a shard.
 fn leave_shard(core: &mut Core, shard: u16) {
-    let Spread { left, leads, .. } = &mut core.replication.spread;
-    let own = NodeId(core.context.node.node);
-    let is_known = leads[usize::from(shard)].claim.is_some_and(|it| it.node != own && !it.is_over);
-    let wait_ns = if is_known { CLAIM_SPREADS_NS } else { LEADER_WAIT_NS_MAX };
-    left.push((shard, core.context.now.mono_ns + wait_ns));
+    core.replication.schedule_unsubscribe(&core.context, shard);
     let count = core.store.shards.count();
     let is_of = |name: &[u8]| shard_of_slot(slot_of(name), count) == usize::from(shard);
     let is_blocked = |connection: &Connection| match &connection.waiting {
@@ -274,15 +271,16 @@ fn ask_again(core: &mut Core, connection: &mut Connection) {
     };
     if let Some(command) = command {
         core.waiting.enter(connection, Waiting::Lead { command });
-        core.replication.spread.has_news = true;
+        core.replication.spread.note_news();
     }
 }
 
 /// This core changes between leaders together and spread. Clients that listen are closed: what
 /// they hear is published elsewhere from now on.
 #[cold]
-fn switch(core: &mut Core, is_spread: bool) {
-    if core.replication.replicas.period.is_primary() {
+fn switch(core: &mut Core, mode: Mode) {
+    let is_spread = mode == Mode::PerShard;
+    if core.replication.leadership.is_single_leader() {
         core.end_period(true);
     }
     cuts::decline(core, Reason::LeadEnds);
@@ -290,8 +288,8 @@ fn switch(core: &mut Core, is_spread: bool) {
     let own = &mut core.checkpoints.archiving;
     (own.due_ns, own.cutting.made_ns, own.cutting.kept_ms) = (0, core.context.now.mono_ns, None);
     tracing::info!(core = core.context.id, is_spread, "the leaders change their layout");
-    core.replication.set_spread(is_spread);
-    core.context.is_spread = is_spread;
+    core.replication.set_mode(mode);
+    core.pubsub.set_spans_nodes(is_spread);
     let count = core.store.shards.count() as u16;
     core.store.set_spread(is_spread);
     core.memory.account.set_spread(is_spread);
@@ -324,33 +322,14 @@ fn switch(core: &mut Core, is_spread: bool) {
             core.close_connection(conn);
         }
     }
-    core.replication.spread.has_news = true;
-    core.context.was_pressed = true;
+    core.replication.spread.note_news();
+    core.context.backpressure.note_stalled();
     core.refresh_serving();
 }
 
-/// What this core's clients have published in this turn goes to all nodes.
 pub(super) fn send_publications(Core { context, replication, pubsub, .. }: &mut Core) {
-    let own = shards_of(context.id, context.homes.len(), context.config.cores);
-    // Always the same link, so the order holds.
-    let shard = ShardId(if own.is_empty() { 0 } else { own.start });
-    let mut message = std::mem::take(&mut pubsub.outgoing);
-    message.push(PUBLISHED);
-    let (had_missed, mut are_busy) = (std::mem::take(&mut replication.spread.have_missed), false);
-    for (node, _) in replication.other_nodes().collect::<Vec<_>>() {
-        let (is_heard, links) = (replication.is_heard_by_first(node), &mut replication.links);
-        let is_busy =
-            |links: &mut Links| links.queued_bytes(node, shard) > LINK_PUBLISHED_BYTES_MAX;
-        // A silent node holds up no publisher. It gets what its link takes.
-        let is_open = links.is_linked(node) && (is_heard || !is_busy(links));
-        let mut send = |message: &[u8]| is_open && links.send(node, shard, message);
-        let knows = !had_missed.contains(&node) || send(&[PUBLISHED]);
-        if !knows || message.len() > 1 && !send(&message) {
-            replication.spread.have_missed.insert(node);
-        }
-        are_busy |= is_heard && is_busy(&mut replication.links);
-    }
-    pubsub.set_links_busy(are_busy);
+    let messages = std::mem::take(&mut pubsub.outgoing);
+    pubsub.set_links_busy(replication.broadcast_publications(context, messages));
 }
 
 /// Messages of another node are lost. Subscribers learn that from the end of their connection.

@@ -123,7 +123,7 @@ impl Core {
 
     /// Ends the turn of the checkpoints, behind its entries.
     pub(crate) fn do_checkpoints(&mut self) {
-        if self.store.log.is_none() || self.context.failure.is_some() {
+        if self.store.log.is_none() || self.context.lifecycle.failure().is_some() {
             return;
         }
         let groups = match self.replication.replicas.is_grouped() {
@@ -134,7 +134,7 @@ impl Core {
                     .current_shard()
                     .and_then(|shard| self.replication.replicas.get(shard))
                     .map(|replica| &replica.group),
-                receives: self.replication.replicas.receiving.is_some(),
+                receives: self.replication.catch_up.is_receiving(),
                 reads: self.replication.replicas.is_rebuilding()
                     || self.replication.replicas.is_sending(),
                 commits_no_more: self.replication.commits_no_more(&self.context, &self.store),
@@ -174,7 +174,7 @@ impl Core {
                 }
                 return log.on_segment_removed();
             }
-            LogDone::Checkpoint { result } if replication.replicas.receiving.is_some() => {
+            LogDone::Checkpoint { result } if replication.catch_up.is_receiving() => {
                 return replication.on_receiving_done(context, checkpoints, result);
             }
             LogDone::Checkpoint { result } => {
@@ -233,7 +233,7 @@ impl Core {
             // device, so no reply may leave any more.
             Err(failed) => {
                 let message = format!("log of core {}: {failed}; the server stops", context.id);
-                context.failure.get_or_insert(message);
+                context.lifecycle.fail(message);
             }
         }
     }
@@ -265,9 +265,9 @@ impl Core {
         self.evict_clients();
         let (decides, replicas) =
             (self.replication.decides(&self.context), &self.replication.replicas);
-        let spread = &self.replication.spread;
+
         self.checkpoints.keep_log_short(&mut self.context, &mut self.store, |shard| {
-            let is_served = !replicas.is_spread || spread.here(shard) == Here::Serves;
+            let is_served = self.replication.shard_state(shard).is_none_or(|it| it == Here::Serves);
             decides && is_served && replicas.get(shard).is_none_or(Replica::executes)
         });
         let Core { context, store, waiting, clients, pubsub, .. } = self;
@@ -285,14 +285,14 @@ impl Core {
             self.waiting.wake_keys(&self.store.shards, &self.store.touched);
             self.close_large_touched();
         }
-        let due = self.context.now.mono_ns >= self.context.next_housekeeping_ns;
+        let due = self.context.now.mono_ns >= self.context.housekeeping.due_ns();
         let expires = decides || is_planted(Fault::FollowerExpires);
         if expires && (due || self.context.budget.more_expired) {
             self.expire();
             more |= self.context.budget.more_expired;
         }
         if due {
-            self.context.next_housekeeping_ns = self.context.now.mono_ns + HOUSEKEEPING_PERIOD_NS;
+            self.context.housekeeping.note_run(self.context.now.mono_ns);
             self.memory.note_all_memory(
                 &self.context,
                 &self.store,
@@ -307,7 +307,7 @@ impl Core {
             self.close_unread_at_stop();
             self.retry_segment();
         }
-        self.context.more_housekeeping = more;
+        self.context.housekeeping.set_backlog(more);
     }
 
     /// A slice of expiry; the next turn goes on if there is more.

@@ -64,7 +64,7 @@ pub(crate) fn open_draft(Core { context, store, .. }: &mut Core) {
 
 /// Makes all edits or none, for a command whose row has the flag `SYSTEM`.
 pub fn edit(core: &mut Core, section: Section, edits: Vec<Edit>) -> CommandResult {
-    if core.replication.has_left_lead() {
+    if core.replication.leadership.has_left_lead() {
         return Err(CommandError::new(READ_ONLY));
     }
     let held = core.store.shards.get_mut(PLACE).expect("the flag has brought the shard");
@@ -78,7 +78,7 @@ pub fn edit(core: &mut Core, section: Section, edits: Vec<Edit>) -> CommandResul
 pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u64) {
     let system = &mut core.context.system;
     let revision = system.draft.take().map_or(0, |draft| draft.revision());
-    if revision <= system.currency.confirmed || core.replication.has_left_lead() {
+    if revision <= system.currency.confirmed || core.replication.leadership.has_left_lead() {
         return connection.replies.open_answer(ticket);
     }
     system.unconfirmed.push(Unconfirmed { revision, conn: connection.id, ticket });
@@ -90,7 +90,7 @@ pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u6
 pub(crate) fn drive(core: &mut Core) {
     let Core { context, store, replication, .. } = &*core;
     let known = context.system.released.revision();
-    if context.now.mono_ns >= replication.system.due_ns
+    if replication.system.is_due(context.now.mono_ns)
         || store.shards.get(PLACE).is_some_and(|held| held.system.records().revision() > known)
     {
         publish(core);
@@ -100,14 +100,13 @@ pub(crate) fn drive(core: &mut Core) {
 #[cold]
 fn publish(core: &mut Core) {
     if !core.context.is_coordinator() {
-        core.replication.system.due_ns = u64::MAX;
+        core.replication.system.disable();
         return;
     }
     let owes_scripts = share_scripts(core);
     publish_records(core, owes_scripts);
     if core.replication.replicas.is_grouped() {
-        let due_ns = &mut core.replication.system.due_ns;
-        *due_ns = (core.context.now.mono_ns + PERIOD_NS).min(*due_ns);
+        core.replication.system.wake_by(core.context.now.mono_ns + PERIOD_NS);
         settings::drive(core);
     }
 }
@@ -115,7 +114,7 @@ fn publish(core: &mut Core) {
 /// Exchanges cached scripts with the other nodes. Returns whether a new leader still lacks some.
 fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool {
     let mut messages = Vec::new();
-    for (from, body) in std::mem::take(&mut replication.system.scripts) {
+    for (from, body) in replication.system.take_script_messages() {
         messages.extend(scripts.on_shared(context, from, &body).map(|receipt| (from, receipt)));
     }
     if !replication.replicas.is_grouped() || is_planted(Fault::ScriptsUnshared) {
@@ -132,7 +131,7 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
         replication.links.send(to, ShardId(SYSTEM_SHARD), &body);
     }
     scripts.sharing.retain_peers(|node| replication.links.address_of(node).is_some());
-    let leader = replication.leader(context);
+    let leader = replication.leadership.leader(context);
     scripts.are_owed_to(leader.filter(|leader| peers.iter().any(|(node, _)| node == leader)))
 }
 
@@ -141,7 +140,7 @@ fn publish_records(core: &mut Core, owes_scripts: bool) {
     users::store_configured(context, store, replication);
     let own = store.shards.get_mut(PLACE).map(|held| held.released_records().clone());
     let known = &context.system.released;
-    let newer = (own.into_iter().chain(replication.system.offered.take()))
+    let newer = (own.into_iter().chain(replication.system.take_offered()))
         .filter(|records| records.revision() > known.revision())
         .max_by_key(|records| records.revision());
     let currency = replication.drive_leases(context, newer.as_ref().unwrap_or(known));
@@ -149,7 +148,7 @@ fn publish_records(core: &mut Core, owes_scripts: bool) {
     if newer.is_none() && currency == context.system.currency {
         return;
     }
-    let follows = replication.has_left_lead() || store.shards.is_hidden(PLACE);
+    let follows = replication.leadership.has_left_lead() || store.shards.is_hidden(PLACE);
     let is_late = follows && replication.lacks_lease(context);
     let news = SystemNews { records: newer.unwrap_or_else(|| known.clone()), is_late, currency };
     for other in context.other_cores() {
@@ -161,7 +160,9 @@ fn publish_records(core: &mut Core, owes_scripts: bool) {
 #[cold]
 pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }: SystemNews) {
     let held_tunnels = core.replication.holds_new_tunnels(&core.context);
-    core.replication.spread.has_news |= held_tunnels && core.replication.is_spread();
+    if held_tunnels {
+        core.replication.spread.note_news();
+    }
     let is_deaf = is_planted(Fault::RevokedOnOneCore) && !core.context.is_coordinator();
     let system = &mut core.context.system;
     system.currency = currency;
@@ -190,7 +191,7 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
 pub(super) fn on_records(core: &mut Core, is_late: bool) {
     let revision = core.context.system.released.revision();
     tracing::debug!(core = core.context.id, revision, is_late, "new system records");
-    let before = is_late.then(|| core.context.users.clone());
+    let before = is_late.then(|| core.context.auth.users.clone());
     settings::on_records(core);
     for conn in users::renew(&mut core.context, &mut core.clients, before) {
         core.kill_connection(conn);

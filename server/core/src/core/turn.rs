@@ -33,10 +33,8 @@ impl Machine for Core {
         let is_full = mesh_waiting.iter().any(|waiting| *waiting > MESH_WAITING_MAX);
         // With groups there is always a next turn.
         let rarely = replication.replicas.is_grouped() && is_taken(Point::MeshFull);
-        context.mesh_pressed = is_full || rarely || self.pubsub.holds_clients;
-        replication.replicas.count_ticks(now.mono_ns);
-        replication.links.begin_turn(now.mono_ns);
-        replication.spread.checked_ns = now.mono_ns;
+        context.backpressure.set_mesh_full(is_full || rarely || self.pubsub.holds_clients);
+        replication.begin_turn(now.mono_ns);
         context.stats.turns += 1;
         context.begin_turn_meter();
         context.budget.renew();
@@ -80,11 +78,7 @@ impl Machine for Core {
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {
-        if self.replication.is_spread() {
-            // The turn may have stood still since it read the clock.
-            self.replication.spread.checked_ns =
-                self.context.now.mono_ns.max(self.context.host.monotonic_ns());
-        }
+        self.replication.on_input(&self.context);
         self.close_expired();
         match input {
             Input::Accepted { conn, port: Port::Client, peer, local } => {
@@ -144,7 +138,7 @@ impl Machine for Core {
     }
 
     fn end_turn(&mut self, outputs: &mut Vec<Output<Message, StorageOperation>>) -> Option<u64> {
-        if let Some(message) = &self.context.failure {
+        if let Some(message) = self.context.lifecycle.failure() {
             outputs.push(Output::Fail(message.clone()));
             return None;
         }
@@ -163,8 +157,11 @@ impl Machine for Core {
         {
             // A log that lacks space does not wait for its disk.
             let durable = if awaits_disk(log) { log.durable() } else { log.appended() };
-            let meter = &mut self.replication.membership.fitness.meter;
-            meter.on_turn((self.context.now.mono_ns, ended_ns), durable, log.appended());
+            self.replication.membership.note_log_progress(
+                (self.context.now.mono_ns, ended_ns),
+                durable,
+                log.appended(),
+            );
         }
         self.replication.plan_tick(&self.context, &self.store);
         self.next_wake_ns()
@@ -189,11 +186,11 @@ impl Core {
     #[inline]
     fn close_expired(&mut self) {
         let context = &mut self.context;
-        if context.tokens.next_expiry_ns == u64::MAX {
+        if context.auth.tokens.next_expiry_ns == u64::MAX {
             return;
         }
         let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
-        if now_ns >= context.tokens.next_expiry_ns {
+        if now_ns >= context.auth.tokens.next_expiry_ns {
             let expired = take_expired(context, &self.clients, now_ns);
             expired.into_iter().for_each(|conn| self.close_connection(conn));
         }
@@ -213,8 +210,8 @@ impl Core {
         {
             self.tell_asker(asker, answer);
         }
-        if self.scripts.is_active {
-            self.drive_scripts();
+        if self.scripts.is_active || self.jobs.is_active {
+            self.drive_jobs();
         }
         if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
@@ -247,7 +244,7 @@ impl Core {
         self.do_checkpoints();
         self.store.push_log_operations(&mut self.context);
         // Only now: a checkpoint gets a slice between two large entries.
-        if !self.replication.replicas.large_next.is_empty() {
+        if self.replication.replicas.has_large_next() {
             self.apply_large_entries();
         }
     }
@@ -329,6 +326,7 @@ impl Core {
                 pubsub.on_news(context, &mut store.shards, clients, (from, *news))
             }
             Message::Scripts(news) => self.scripts.on_news(context, *news),
+            Message::Jobs(news) => self.jobs.on_news(context, *news),
             Message::System(news) => system::on_news(self, *news),
             Message::Archive(news) => archive::on_news(self, *news),
             Message::Spread(news) => spread::on_news(self, *news),
@@ -368,7 +366,7 @@ impl Core {
         Some(
             self.wake_times_ns()
                 .iter()
-                .fold(archive_ns.min(self.context.tokens.next_expiry_ns), sooner),
+                .fold(archive_ns.min(self.context.auth.tokens.next_expiry_ns), sooner),
         )
         .filter(|at_ns| *at_ns != u64::MAX)
     }
@@ -394,16 +392,18 @@ impl Core {
             () if !waiting.resting.is_empty() => "clients to serve",
             () if !store.touched.is_empty() => "changes",
             () if !waiting.forwards.has_run_all() => "commands of other cores",
-            () if !context.own_news.is_empty() => "news of shards",
+            () if context.has_own_news() => "news of shards",
             () if pubsub.has_rest() => "messages",
             () if tunnels.has_rest() => "tunnels",
             () if !waiting.for_trip.is_empty() && gatherings.can_start(context.now.mono_ns) => {
                 "gatherings"
             }
             () if checkpoints.space.holds_clients && !self.is_core_pressed() => "space",
-            () if context.more_housekeeping || !clients.ended_watches.is_empty() => "housekeeping",
+            () if context.housekeeping.has_backlog() || !clients.ended_watches.is_empty() => {
+                "housekeeping"
+            }
             () if !clients.listings.is_empty() => "CLIENT LIST",
-            () if replication.handover.wants_turn => "hand-over",
+            () if replication.handover.wants_turn() => "hand-over",
             () => return None,
         })
     }
@@ -413,7 +413,7 @@ impl Core {
         let next_deadline = waiting.next_deadline_ns();
         let groups = replication.replicas.next_wake_ns();
         // With a turn before then there is no need to look at every shard.
-        let idle = groups.is_none_or(|at_ns| at_ns > context.next_housekeeping_ns)
+        let idle = groups.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
             && store
                 .shards
                 .in_use()
@@ -426,20 +426,20 @@ impl Core {
                 .as_ref()
                 .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
             && !replication.handover.is_growing()
-            && !context.draining;
-        let housekeeping = (!idle).then_some(context.next_housekeeping_ns);
+            && !context.lifecycle.is_draining();
+        let housekeeping = (!idle).then_some(context.housekeeping.due_ns());
         let (pause, checkpoint) = (
             context.pause.ends_ns(),
-            checkpoints.checkpoint_wake_ns(
-                context,
-                store,
-                replication.replicas.receiving.is_some(),
-            ),
+            checkpoints.checkpoint_wake_ns(context, store, replication.catch_up.is_receiving()),
         );
         let links = replication.links.next_wake_ns();
         let (tunnels, catch_up) =
             (self.tunnels.next_wake_ns(), replication.catch_up.next_wake_ns());
-        let scripts = self.scripts.next_wake_ns(context);
+        let scripts = match self.scripts.is_active || self.jobs.is_active {
+            false => None,
+            true if self.jobs.is_idle() && self.scripts.has_garbage() => Some(context.now.mono_ns),
+            true => self.jobs.next_wake_ns(context),
+        };
         [next_deadline, scripts, housekeeping, pause, checkpoint, links, groups, tunnels, catch_up]
     }
 }

@@ -27,7 +27,7 @@ use crate::core::Core;
 use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::message::ForwardedHead;
 use crate::pubsub::subscribe::refused_while_subscribed;
-use crate::replica::lead::Serving;
+use crate::replica::leadership::Admission;
 use crate::tunnel::redirect::redirect_to_core;
 use crate::tunnel::session;
 use base::placement::ShardSet;
@@ -111,13 +111,11 @@ impl Core {
         {
             return self.postpone(connection, args);
         }
-        if self.replication.is_spread() {
-            return super::spread::run(self, connection, spec, args);
+        match self.replication.leadership.admission() {
+            Admission::Local => self.admit(connection, spec, args),
+            Admission::Follower => self.run_as_replica(connection, spec, args),
+            Admission::BySlot => super::spread::run(self, connection, spec, args),
         }
-        if let Serving::AsReplica(_) = self.replication.replicas.serving {
-            return self.run_as_replica(connection, spec, args);
-        }
-        self.admit(connection, spec, args);
     }
 
     /// The steps that few commands need: rights, a cursor, a login's delay. False: the
@@ -277,7 +275,7 @@ impl Core {
     /// Runs the next piece of a command with very many names. It was checked as a whole.
     #[cold]
     pub(super) fn run_piece(&mut self, connection: &mut Connection) {
-        let period = self.replication.period().0;
+        let period = self.replication.leadership.period().0;
         // The earlier pieces were for a lead that has ended.
         connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != period);
         if connection.has_piece()
@@ -311,7 +309,7 @@ impl Core {
                 return Err(error);
             }
         };
-        if self.context.is_unauthenticated(connection) && !spec.has(NO_AUTH) {
+        if self.context.auth.is_unauthenticated(connection) && !spec.has(NO_AUTH) {
             return Err(CommandError::new("NOAUTH Authentication required."));
         }
         if spec.has(PROTECTED) {
@@ -329,7 +327,7 @@ impl Core {
         {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
         }
-        if !self.scripts.blocking.is_empty() && !spec.has(ALLOW_BUSY) && !connection.is_sentinel {
+        if self.jobs.blocks_node() && !spec.has(ALLOW_BUSY) && !connection.is_sentinel {
             return Err(CommandError::new(super::scripts::BUSY));
         }
         Ok(spec)
@@ -350,7 +348,7 @@ impl Core {
         }
         match needed {
             [shard] if self.context.is_home(usize::from(*shard)) => Route::Away(*shard),
-            [shard] => Route::Core { core: self.context.homes[usize::from(*shard)], shard: *shard },
+            [shard] => Route::Core { core: self.context.home_of(*shard), shard: *shard },
             _ => Route::Gather(needed.into()),
         }
     }
@@ -383,7 +381,7 @@ impl Core {
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica,
-            period: self.replication.period(),
+            period: self.replication.leadership.period(),
             words: (0, 0),
         };
         self.context.stats.forwarded += 1;

@@ -9,10 +9,10 @@ use engine::error::CommandError;
 use replication::ids::{Index, ShardId};
 
 use crate::core::Core;
+use crate::jobs::job::{Hand, LongJob};
 use crate::mesh::alignment::{Alignment, State};
 use crate::mesh::message::{Gather, Message};
 use crate::replica::lead::Serving;
-use crate::script::job::{Hand, LongJob};
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 
@@ -22,7 +22,7 @@ const CATCHING_UP: &str = "LOADING This follower is catching up, and cannot read
 /// Whether these shards, which are in hand, may be read together.
 #[inline]
 pub(super) fn are_aligned(core: &Core, shards: &[u16]) -> bool {
-    shards.len() < 2 || !core.replication.applies_shards_apart() || compare(core, shards)
+    shards.len() < 2 || !core.replication.leadership.applies_shards_apart() || compare(core, shards)
 }
 
 #[inline(never)]
@@ -30,7 +30,7 @@ fn compare(core: &Core, shards: &[u16]) -> bool {
     if !shards.iter().all(|shard| core.context.is_home((*shard).into())) {
         return shards.iter().all(|shard| core.gatherings.aligned.binary_search(shard).is_ok());
     }
-    let mut alignment = Alignment::new(core.context.homes.len());
+    let mut alignment = Alignment::new(core.context.shard_count());
     shards.iter().for_each(|shard| core.replication.note_position(*shard, &mut alignment));
     alignment.state() == State::Aligned
 }
@@ -40,7 +40,7 @@ fn compare(core: &Core, shards: &[u16]) -> bool {
 fn is_exempt(core: &Core, spec: &CommandSpec) -> bool {
     spec.has(SHARD_CURSOR)
         || matches!(spec.name, "dbsize" | "randomkey")
-        || spec.has(ADMIN) && core.replication.replicas.serving == Serving::AsReplica(None)
+        || spec.has(ADMIN) && core.replication.leadership.serving() == Serving::AsReplica(None)
 }
 
 /// Whether a client's operation may run with a trip whose shards are not all aligned. If not, it
@@ -66,13 +66,13 @@ pub(super) fn admit(core: &mut Core, conn: ConnId, needed: &[u16]) -> bool {
 #[cold]
 pub(super) fn admit_job(core: &mut Core, id: u64) -> bool {
     let fetches = |long: &LongJob| matches!(long.hand, Hand::Fetches { trip, .. } if trip == id);
-    let Some(place) = core.scripts.long.jobs.iter().position(fetches) else { return false };
-    let long = &core.scripts.long.jobs[place];
+    let Some(place) = core.jobs.jobs.iter().position(fetches) else { return false };
+    let long = &core.jobs.jobs[place];
     if is_exempt(core, long.spec) {
         return true;
     }
     if core.context.now.mono_ns >= long.began_ns + TUNNEL_PRIMARY_NS_MAX
-        && let Some(long) = core.scripts.long.jobs.remove(place)
+        && let Some(long) = core.jobs.jobs.remove(place)
     {
         core.fail_long_job(long, CommandError::new(CATCHING_UP));
     }
@@ -87,7 +87,7 @@ pub(super) fn align(core: &mut Core, mut gather: Box<Gather>) -> Option<Box<Gath
             gather.alignment.as_ref().map(|it| it.state())
     {
         let (now_ns, tick_ns) = (core.context.now.mono_ns, core.context.config.group_tick_ns());
-        let home = core.context.homes[usize::from(shard)];
+        let home = core.context.home_of(shard);
         if home != core.context.id {
             core.context.outbox.send(home, Message::Gather(gather));
             return None;
@@ -108,7 +108,7 @@ pub(super) fn align(core: &mut Core, mut gather: Box<Gather>) -> Option<Box<Gath
 fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index) -> bool {
     let Core { context, store, replication, .. } = core;
     let is_usable = |place: &usize| {
-        gather.period == replication.period()
+        gather.period == replication.leadership.period()
             && replication.is_of_this_period(&gather.collected[*place])
     };
     let place = gather.collected.iter().position(|held| held.id() == shard).filter(is_usable);

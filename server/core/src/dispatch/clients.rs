@@ -129,7 +129,7 @@ impl Core {
         let pressed = self.is_pressed(connection) || !connection.may_run();
         // Whole commands wait for a turn with room: more of them would only take memory.
         let behind = more && connection.query.len() > WAITING_QUERY_BYTES_MAX;
-        let kept_bytes_max = match self.context.is_unauthenticated(connection) {
+        let kept_bytes_max = match self.context.auth.is_unauthenticated(connection) {
             true => WAITING_QUERY_BYTES_MAX,
             false => UNSENT_REPLY_BYTES_MAX,
         };
@@ -174,10 +174,12 @@ impl Core {
     /// Back-pressure: this client must read first, or the log must catch up.
     fn is_pressed(&mut self, connection: &Connection) -> bool {
         let core = self.is_core_pressed();
-        self.context.was_pressed |= core;
+        if core {
+            self.context.backpressure.note_stalled();
+        }
         self.checkpoints.space.holds_clients |=
             core && self.checkpoints.waits_for_space(&self.context, &self.store);
-        core || self.context.draining
+        core || self.context.lifecycle.is_draining()
             || connection.replies.expects_many(|| self.clients.connections.has_room_for_pipelines())
             || connection.replies.is_owed_plenty()
             || connection.must_read()
@@ -187,7 +189,7 @@ impl Core {
     pub(crate) fn is_core_pressed(&self) -> bool {
         let Core { context, store, memory, checkpoints, replication, .. } = self;
         let queued_bytes = store.log.as_ref().map_or(0, LogWriter::queued_bytes);
-        context.mesh_pressed
+        context.backpressure.is_mesh_full()
             || memory.pressed
             || queued_bytes > LOG_QUEUED_BYTES_MAX
             || checkpoints.waits_for_space(context, store)
@@ -356,7 +358,7 @@ impl Core {
 
     /// Clients that waited for the log or for another core may go on, once neither presses.
     pub(crate) fn resume_pressed(&mut self) {
-        if self.is_core_pressed() || !std::mem::take(&mut self.context.was_pressed) {
+        if self.is_core_pressed() || !self.context.backpressure.take_stalled() {
             return;
         }
         self.checkpoints.space.holds_clients = false;
@@ -528,7 +530,7 @@ impl Core {
             false => ClientClass::Normal,
             true => ClientClass::Pubsub,
         };
-        let (limit, why) = match !self.context.is_unauthenticated(connection) {
+        let (limit, why) = match !self.context.auth.is_unauthenticated(connection) {
             true => {
                 (self.context.config.output_limits.of(class), "client-output-buffer-limit reached")
             }

@@ -247,7 +247,7 @@ impl Core {
             return Outcome::Answered;
         }
         let elements_max = match who.large_elements {
-            large @ 1.. if !self.context.draining => large - 1,
+            large @ 1.. if !self.context.lifecycle.is_draining() => large - 1,
             _ => usize::MAX,
         };
         if args.len() > LARGE_WORDS_MIN && has_many_words(spec, args, elements_max) {
@@ -320,7 +320,7 @@ impl Core {
             }
         }
         let place = (head.conn, head.ticket);
-        let destination = (to, if self.replication.is_spread() { head.shard } else { 0 });
+        let destination = (to, self.replication.leadership.failure_domain(head.shard));
         let held = (rests_on_open || !fences.is_empty())
             && self.store.gate.wait_with_answer(destination, place, reply, &fences, rests_on_open);
         if !held {
@@ -413,7 +413,7 @@ impl Core {
             return Some(why);
         }
         // They were queued while this node led.
-        if !self.replication.leads() && any(WRITE | SYSTEM) {
+        if !self.replication.leadership.leads() && any(WRITE | SYSTEM) {
             return Some(CommandError::new(READ_ONLY));
         }
         self.context.config.entry.check_words(transaction.effect_bytes).err()
@@ -543,7 +543,7 @@ impl Core {
     /// Runs one command of another core's client: its shard is in hand.
     pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
         if self.replication.must_refuse(head) {
-            if self.replication.is_spread() || head.period == Period::SPREAD {
+            if self.replication.leadership.routes_by_slot() || head.period == Period::SPREAD {
                 return super::spread::hold_forwarded(self, from, head, args);
             }
             self.context.count_error(READ_ONLY.as_bytes());

@@ -61,7 +61,12 @@ impl Core {
         let id = self.gatherings.last_id;
         let wanted = needed.to_vec();
         self.gatherings.collecting = Some(Trip { needed, departed_with });
-        self.on_gather(Gather::new(self.context.id, id, wanted, self.replication.period()));
+        self.on_gather(Gather::new(
+            self.context.id,
+            id,
+            wanted,
+            self.replication.leadership.period(),
+        ));
     }
 
     /// A gathering is here: takes our shards that it wants, and goes on to the next owner, by way
@@ -75,20 +80,20 @@ impl Core {
     /// command that was sent before.
     pub(crate) fn collect(&mut self, mut gather: Box<Gather>, turn: Option<u16>) {
         while let Some(&shard) = gather.wanted.first() {
-            let home = self.context.homes[usize::from(shard)];
+            let home = self.context.home_of(shard);
             if home != self.context.id {
                 // Every request for shards leaves from the origin, so that it stays behind the
                 // commands that the origin forwarded to that home before.
                 let next = if gather.origin == self.context.id { home } else { gather.origin };
                 return self.context.outbox.send(next, Message::Gather(gather));
             }
-            if self.replication.is_spread() && self.is_now(gather.period) {
+            if gather.period == Period::SPREAD && self.is_now(gather.period) {
                 if spread::verdict(self, shard) != Verdict::Run {
                     gather.has_skipped = true;
                     gather.wanted.remove(0);
                     continue;
                 }
-                let until_ns = self.replication.spread.leads[usize::from(shard)].leased_until_ns;
+                let until_ns = self.replication.spread.lead(shard).leased_until_ns;
                 gather.leased_until_ns = gather.leased_until_ns.min(until_ns);
             }
             if !self.is_now(gather.period) || self.replication.replicas.lacks_memory(shard) {
@@ -101,7 +106,7 @@ impl Core {
                 || is_planted(Fault::LineJumped);
             let is_here = first && self.store.shards.holds(usize::from(shard));
             let holds_higher = || gather.collected.iter().any(|held| held.id() > shard);
-            if !is_here && (holds_higher() || self.scripts.long.is_occupied(&[shard])) {
+            if !is_here && (holds_higher() || self.jobs.is_occupied(&[shard])) {
                 // It must not wait with what others may collect before they come for this, nor
                 // for a long script.
                 gather.is_turned_back = true;
@@ -129,8 +134,10 @@ impl Core {
     #[inline]
     fn add_to_trip(&mut self, gather: &mut Gather, shard: u16) {
         let Core { context, store, replication, .. } = self;
-        if replication.applies_shards_apart() && gather.wanted.len() + gather.collected.len() > 1 {
-            let new = || Box::new(Alignment::new(context.homes.len()));
+        if replication.leadership.applies_shards_apart()
+            && gather.wanted.len() + gather.collected.len() > 1
+        {
+            let new = || Box::new(Alignment::new(context.shard_count()));
             replication.note_position(shard, gather.alignment.get_or_insert_with(new));
         } else if shard == SYSTEM_SHARD && replication.settings.has_submissions() {
             // Between trips of other cores the shard is at home only for this moment.
@@ -149,7 +156,7 @@ impl Core {
         if self.gatherings.cut.take_if(|id| *id == gather.id).is_some() {
             return crate::core::archive::on_trip(self, gather);
         }
-        if self.scripts.long.has_trip(gather.id) {
+        if self.jobs.has_trip(gather.id) {
             return self.on_script_trip(gather);
         }
         if let Some((conn, needed)) = self.gatherings.errands.remove(&gather.id) {
@@ -162,8 +169,7 @@ impl Core {
             return self.give_back(gather);
         }
         for shard in gather.collected.iter().filter(|it| !self.context.is_home(it.id().into())) {
-            self.replication.spread.leads[usize::from(shard.id())].leased_until_ns =
-                gather.leased_until_ns;
+            self.replication.spread.set_lease(shard.id(), gather.leased_until_ns);
         }
         let is_aligned = gather.is_aligned();
         if is_aligned && gather.alignment.is_some() {
@@ -207,24 +213,21 @@ impl Core {
     }
 
     fn is_now(&self, period: Period) -> bool {
-        period == self.replication.period()
+        period == self.replication.leadership.period()
     }
 
     /// A trip came to nothing: nothing was done with what it has.
     fn give_back(&mut self, gather: Gather) {
         // If a script was in the way, the next trip leaves without those who need its shards.
-        let delay_ns = if self.scripts.long.has_occupations() {
-            0
-        } else {
-            self.context.config.group_tick_ns()
-        };
+        let delay_ns =
+            if self.jobs.has_occupations() { 0 } else { self.context.config.group_tick_ns() };
         self.gatherings.not_before_ns = self.context.now.mono_ns + delay_ns;
         gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
     }
 
     /// A shard goes home as it came.
     pub(crate) fn return_unused(&mut self, shard: Box<Shard>) {
-        let home = self.context.homes[usize::from(shard.id())];
+        let home = self.context.home_of(shard.id());
         let (shards, origin) = (vec![shard], self.context.id);
         if home == self.context.id {
             return self.on_home(shards, origin, None, None);
@@ -264,7 +267,9 @@ impl Core {
 
     fn run_gathered_operation(&mut self, conn: ConnId, held: &[u16]) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
-        if self.replication.is_spread() && !spread::admit_gathered(self, &mut connection) {
+        if self.replication.leadership.routes_by_slot()
+            && !spread::admit_gathered(self, &mut connection)
+        {
             return self.settle(connection);
         }
         // The trip may be for what it waited with before a CLIENT UNBLOCK.
@@ -318,8 +323,7 @@ impl Core {
             Ok(spec) if matches!(spec.run, Run::Engine(_)) => self.store.shards_needed(spec, args),
             _ => return false,
         };
-        let runs = self.store.holds_all(&needed)
-            && (!self.replication.is_spread() || spread::serves_all(self, &needed))
+        let runs = spread::serves_all(self, &needed)
             && self.may_go_on(connection)
             && !self.context.budget.is_spent()
             && !self.store.holds_large_entry(&self.context, held)
@@ -351,7 +355,7 @@ impl Core {
         };
         let mut homes: BTreeMap<u16, (Vec<Box<Shard>>, bool)> = BTreeMap::new();
         for &shard in held {
-            let home = self.context.homes[usize::from(shard)];
+            let home = self.context.home_of(shard);
             if home == self.context.id {
                 continue;
             }

@@ -26,9 +26,9 @@ use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Extent, Transaction};
 use crate::context::Context;
 use crate::core::Core;
+use crate::jobs::job::{Hand, LongJob, Work};
 use crate::mesh::message::{ForwardedHead, Message};
 use crate::mesh::question::{Answer, Asker};
-use crate::script::job::{Hand, LongJob, Work};
 use base::limits::SCRIPT_SLICE_NS_MAX;
 use base::machine::io::ConnId;
 use base::machine::large::{LargeCommand, LargeEntry, LargeWork};
@@ -79,22 +79,22 @@ pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> 
 /// CLIENT PAUSE. Its reply waits for the large writes under way.
 pub(super) fn pause(core: &mut Core, asker: Asker, until_ns: u64, all: bool) -> Answer {
     core.context.pause.extend(until_ns, all);
-    if !core.scripts.long.has_large_write() {
+    if !core.jobs.has_large_write() {
         return Answer::Done;
     }
-    core.scripts.long.pausers.push(asker);
+    core.jobs.pausers.push(asker);
     Answer::Later
 }
 
 pub(super) fn answer_pausers(core: &mut Core) {
-    let Core { context, scripts, store, gatherings, .. } = core;
-    if scripts.long.pausers.is_empty() {
+    let Core { context, jobs, store, gatherings, .. } = core;
+    if jobs.pausers.is_empty() {
         return;
     }
-    scripts.is_active = true;
+    jobs.is_active = true;
     let is_released = store.touched.is_empty() && store.gate.is_idle() && gatherings.is_idle();
-    if is_released && !scripts.long.has_large_write() || !context.pause.is_on() {
-        for asker in std::mem::take(&mut scripts.long.pausers) {
+    if is_released && !jobs.has_large_write() || !context.pause.is_on() {
+        for asker in std::mem::take(&mut jobs.pausers) {
             core.tell_asker(asker, Answer::Done);
         }
     }
@@ -111,7 +111,7 @@ pub(super) fn defer(
 ) {
     let mut long = new_job(core, connection.id, spec, args, Work::Command);
     long.hand = Hand::Wants(needed.into());
-    core.scripts.long.jobs.push_back(long);
+    core.jobs.jobs.push_back(long);
     core.waiting.enter(connection, Waiting::Script);
 }
 
@@ -128,7 +128,7 @@ pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, 
         since_ns: core.context.now.mono_ns,
         is_announced: false,
     };
-    core.scripts.long.jobs.push_back(long);
+    core.jobs.jobs.push_back(long);
 }
 
 fn new_job(
@@ -138,7 +138,7 @@ fn new_job(
     args: Args<'_>,
     work: Work,
 ) -> LongJob {
-    core.scripts.is_active = true;
+    core.jobs.is_active = true;
     let job = core.scripts.new_job(0, false);
     LongJob { work, ..core.new_long_job(conn, spec, args, job) }
 }
@@ -148,7 +148,7 @@ pub(super) fn start(core: &mut Core, mut long: LongJob) {
     let (spec, args) = (long.spec, long.command.as_args());
     // The disk may have filled up meanwhile.
     let is_refused = core.refuse_logging(spec).is_some();
-    let Core { context, scripts, clients, .. } = core;
+    let Core { context, jobs, clients, .. } = core;
     let command = match long.work {
         Work::Forwarded { from, head } => {
             let client = (client_at(from, head.conn), head.is_tracked);
@@ -170,7 +170,7 @@ pub(super) fn start(core: &mut Core, mut long: LongJob) {
         shard.begin_undo_log(UNDO_WHOLE_BYTES_MAX);
     }
     run_beside(core, &mut long, command);
-    core.scripts.long.jobs.push_back(long);
+    core.jobs.jobs.push_back(long);
 }
 
 /// Sends a command of a job to a thread, with the shards that the job has touched.
@@ -211,17 +211,17 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
 
 /// The thread has ended.
 pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
-    let Some(mut long) = core.scripts.long.take_holder(command.trip) else {
+    let Some(mut long) = core.jobs.take_holder(command.trip) else {
         unreachable!("a job stays while it is on its thread");
     };
     let held = long.held();
     long.shards.extend(held.iter().filter_map(|shard| command.shards.take((*shard).into())));
-    (long.is_on_thread, core.scripts.is_active) = (false, true);
+    (long.is_on_thread, core.jobs.is_active) = (false, true);
     // Without a reply it has to block: others have taken the elements before its trip.
     if !long.has_slices() && (core.is_stale(&long) || command.reply.is_empty()) {
         return repeat(core, long);
     }
-    core.scripts.large_commands += 1;
+    core.jobs.large_commands += 1;
     if let Some(text) = command.reply.strip_prefix(b"-") {
         core.context.count_error(text.trim_ascii_end());
         core.context.measures.calls.fail(command.spec);
@@ -230,7 +230,7 @@ pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
         // Its script counts as long, and takes its shards at once the next time.
         long.ran_ns += SCRIPT_SLICE_NS_MAX;
         long.job.large_reply = Some(command.reply);
-        return core.scripts.long.jobs.push_back(long);
+        return core.jobs.jobs.push_back(long);
     }
     long.job.replies = command.reply;
     if is_planted(Fault::LargeUnfenced) {
@@ -275,7 +275,7 @@ pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
 /// The shards whose next entry is large leave for threads. They are away, as with a trip.
 #[cold]
 pub(super) fn apply_entries(core: &mut Core) {
-    for shard in std::mem::take(&mut core.replication.replicas.large_next) {
+    for shard in core.replication.replicas.take_large_next() {
         let Some((index, effects)) = core.replication.next_released(&core.store, shard) else {
             continue;
         };
@@ -285,20 +285,20 @@ pub(super) fn apply_entries(core: &mut Core) {
         let settings = core.context.settings.clone();
         let entry = LargeEntry { shard, index, effects, shards, settings, result: Ok(()) };
         core.context.run_beside(LargeWork::Entry(Box::new(entry)));
-        core.replication.replicas.applying += 1;
+        core.replication.replicas.begin_large_entry();
     }
 }
 
 /// The thread has ended.
 pub(super) fn on_applied(core: &mut Core, mut entry: LargeEntry) {
     let Core { context, store, replication, .. } = core;
-    replication.replicas.applying -= 1;
+    replication.replicas.end_large_entry();
     let mut shard = entry.shards.take(entry.shard.into()).expect("the thread keeps its shard");
     if let Err(error) = entry.result {
         let message = format!("entry {}: {error}", entry.index.0);
         return context.fail_replica(ShardId(entry.shard), &message);
     }
     replication.note_applied(store, &mut shard, entry.index);
-    core.scripts.large_commands += 1;
+    core.jobs.large_commands += 1;
     core.return_unused(shard);
 }

@@ -19,7 +19,7 @@ pub(super) fn migrate(
     let needed = core.store.shards_needed(spec, args);
     core.begin_operation(&needed);
     let Core { context, store, replication, clients, waiting, .. } = core;
-    let (migrations, period) = (&mut clients.migrations, replication.period());
+    let (migrations, period) = (&mut clients.migrations, replication.leadership.period());
     let stepped = step(context, store, waiting, migrations, period, connection, args);
     let (_, start) = connection.replies.begin();
     match stepped.unwrap_or_else(|error| Step::Finish(None, Err(error))) {

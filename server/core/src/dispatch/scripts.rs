@@ -23,11 +23,11 @@ use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
 use crate::core::{Core, system};
+use crate::jobs::job::{Hand, Job, LongJob, Watches, Work};
+use crate::jobs::timer::Timer;
 use crate::mesh::message::Gather;
-use crate::mesh::scripts::ScriptNews;
+use crate::mesh::scripts::JobNews;
 use crate::replica::members::versions::follow_version;
-use crate::script::job::{Hand, Job, LongJob, Watches, Work};
-use crate::script::timer::Timer;
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
 use base::machine::large::LargeWork;
@@ -47,7 +47,7 @@ impl Core {
         let result = match self.scripts.function_command(
             &self.context,
             &mut self.inquiries,
-            (name, connection.scope.is_some() || self.replication.is_spread()),
+            (name, connection.scope.is_some() || self.replication.leadership.routes_by_slot()),
             args,
             reply,
         ) {
@@ -100,7 +100,7 @@ impl Core {
         // EXEC has asked for such a command already. Another answer would refuse only a part.
         let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
         let has_room = queued.any(|spec| spec.has(DENYOOM));
-        let lacks_memory = !has_room && self.replication.leads() && !self.make_room();
+        let lacks_memory = !has_room && self.replication.leadership.leads() && !self.make_room();
         let mut job = self.scripts.new_job(connection.db, lacks_memory);
         let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
         let slice = Slice { core: self, connection, job: &mut job, held: None, timer, halt: None };
@@ -129,8 +129,8 @@ impl Core {
             long.work = Work::Transaction;
         }
         self.want_shards(connection, &mut long, needed, can_go_on);
-        self.scripts.long.jobs.push_back(long);
-        self.scripts.is_active = true;
+        self.jobs.jobs.push_back(long);
+        self.jobs.is_active = true;
         self.waiting.enter(connection, Waiting::Script);
     }
 
@@ -149,8 +149,8 @@ impl Core {
             job,
             hand: Hand::Empty,
             shards: Vec::new(),
-            period: self.replication.period(),
-            was_leader: self.replication.leads(),
+            period: self.replication.leadership.period(),
+            was_leader: self.replication.leadership.leads(),
             began_ns: self.context.now.mono_ns,
             ran_ns: 0,
             is_killed: false,
@@ -257,43 +257,41 @@ impl Core {
 
     /// The turn of the long jobs: one of them gets a slice.
     #[cold]
-    pub(crate) fn drive_scripts(&mut self) {
+    pub(crate) fn drive_jobs(&mut self) {
         if self.scripts.cache.take_changed() {
-            self.replication.system.due_ns = 0;
+            self.replication.system.wake_by(0);
         }
         self.end_lost_jobs();
-        while let Some(trip) =
-            self.scripts.long.next_trip(&self.context, &mut self.gatherings.last_id)
-        {
+        while let Some(trip) = self.jobs.next_trip(&self.context, &mut self.gatherings.last_id) {
             self.on_gather(trip);
         }
         self.run_ready();
         self.run_long_job();
-        while let Some(occupation) = self.scripts.long.next_occupation(&self.context) {
-            self.scripts.tell(&mut self.context, ScriptNews::Occupied(occupation));
+        while let Some(occupation) = self.jobs.next_occupation(&self.context) {
+            self.jobs.broadcast(&mut self.context, JobNews::Occupied(occupation));
         }
         for shard in 0..self.store.shards.count() as u16 {
-            if self.waiting.has_gathering(shard) && self.scripts.long.is_occupied(&[shard]) {
+            if self.waiting.has_gathering(shard) && self.jobs.is_occupied(&[shard]) {
                 self.turn_back_parked(shard);
             }
         }
         self.run_ready();
         // A trip under way knows its clients by their places in the queue.
         if self.gatherings.collecting.is_none() {
-            self.waiting.set_aside(|needed| self.scripts.long.is_occupied(needed));
+            self.waiting.set_aside(|needed| self.jobs.is_occupied(needed));
         }
         self.refuse_busy();
-        self.scripts.note_blocking(&mut self.context);
-        self.scripts.end_turn();
+        self.jobs.end_turn(&mut self.context);
+        self.scripts.end_turn(&self.jobs);
         large::answer_pausers(self);
-        self.scripts.is_active |= !self.waiting.for_script.is_empty();
+        self.jobs.is_active |= !self.waiting.for_script.is_empty();
     }
 
     pub(super) fn on_script_trip(&mut self, mut gather: Gather) {
         let is_usable = self.may_run(&gather)
             && !gather.has_skipped
             && (gather.is_aligned() || alignment::admit_job(self, gather.id));
-        self.scripts.long.on_trip(&self.context, &mut gather, is_usable);
+        self.jobs.on_trip(&self.context, &mut gather, is_usable);
         gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
     }
 
@@ -310,7 +308,7 @@ impl Core {
 
     fn run_long_job(&mut self) {
         let began_ns = self.context.host.monotonic_ns();
-        let Some((mut long, slice_ns)) = self.scripts.long.take_next(began_ns) else { return };
+        let Some((mut long, slice_ns)) = self.jobs.take_next(began_ns) else { return };
         if !long.has_slices() {
             return large::start(self, long);
         }
@@ -341,7 +339,7 @@ impl Core {
         };
         let result = slice.run(long.spec, long.command.as_args());
         let ended_ns = self.context.host.monotonic_ns();
-        self.scripts.long.on_slice_end(ended_ns);
+        self.jobs.on_slice_end(ended_ns);
         long.ran_ns += ended_ns.saturating_sub(began_ns);
         long.report_if_slow(&self.context, connection.peer);
         match result {
@@ -364,7 +362,7 @@ impl Core {
             }
         }
         self.clients.connections.put_back(connection);
-        self.scripts.long.jobs.push_back(long);
+        self.jobs.jobs.push_back(long);
     }
 
     /// A slice is over: the job's shards leave the core's hand.
@@ -378,8 +376,8 @@ impl Core {
         if let Hand::Holds { trip, is_announced: true, .. } =
             std::mem::replace(&mut long.hand, Hand::Empty)
         {
-            let news = ScriptNews::Vacated { core: self.context.id, trip };
-            self.scripts.tell(&mut self.context, news);
+            let news = JobNews::Vacated { core: self.context.id, trip };
+            self.jobs.broadcast(&mut self.context, news);
         }
         long.shards.drain(..).for_each(|shard| self.return_unused(shard));
     }
@@ -418,7 +416,7 @@ impl Core {
 
     /// Whether the lead has come or gone since a long job began.
     pub(super) fn is_stale(&self, long: &LongJob) -> bool {
-        let now = (self.replication.period(), self.replication.leads());
+        let now = (self.replication.leadership.period(), self.replication.leadership.leads());
         let shards = match &long.hand {
             Hand::Wants(shards)
             | Hand::Fetches { wanted: shards, .. }
@@ -461,22 +459,22 @@ impl Core {
     /// Undoes the long jobs that may not go on.
     fn end_lost_jobs(&mut self) {
         for shard in std::mem::take(&mut self.store.away.recalled) {
-            if self.scripts.long.is_occupied(&[shard]) {
-                self.scripts.tell(&mut self.context, ScriptNews::Recalled(shard));
+            if self.jobs.is_occupied(&[shard]) {
+                self.jobs.broadcast(&mut self.context, JobNews::Recalled(shard));
             }
         }
-        let busy = self.scripts.long.busy_shards(&self.context);
+        let busy = self.jobs.busy_shards(&self.context);
         let Core { context, replication, .. } = &*self;
-        let is_ending = context.draining || replication.handover.holds_commands();
-        for _ in 0..self.scripts.long.jobs.len() {
-            let Some(long) = self.scripts.long.jobs.pop_front() else { break };
+        let is_ending = context.lifecycle.is_draining() || replication.handover.holds_commands();
+        for _ in 0..self.jobs.jobs.len() {
+            let Some(long) = self.jobs.jobs.pop_front() else { break };
             if long.is_on_thread {
-                self.scripts.long.jobs.push_back(long);
+                self.jobs.jobs.push_back(long);
                 continue;
             }
             let is_stale = self.is_stale(&long);
             // A large command ends by itself. At a stop it comes again, and runs in place.
-            let yields = is_stale || self.context.draining && !long.has_slices();
+            let yields = is_stale || self.context.lifecycle.is_draining() && !long.has_slices();
             if !long.is_script() && yields {
                 large::repeat(self, long);
                 continue;
@@ -497,7 +495,7 @@ impl Core {
                 }
                 Hand::Wants(wanted) if wanted.iter().any(|shard| busy.contains(shard)) => BUSY,
                 _ => {
-                    self.scripts.long.jobs.push_back(long);
+                    self.jobs.jobs.push_back(long);
                     continue;
                 }
             };
@@ -507,7 +505,7 @@ impl Core {
 
     /// `busy-reply-threshold`: the commands that wait for such a script's shards get an error.
     fn refuse_busy(&mut self) {
-        for shard in self.scripts.long.busy_shards(&self.context) {
+        for shard in self.jobs.busy_shards(&self.context) {
             for parked in std::mem::take(self.waiting.line(shard)) {
                 match parked {
                     Parked::Client(conn) => _ = self.refuse_waiting(conn, BUSY),

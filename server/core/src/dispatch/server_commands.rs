@@ -64,7 +64,7 @@ impl Core {
     ) {
         use ServerCommand as Command;
         let Core { context, store, replication, waiting, pubsub, inquiries, .. } = self;
-        let (name, period) = (spec.name, replication.period().0);
+        let (name, period) = (spec.name, replication.leadership.period().0);
         match command {
             Command::Ping => ping(connection, args),
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
@@ -88,7 +88,9 @@ impl Core {
                 self.listen(connection, spec, args, in_exec)
             }
             Command::Unwatch => self.unwatch(connection),
-            Command::ClientCommand => client_command(context, inquiries, connection, name, args),
+            Command::ClientCommand => {
+                client_command(context, &replication.leadership, inquiries, connection, name, args)
+            }
             Command::Config => {
                 config_command(context, replication, inquiries, connection, name, args, in_exec)
             }
@@ -132,7 +134,7 @@ impl Core {
         in_exec: bool,
     ) {
         let Core { context, store, waiting, pubsub, inquiries, replication, .. } = self;
-        let (shards, period) = (&mut store.shards, replication.period().0);
+        let (shards, period) = (&mut store.shards, replication.leadership.period().0);
         if spec.is_subscribe() {
             let (news, said) = pubsub.subscribe(context, connection, (spec, period), args);
             let is_of_follower = connection.is_subscribed() && connection.is_tunnelled();
@@ -178,7 +180,7 @@ impl Core {
         connection.no_touch = false;
         connection.hears_moves = false;
         connection.reads_replica = false;
-        connection.login = self.context.first_login();
+        connection.login = self.context.auth.first_login();
         connection.reply(|reply| reply.simple("RESET"));
     }
 
@@ -321,10 +323,10 @@ impl Core {
             Question::SlowStages { count } => {
                 Answer::SlowStages(context.measures.newest_passages(*count))
             }
-            Question::AclLog { count } => Answer::AclLog(context.acl_log.newest(*count)),
+            Question::AclLog { count } => Answer::AclLog(context.auth.acl_log.newest(*count)),
             Question::Pause { until_ns, all } => super::large::pause(self, asker, *until_ns, *all),
-            Question::KillScripts => Answer::Count(self.scripts.long.kill(context)),
-            Question::RunningFunction => self.scripts.long.running_function(context),
+            Question::KillScripts => Answer::Count(self.jobs.kill(context)),
+            Question::RunningFunction => self.jobs.running_function(context),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
             Question::Encryption { rotates } => {
                 answer_encryption(context, &self.checkpoints.archiving, *rotates, asker)
@@ -342,7 +344,7 @@ impl Core {
                 answer_checkpoint(context, store, checkpoints, *wait, asker)
             }
             // A core without a shard has nothing that a client waits for.
-            Question::Holders(_) if !context.homes.contains(&context.id) => Answer::Done,
+            Question::Holders(_) if context.own_shards().is_empty() => Answer::Done,
             Question::Holders(watching) => {
                 replication.watch_holders(store, asker, *watching);
                 Answer::Later
@@ -365,7 +367,7 @@ impl Core {
             Question::ResetStats => self.reset_stats(),
             Question::Unpause => self.end_pause(),
             Question::Refused(refusal) => note_refusal(context, refusal),
-            Question::ResetAclLog => context.acl_log.reset(),
+            Question::ResetAclLog => context.auth.acl_log.reset(),
             Question::ResetSlowlog => context.measures.reset_slowlog(),
             Question::Debug(setting) => apply_debug_setting(context, *setting),
             Question::Subscriptions(change) => pubsub.note_subscriptions(change),
@@ -433,7 +435,7 @@ impl Core {
             counted_bytes: memory.account.own_bytes(),
             room_bytes: memory.account.room_bytes(),
             used_peak_bytes: memory.account.peak_bytes(),
-            empty_bytes: context.homes.iter().filter(|home| **home == context.id).count() as u64
+            empty_bytes: context.own_shards().len() as u64
                 * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,
             client_bytes: self.clients.connections.bytes() as u64,
             log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
@@ -443,7 +445,7 @@ impl Core {
                 disk_hangs: replication.is_disk_hanging(),
                 ..self.checkpoints.checkpoint_stats(store)
             },
-            turns: context.turn_meter.times.clone(),
+            turns: context.turn_times().clone(),
             stages: context.measures.stages.figures_at(context.now.mono_ns),
             calls: context.measures.calls.all(),
             histograms: context.measures.histograms.all().into_iter().collect(),
@@ -451,16 +453,17 @@ impl Core {
             unfreed,
             archive: (context.is_coordinator() && context.config.archive.is_on())
                 .then(|| self.checkpoints.archiving.figures.clone()),
-            scripts: self.scripts.figures(context),
+            scripts: self.scripts.figures(context, &self.jobs),
             groups: see_groups(context, replication),
         }
     }
 
     fn reset_stats(&mut self) {
         self.scripts.reset_figures();
+        self.jobs.large_commands = 0;
         self.context.stats = Default::default();
         self.context.measures.reset_counts();
-        self.context.turn_meter.times = Default::default();
+        self.context.reset_turn_times();
         for shard in self.store.shards.held_mut() {
             shard.stats = ShardStats::default();
         }

@@ -25,11 +25,11 @@ use crate::connection::{Connection, Extent, ReplyMode, Transaction};
 use crate::context::Context;
 use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
+use crate::jobs::job::{Job, Watches};
+use crate::jobs::timer::Timer;
 use crate::mesh::scripts::Flags;
 use crate::pubsub::monitor::Origin;
 use crate::replica::lead::serving::READ_ONLY;
-use crate::script::job::{Job, Watches};
-use crate::script::timer::Timer;
 use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
 use base::placement::{ShardSet, add_shard};
 
@@ -266,7 +266,7 @@ impl Slice<'_> {
     /// Takes the shards of a command into the job. A job that cannot be logged whole fails whole.
     fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>, can_go_on: bool) -> Result<(), Halt> {
         let needed = self.core.store.shards_needed(spec, args);
-        if self.core.replication.is_spread()
+        if self.core.replication.leadership.routes_by_slot()
             && needed.iter().any(|shard| self.job.touched.iter().any(|before| before != shard))
         {
             // A script of this transaction has gone to another shard.
@@ -281,7 +281,7 @@ impl Slice<'_> {
         if !spec.has(WRITE) {
             return Ok(());
         }
-        let refusal = match self.core.replication.has_left_lead() {
+        let refusal = match self.core.replication.leadership.has_left_lead() {
             true => Some(CommandError::new(READ_ONLY)),
             false => self.core.refuse_logging(spec),
         };
@@ -294,14 +294,14 @@ impl Slice<'_> {
     fn touch(&mut self, needed: &[u16], can_go_on: bool) -> Result<(), Halt> {
         let is_in_hand = match self.held {
             Some(held) => needed.iter().all(|shard| held.contains(shard)),
-            None if self.core.replication.is_spread() => spread::serves_all(self.core, needed),
-            None if self.core.replication.applies_shards_apart() => {
+
+            None if self.core.replication.leadership.applies_shards_apart() => {
                 let mut all = self.job.touched.clone();
                 needed.iter().for_each(|shard| add_shard(&mut all, *shard));
                 all.len() == self.job.touched.len()
                     || self.core.store.holds_all(needed) && are_aligned(self.core, &all)
             }
-            None => self.core.store.holds_all(needed),
+            None => spread::serves_all(self.core, needed),
         };
         if !is_in_hand {
             return Err(Halt::Lacks { shards: needed.into(), can_go_on });
@@ -398,7 +398,7 @@ impl Slice<'_> {
             Reply::new(reply, self.connection.protocol).error(why);
             return Ok(());
         }
-        if self.core.replication.is_spread()
+        if self.core.replication.leadership.routes_by_slot()
             && let Some(text) = spread::refuse_call(self.core, &self.job.touched, spec, args)
         {
             self.core.context.count_rejected(spec, text.as_bytes());

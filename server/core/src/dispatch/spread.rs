@@ -25,7 +25,6 @@ use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::SpreadNews;
 use crate::replica::lead::Serving;
 use crate::replica::spread::limits::LEADER_WAIT_NS_MAX;
-use crate::replica::spread::reports::tell;
 use crate::replica::spread::verdict::Verdict;
 use crate::tunnel::follower::place_of;
 use crate::tunnel::redirect::{SHARD_DOWN, moved_to};
@@ -60,7 +59,7 @@ pub(super) fn run(
 ) {
     let Core { context, replication, waiting, tunnels, .. } = core;
     let is_nodes = matches!(spec.run, Run::Server(ServerCommand::Nodes));
-    let first_leader = match replication.replicas.serving {
+    let first_leader = match replication.leadership.serving() {
         Serving::AsReplica(leader) => Some(leader),
         Serving::Everything | Serving::Waits => None,
     };
@@ -234,7 +233,12 @@ fn judge(
     }
 }
 
+/// Always `Run` unless the shard has its own leader: admission has decided for the whole node.
+#[inline]
 pub(super) fn verdict(core: &Core, shard: u16) -> Verdict {
+    if !core.replication.leadership.routes_by_slot() {
+        return Verdict::Run;
+    }
     let is_near = core.context.is_home(shard.into()) || core.store.shards.holds(shard.into());
     core.replication.verdict(shard, is_near)
 }
@@ -244,6 +248,7 @@ fn is_any_awaited(core: &Core) -> bool {
 }
 
 /// Whether these shards are in hand, and may be read and changed.
+#[inline]
 pub(super) fn serves_all(core: &Core, shards: &[u16]) -> bool {
     core.store.holds_all(shards) && shards.iter().all(|shard| verdict(core, *shard) == Verdict::Run)
 }
@@ -273,7 +278,7 @@ pub(super) fn tell_if_lost(
 ) -> bool {
     let is_lost = !shards.iter().all(|shard| core.replication.is_of_this_period(shard));
     if is_lost {
-        tell(&mut core.context, origin, SpreadNews::InDoubt { gathering });
+        core.context.send_news(origin, SpreadNews::InDoubt { gathering });
     }
     is_lost
 }
@@ -281,12 +286,13 @@ pub(super) fn tell_if_lost(
 /// Another core's command may not run now.
 #[cold]
 pub(super) fn hold_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
-    if core.replication.is_spread() {
+    if core.replication.leadership.routes_by_slot() {
         core.waiting.park(head.shard, Parked::forwarded(from, *head, args));
         return core.waiting.wake_line(head.shard);
     }
     // Leaders have come together since it was sent.
-    let leader = core.replication.leader(&core.context).unwrap_or(NodeId(core.context.node.node));
+    let leader =
+        core.replication.leadership.leader(&core.context).unwrap_or(NodeId(core.context.node.node));
     refuse_forwarded(core, from, (head, args), Some(leader));
 }
 
@@ -327,11 +333,8 @@ fn refuse_forwarded(
     let slot =
         key.map(slot_of).filter(|slot| shard_of_slot(*slot, count) == usize::from(head.shard));
     if let Some((slot, to)) = slot.zip(to) {
-        return tell(
-            context,
-            from,
-            SpreadNews::Moved { conn: head.conn, ticket: head.ticket, slot, to },
-        );
+        return context
+            .send_news(from, SpreadNews::Moved { conn: head.conn, ticket: head.ticket, slot, to });
     }
     context.count_error(SHARD_DOWN.as_bytes());
     context.outbox.add_answer(from, head, (format!("-{SHARD_DOWN}\r\n").as_bytes(), None));

@@ -61,7 +61,7 @@ impl Core {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
         }
         let is_for_own_scripts = matches!(spec.full_name, "script|kill" | "function|kill")
-            && self.scripts.kill_at_follower(&mut self.context);
+            && self.jobs.kill_at_follower(&mut self.context);
         let place = match place_of(connection, spec) {
             _ if is_for_own_scripts => Place::Node,
             // Who is there is asked above all where nobody leads.
@@ -71,7 +71,7 @@ impl Core {
         if place != Place::Primary
             && concerns_tracking(connection, spec)
             && !connection.replies.has_held()
-            && self.replication.replicas.serving != Serving::AsReplica(None)
+            && self.replication.leadership.serving() != Serving::AsReplica(None)
         {
             self.tunnels.ping_silently(&mut self.context, &mut self.waiting, connection);
         }
@@ -115,7 +115,7 @@ impl Core {
 
     fn note_passed_script(&mut self, spec: &CommandSpec, args: Args<'_>) {
         if let Run::Server(ServerCommand::Eval | ServerCommand::Script) = spec.run {
-            let leader = self.replication.leader(&self.context);
+            let leader = self.replication.leadership.leader(&self.context);
             self.scripts.note_passed_on(&mut self.context, leader, spec, args);
         }
     }
@@ -123,7 +123,7 @@ impl Core {
     fn is_about_missing_nodes(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         matches!(spec.run, Run::Server(ServerCommand::Nodes))
             && (args.len() == 1 || args.is(1, "settings"))
-            && self.replication.replicas.serving == Serving::AsReplica(None)
+            && self.replication.leadership.serving() == Serving::AsReplica(None)
     }
 
     fn run_on_node(
@@ -368,13 +368,13 @@ impl Core {
         let Core { context, replication, clients, .. } = self;
         let Some(arrival) = replication.links.take_arrival() else { return };
         let conn = arrival.conn;
-        let follows = matches!(replication.replicas.serving, Serving::AsReplica(_));
-        if follows || context.draining || !replication.replicas.is_grouped() {
+        let follows = matches!(replication.leadership.serving(), Serving::AsReplica(_));
+        if follows || context.lifecycle.is_draining() || !replication.replicas.is_grouped() {
             return context.outputs.push(Output::Close { conn });
         }
         context.stats.connections_received += 1;
         let (id, address) = (clients.next_client_id(context), arrival.address);
-        let login = Login::new(context.users.default_user(), true);
+        let login = Login::new(context.auth.users.default_user(), true);
         let mut connection = Connection::new(conn, id, address, address, login, context.now);
         connection.speaker = Some(arrival.node);
         connection.farewell = Some(CLOSE);
@@ -424,7 +424,7 @@ impl Core {
         if !self.context.is_coordinator() || !self.replication.replicas.is_grouped() {
             return;
         }
-        if !matches!(self.replication.replicas.serving, Serving::Everything) {
+        if !matches!(self.replication.leadership.serving(), Serving::Everything) {
             return self.tunnels.silences = Default::default();
         }
         for (node, _) in self.replication.other_nodes().collect::<Vec<_>>() {

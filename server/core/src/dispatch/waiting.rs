@@ -29,7 +29,7 @@ impl Core {
     /// for more: then the next one goes on.
     pub(crate) fn run_parked(&mut self, shard: u16) {
         let place = usize::from(shard);
-        if self.replication.is_spread() && !super::spread::clear_line(self, shard) {
+        if !super::spread::clear_line(self, shard) {
             return;
         }
         while self.store.shards.holds(place) {
@@ -71,7 +71,7 @@ impl Core {
             && let Waiting::Shard { command, .. } = self.waiting.leave(&mut connection)
         {
             let args = command.as_args();
-            if self.replication.is_spread() {
+            if self.replication.leadership.routes_by_slot() {
                 self.run_words(&mut connection, args);
             } else if let Ok(spec) = find_command(args) {
                 self.dispatch(&mut connection, spec, args);
@@ -187,8 +187,8 @@ impl Core {
 
     /// False if whoever is next cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
-        if self.replication.has_left_lead()
-            || self.replication.growth.is_at_rest
+        if self.replication.leadership.has_left_lead()
+            || self.replication.growth.is_at_rest()
             || self.store.is_frozen(shard)
         {
             return false;
@@ -346,7 +346,7 @@ impl Core {
         // What was done here so far belongs to this core's log.
         self.close_entry(id);
         let Some(shard) = self.send_away(id) else { return };
-        let (key, period) = (key.into(), self.replication.period());
+        let (key, period) = (key.into(), self.replication.leadership.period());
         let loan = Box::new(Loan { shard, db, key, waiter, period });
         self.context.outbox.send(waiter.core, Message::Lend(loan));
     }
@@ -354,7 +354,7 @@ impl Core {
     /// A shard is here for one of our clients.
     pub(crate) fn on_loan(&mut self, loan: Loan) {
         let Loan { shard, db, key, waiter, period } = loan;
-        if period != self.replication.period() {
+        if period != self.replication.leadership.period() {
             return self.return_unused(shard);
         }
         let id = shard.id();
@@ -392,7 +392,8 @@ impl Core {
         };
         let wanted = needed.iter().copied().filter(|other| *other != shard).collect();
         let id = self.gatherings.begin_errand(conn, needed);
-        let mut gather = Gather::new(self.context.id, id, wanted, self.replication.period());
+        let mut gather =
+            Gather::new(self.context.id, id, wanted, self.replication.leadership.period());
         gather.collected.extend(taken);
         self.on_gather(gather);
     }
@@ -400,7 +401,7 @@ impl Core {
     /// It has all that it needs, or has to come again: behind others, with nothing in hand.
     pub(super) fn end_errand(&mut self, conn: ConnId, needed: ShardSet, gather: Gather) {
         if !self.may_run(&gather) {
-            let is_over = gather.period != self.replication.period();
+            let is_over = gather.period != self.replication.leadership.period();
             gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
             if !is_over {
                 self.waiting.for_trip.push_back((conn, needed));

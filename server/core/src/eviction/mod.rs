@@ -103,13 +103,10 @@ impl Memory {
         while self.left > 0 && self.account.own_bytes() - self.account.own_garbage_bytes() > target
         {
             self.left -= 1;
-            let (homes, own) = (&context.homes, context.id);
+            let own = context.own_shards();
             let gone = self.evictor.evict_one(
                 &mut store.shards,
-                |shard| {
-                    homes[usize::from(shard)] == own
-                        && store.frozen.get(usize::from(shard)) != Some(&true)
-                },
+                |shard| own.contains(&shard) && store.frozen.get(usize::from(shard)) != Some(&true),
                 &context.settings.eviction,
                 context.now.unix_ms,
                 &mut context.rng,

@@ -19,7 +19,7 @@ use super::lead::{Drained, Period, Stand, Word};
 use super::members::{Followed, GroupsHave};
 use super::news::News;
 use super::question::{Answer, Asker, Question};
-use super::scripts::ScriptNews;
+use super::scripts::{JobNews, ScriptNews};
 use super::spread::SpreadNews;
 use super::system::SystemNews;
 use crate::connection::publication::Publication;
@@ -128,6 +128,7 @@ pub enum Message {
     /// Who asked which nodes have something waits for no more of them.
     WaitEnded(Asker),
     Scripts(Box<ScriptNews>),
+    Jobs(Box<JobNews>),
     System(Box<SystemNews>),
     Archive(Box<ArchiveNews>),
     Spread(Box<SpreadNews>),

@@ -18,6 +18,11 @@ pub enum ScriptNews {
     Flushed {
         stamp: Option<u64>,
     },
+}
+
+/// The state of long jobs, which all cores track.
+#[derive(Clone, Debug)]
+pub enum JobNews {
     Blocking {
         core: u16,
         blocks: bool,

@@ -40,7 +40,7 @@ impl Pubsub {
     /// Every shard notes a flush. The first one speaks for all.
     pub(super) fn on_flush(&mut self, context: &mut Context, shard: u16) {
         self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
-        if shard == 0 || context.is_spread {
+        if shard == 0 || self.spans_nodes {
             super::tell_others(context, || News::Flushed);
             self.invalidate_everything(context.id);
         }
@@ -78,9 +78,9 @@ impl Pubsub {
         for (shard, table) in by_shard {
             let keys_max = match context.config.tracked_keys_max {
                 0 => usize::MAX,
-                all => all.saturating_sub(usize::from(*shard)).div_ceil(context.homes.len()),
+                all => all.saturating_sub(usize::from(*shard)).div_ceil(context.shard_count()),
             };
-            let bytes_max = TRACKED_BYTES_MAX / context.homes.len();
+            let bytes_max = TRACKED_BYTES_MAX / context.shard_count();
             while (table.key_count() > keys_max || table.bytes() > bytes_max)
                 && removed.len() < budget
                 && let Some(readers) = table.remove_random(context.rng.next_u64())

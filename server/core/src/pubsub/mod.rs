@@ -55,6 +55,8 @@ use tracked::Tables;
 /// A core's part of it.
 #[derive(Default)]
 pub struct Pubsub {
+    /// Each node has its own subscribers, since there is no single leader to proxy them to.
+    spans_nodes: bool,
     pub directory: Directory,
     /// What this core's subscribers are yet to be given, in the order in which it came.
     deliveries: VecDeque<Delivery>,
@@ -118,6 +120,10 @@ impl Pubsub {
             || self.has_room_again
             || self.has_unannounced
             || !self.departed.is_empty()
+    }
+
+    pub(crate) fn set_spans_nodes(&mut self, spans_nodes: bool) {
+        self.spans_nodes = spans_nodes;
     }
 }
 

@@ -24,7 +24,7 @@ impl Pubsub {
         context: &mut Context,
         publication: Publication,
     ) -> u64 {
-        if context.is_spread && publication.kind == Kind::Channel {
+        if self.spans_nodes && publication.kind == Kind::Channel {
             let parts = [publication.channel(), publication.payload()];
             self.outgoing.extend(parts.iter().flat_map(|part| (part.len() as u32).to_le_bytes()));
             parts.iter().for_each(|part| self.outgoing.extend_from_slice(part));

@@ -14,15 +14,6 @@ use crate::mesh::kinds::FLOOR;
 use crate::mesh::message::Message;
 
 impl Replication {
-    /// Whether a read of several shards needs an [`Alignment`].
-    #[inline]
-    pub(crate) fn applies_shards_apart(&self) -> bool {
-        self.replicas.is_grouped()
-            && !self.replicas.period.is_primary()
-            && !self.is_spread()
-            && !is_planted(Fault::ReadsUnaligned)
-    }
-
     /// Adds an own shard as it is now.
     pub(crate) fn note_position(&self, shard: u16, alignment: &mut Alignment) {
         let Some(replica) = self.replicas.get(shard) else { return };
@@ -49,7 +40,9 @@ impl Replication {
     /// With each tick, until all own shards have their floors.
     pub(super) fn ask_for_floors(&mut self, context: &Context) {
         let FloorQueries { loaded_ns, next_ns } = self.floors;
-        if context.now.mono_ns < next_ns || context.homes.len() == 1 || !self.applies_shards_apart()
+        if context.now.mono_ns < next_ns
+            || context.shard_count() == 1
+            || !self.leadership.applies_shards_apart()
         {
             return;
         }

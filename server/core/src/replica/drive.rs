@@ -18,6 +18,7 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::OF_GROUP;
 use crate::mesh::message::GroupMessages;
+use crate::replica::leadership::Mode;
 use crate::store::Store;
 use base::limits::GROUP_HEARTBEAT_TICKS;
 
@@ -133,7 +134,7 @@ impl Replication {
             let Some(mut replica) = self.replicas.take_stirred(shard) else { continue };
             self.drive_group(context, store, checkpoints, ShardId(shard), &mut replica);
             let ticks = counting_ticks(context, &replica);
-            self.replicas.put_driven(shard, replica, ticks);
+            self.replicas.put_driven(shard, replica, ticks, self.leadership.mode());
             store.shards.set_unused(shard, !self.replicas.awake.has(shard));
         }
     }
@@ -158,7 +159,7 @@ impl Replication {
             }
             self.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
             worked |= change_standing(context, store, shard, replica);
-            if !worked || context.failure.is_some() {
+            if !worked || context.lifecycle.failure().is_some() {
                 break;
             }
         }
@@ -180,10 +181,10 @@ impl Replication {
         from: NodeId,
         message: Received<'_>,
     ) {
-        match context.homes.get(usize::from(message.shard.0)) {
+        match context.homes().get(usize::from(message.shard.0)) {
             Some(home) if *home != context.id => {
                 // Groups send again; what waits for a core must not grow without bound.
-                if context.mesh_pressed {
+                if context.backpressure.is_mesh_full() {
                     self.links.stats.dropped_pressed += 1;
                 } else {
                     context.outbox.add_group_message(*home, from, message.shard, message.payload);
@@ -248,7 +249,7 @@ impl Replication {
         self.tend_catch_up(context, store, checkpoints);
         if !silent {
             // Nobody is served while the leads are apart.
-            if (looks || !steady) && !self.is_spread() {
+            if (looks || !steady) && self.leadership.mode() != Mode::PerShard {
                 self.unspread_groups();
                 self.gather_leads(context, store);
             }
@@ -278,13 +279,13 @@ impl Replication {
     /// Whether all is as it should be, and nothing is under way that looks at the time: steps are
     /// due otherwise that no change of a group's own brings.
     fn is_steady(&self, context: &Context) -> bool {
-        let serves = match self.replicas.serving {
+        let serves = match self.leadership.serving() {
             Serving::Everything => true,
             Serving::AsReplica(leader) => leader.is_some_and(|node| self.links.is_linked(node)),
             Serving::Waits => false,
         };
-        let quiet = self.handover.is_idle() && self.replicas.receiving.is_none();
-        let quiet = quiet && !(self.is_spread() && self.has_holds());
+        let quiet = self.handover.is_idle() && !self.catch_up.is_receiving();
+        let quiet = quiet && !(self.leadership.mode() == Mode::PerShard && self.has_holds());
         serves && quiet && !self.is_group_silent(context)
     }
 

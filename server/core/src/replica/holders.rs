@@ -18,6 +18,7 @@ use replication::log::LogWriter;
 use super::Replication;
 use crate::context::Context;
 use crate::mesh::question::{Answer, Asker, Watching};
+use crate::replica::leadership::Mode;
 use crate::store::Store;
 
 struct Watch {
@@ -159,7 +160,7 @@ impl Replication {
 
     /// How far each other node has come in each of this core's shards: who is in all of them.
     fn matched_by_others(&self, context: &Context) -> BTreeMap<NodeId, Vec<u64>> {
-        if self.is_spread() {
+        if self.leadership.mode() == Mode::PerShard {
             return self.matched_by_rank(context);
         }
         let mut all: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();

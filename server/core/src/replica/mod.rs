@@ -6,6 +6,7 @@
 //! committed: its clients are closed, and where there is such a thing the shard's memory is thrown
 //! away and read again from its checkpoint and the log.
 //!
+//! - [`leadership`]: the role of this node. Read first.
 //! - [`shard`]: one replica. [`replicas`]: all of a core. [`drive`]: their turn, by `clock` and
 //!   `telling`. [`work`]: writes, messages and entries to apply.
 //! - [`release`]: committed entries become released. [`holders`]: the nodes that have them.
@@ -20,6 +21,7 @@ pub mod dependencies;
 pub mod drive;
 pub mod holders;
 pub mod lead;
+pub mod leadership;
 pub mod members;
 pub mod release;
 pub mod replicas;
@@ -38,6 +40,7 @@ use catchup::CatchUp;
 use dependencies::FloorQueries;
 use holders::Holders;
 use lead::{Growth, Handover};
+use leadership::{Leadership, Mode};
 use members::Membership;
 use replicas::Replicas;
 use settings_exchange::SettingsExchange;
@@ -47,6 +50,7 @@ use system::SystemLeases;
 
 /// The part of a core that deals with other nodes. A lone server's has no replicas.
 pub struct Replication {
+    pub leadership: Leadership,
     pub replicas: Replicas,
     pub links: Links,
     pub catch_up: CatchUp,
@@ -63,6 +67,10 @@ pub struct Replication {
 impl Replication {
     pub fn new(replicas: Replicas, links: Links, shard_count: usize) -> Replication {
         Replication {
+            leadership: match replicas.is_grouped() {
+                true => Leadership::single(replicas.core_count),
+                false => Leadership::default(),
+            },
             replicas,
             links,
             catch_up: CatchUp::default(),
@@ -106,5 +114,10 @@ impl Replication {
             self.replicas.writing.set(shard, is_writing);
             self.replicas.by_shard[usize::from(shard)] = Some(replica);
         }
+    }
+
+    /// Whether each shard has its own leader.
+    pub fn is_spread(&self) -> bool {
+        self.leadership.mode() == Mode::PerShard
     }
 }

@@ -73,7 +73,7 @@ impl Replication {
     /// Releases what is decided now, and tells the other participants' owners what is committed.
     pub(crate) fn release_decided(&mut self, context: &mut Context, store: &mut Store) {
         while let Some(report) = store.release.poll_report() {
-            let home = context.homes[usize::from(report.to.0)];
+            let home = context.home_of(report.to.0);
             if home == context.id {
                 store.release.on_report(report);
             } else {

@@ -11,7 +11,7 @@ use super::catchup::Receiving;
 use super::catchup::patience::Patience;
 use super::clock::Clock;
 use super::dependencies::Dependencies;
-use super::lead::{Coordinator, Serving, Told};
+use super::leadership::Mode;
 use super::shard::{Replica, Standing};
 use super::telling::Telling;
 use crate::mesh::lead::{Lead, Period};
@@ -25,12 +25,9 @@ use base::limits::{
 pub struct Replicas {
     /// The node has peers. A core of it may have no shard.
     is_grouped: bool,
-    /// Each shard has a leader of its own. Then `serving` is about the first shard alone.
-    pub(crate) is_spread: bool,
-    /// While that is so: the shards whose groups were driven since the flows looked.
+    pub(super) core_count: usize,
+    /// With a leader per shard: the shards whose groups were driven since the flows looked.
     pub(crate) driven: Vec<u16>,
-    /// The primary is to end its period, so that leaders can be spread.
-    pub(crate) resigns: bool,
     /// By shard; of other cores' none.
     pub(crate) by_shard: Vec<Option<Box<Replica>>>,
     /// By shard: whether its replica may have changed since its group was driven, or waits for what
@@ -48,21 +45,6 @@ pub struct Replicas {
     executing: Vec<bool>,
     /// What all replicas together allow, unless one may have changed since that was looked at.
     overall: Cell<Option<Overall>>,
-    /// Whether the node is the primary, and whether all its cores are.
-    pub(crate) period: Period,
-    pub(crate) is_open: bool,
-    /// The leads were handed over in this period: what was said of leases is void.
-    pub(crate) handed_over: bool,
-    /// A core has told that this one, or what was before it, is over.
-    pub(crate) ended: Period,
-    /// All cores hold their leases until then, as the first one says.
-    pub(crate) others_leased_until_ns: u64,
-    /// Which node leads, as the first core says.
-    pub(crate) lead: Lead,
-    /// What the first one was told.
-    pub(crate) told: Told,
-    /// What the first one knows of all.
-    pub(crate) coordinator: Coordinator,
     /// Bytes of entries that this turn has applied, of all shards.
     pub(crate) applied_bytes: usize,
     /// Shards whose next entry is large, and how many such entries threads apply now.
@@ -70,12 +52,6 @@ pub struct Replicas {
     pub(crate) applying: usize,
     /// Shards whose memory was thrown away in this turn.
     pub(crate) thrown_away: Vec<u16>,
-    /// A checkpoint that comes from another node.
-    pub(crate) receiving: Option<Receiving>,
-    /// Before none is taken, as the last one failed here.
-    pub(crate) patience: Patience,
-    /// What clients may do in this turn.
-    pub(crate) serving: Serving,
 }
 
 /// What matters of all replicas together.
@@ -140,7 +116,7 @@ impl Replicas {
             telling: Telling::new(shard_count),
             writing: ShardBits::new(shard_count),
             executing: vec![false; shard_count],
-            coordinator: Coordinator::new(cores),
+            core_count: cores,
             ..Replicas::default()
         })
     }
@@ -205,11 +181,12 @@ impl Replicas {
     }
 
     /// Puts a replica back whose group was driven, and only counts for so many ticks.
-    pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64) {
-        self.driven.extend(self.is_spread.then_some(shard));
+    pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64, mode: Mode) {
+        let is_per_shard = mode == Mode::PerShard;
+        self.driven.extend(is_per_shard.then_some(shard));
         let is_stirred = self.stirred.has(shard) || replica.waits();
         self.stirred.set(shard, is_stirred);
-        self.awake.set(shard, is_stirred || !self.is_spread || !replica.is_dormant());
+        self.awake.set(shard, is_stirred || !is_per_shard || !replica.is_dormant());
         let shard = usize::from(shard);
         self.clock.set_due(shard, ticks);
         self.by_shard[shard] = Some(replica);
@@ -293,6 +270,34 @@ impl Replicas {
                 uncommitted_bytes: all.uncommitted_bytes.max(group.uncommitted_bytes()),
             }
         })
+    }
+
+    pub(crate) fn take_driven(&mut self) -> Vec<u16> {
+        std::mem::take(&mut self.driven)
+    }
+
+    pub(crate) fn take_discarded(&mut self) -> Vec<u16> {
+        std::mem::take(&mut self.thrown_away)
+    }
+
+    pub(crate) fn has_large_next(&self) -> bool {
+        !self.large_next.is_empty()
+    }
+
+    pub(crate) fn take_large_next(&mut self) -> Vec<u16> {
+        std::mem::take(&mut self.large_next)
+    }
+
+    pub(crate) fn begin_large_entry(&mut self) {
+        self.applying += 1;
+    }
+
+    pub(crate) fn end_large_entry(&mut self) {
+        self.applying -= 1;
+    }
+
+    pub(crate) fn is_applying_large_entry(&self) -> bool {
+        self.applying > 0
     }
 }
 

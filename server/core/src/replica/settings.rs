@@ -56,7 +56,8 @@ impl Replication {
         let patience_ns = TUNNEL_PRIMARY_NS_MAX + 4 * context.config.election_timeout_ns();
         let (id, deadline_ns) = (context.rng.next_u64() | 1, context.now.mono_ns + patience_ns);
         self.settings.requests.push_back(Request { asker, change, id, deadline_ns, doubted_users });
-        (self.settings.next_report_ns, self.system.due_ns) = (0, 0);
+        self.settings.next_report_ns = 0;
+        self.system.wake_by(0);
     }
 
     /// The next order that has ended.
@@ -88,7 +89,9 @@ impl Replication {
         }
         let mut report = context.system.settings.report(&context.config, lacks_archive);
         self.settings.note_unmet(&report.unmet);
-        let Some(leader) = self.leader(context).filter(|_| self.has_current_users(context)) else {
+        let Some(leader) =
+            self.leadership.leader(context).filter(|_| self.has_current_users(context))
+        else {
             return;
         };
         self.settings.next_report_ns = context.now.mono_ns + PERIOD_NS;
@@ -131,7 +134,7 @@ impl Replication {
         let mut orders = Vec::new();
         for (node, (report, order)) in std::mem::take(&mut self.settings.submissions) {
             orders.extend((!order.is_empty()).then_some((node, report.order)));
-            let password_changes = context.users.password_changes(records);
+            let password_changes = context.auth.users.password_changes(records);
             shared.submit((node.0, report), &order, &electorate, password_changes);
         }
         shared.retain_nodes(|node| members.roster.nodes.iter().any(|known| known.node.0 == node));
@@ -155,7 +158,7 @@ impl Replication {
     /// The leader tells nodes that their orders hold everywhere.
     pub(crate) fn confirm_orders(&mut self, context: &mut Context) {
         let unconfirmed = std::mem::take(&mut self.settings.unconfirmed);
-        let leads = self.replicas.serving == Serving::Everything;
+        let leads = self.leadership.serving() == Serving::Everything;
         for (node, (id, revision)) in unconfirmed.into_iter().filter(|_| leads) {
             match revision <= context.system.currency.confirmed {
                 true => self.send_settings(context, node, Message::Confirmed(id)),
@@ -184,6 +187,6 @@ impl Replication {
     }
 
     fn has_current_users(&self, context: &Context) -> bool {
-        self.replicas.serving == Serving::Everything || !self.lacks_lease(context)
+        self.leadership.serving() == Serving::Everything || !self.lacks_lease(context)
     }
 }

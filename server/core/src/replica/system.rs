@@ -22,17 +22,18 @@ use crate::context::Context;
 use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
 use crate::mesh::lead::Period;
 use crate::mesh::system::Currency;
+use crate::replica::leadership::Mode;
 use crate::store::Store;
 use base::limits::{SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
 
 #[derive(Default)]
 pub struct SystemLeases {
     /// Before this time [`Replication::drive_leases`] has nothing to do.
-    pub due_ns: u64,
+    due_ns: u64,
     /// Released records of the leader, or of the first shard as it left for another core.
-    pub offered: Option<Records>,
+    offered: Option<Records>,
     /// Messages of this turn about cached scripts.
-    pub scripts: Vec<(NodeId, Vec<u8>)>,
+    scripts: Vec<(NodeId, Vec<u8>)>,
     currency: Currency,
 
     // As a follower.
@@ -70,7 +71,10 @@ impl Replication {
         // The turn may have stood still since it read the clock.
         context.now.mono_ns.max(context.host.monotonic_ns())
             >= context.system.currency.leased_until_ns
-            && !self.leader(context).is_some_and(|leader| self.is_too_old(context, leader))
+            && !self
+                .leadership
+                .leader(context)
+                .is_some_and(|leader| self.is_too_old(context, leader))
     }
 
     /// Its clients may have logged in by outdated users, or rely on scripts that the leader lacks.
@@ -100,7 +104,7 @@ impl Replication {
 
     /// Whether the first core may change the system keyspace without a client's command.
     pub(crate) fn may_edit_system(&self, context: &Context, store: &Store) -> bool {
-        self.decides(context) && !self.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
+        self.decides(context) && !self.leadership.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
     }
 
     /// With spread leaders: the time for which this node has had no lease, if it has none. Its own
@@ -159,7 +163,7 @@ impl Replication {
         if self.system.partial.0 <= records.revision() {
             self.system.partial = Default::default();
         }
-        match self.replicas.serving {
+        match self.leadership.serving() {
             _ if !self.replicas.is_grouped() => self.system.currency.confirmed = records.revision(),
             Serving::Everything => self.grant_and_confirm(context, records),
             Serving::AsReplica(Some(leader)) => self.report(context, leader, records.revision()),
@@ -167,7 +171,7 @@ impl Replication {
         }
         // An election in the first shard may outlast the leases, and should move no other lead.
         let is_long = self.unleased_ns(context) > Some(duration_ns(context));
-        self.set_isolated(self.is_spread() && is_long);
+        self.set_isolated(self.leadership.mode() == Mode::PerShard && is_long);
         Currency { is_behind: self.system.partial.0 != 0, ..self.system.currency }
     }
 
@@ -188,19 +192,16 @@ impl Replication {
 
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {
         let term = self.replicas.get(SYSTEM_SHARD).map(|first| first.group.term());
-        let period = (self.period(), term.unwrap_or(Term(0)));
+        let period = (self.leadership.period(), term.unwrap_or(Term(0)));
         // The turn may have stood still since it read the clock. A report that came meanwhile gets
         // a lease from its own time, and only from a node that still leads.
         let now_ns = context.now.mono_ns;
         let until_ns = now_ns.max(context.host.monotonic_ns()) + duration_ns(context);
-        let leads = match self.is_spread() {
-            true => self.is_leased(SYSTEM_SHARD),
-            false => !self.withholds_replies(context),
-        };
+        let leads = self.holds_lease(context, SYSTEM_SHARD);
         // Its other shards may outlast its lead of the first one, so it holds a lease itself.
         let own_ns = now_ns + lease_ns(duration_ns(context));
         let is_due = own_ns >= self.system.currency.leased_until_ns + duration_ns(context) / 8;
-        if self.is_spread() {
+        if self.leadership.mode() == Mode::PerShard {
             self.system.due_ns = now_ns + duration_ns(context) / 8;
             if leads && is_due {
                 self.system.currency.leased_until_ns = own_ns;
@@ -273,6 +274,27 @@ impl SystemLeases {
             self.offer(&whole);
         }
         self.next_report_ns = 0;
+    }
+
+    pub(crate) fn is_due(&self, now_ns: u64) -> bool {
+        now_ns >= self.due_ns
+    }
+
+    pub(crate) fn wake_by(&mut self, at_ns: u64) {
+        self.due_ns = self.due_ns.min(at_ns);
+    }
+
+    /// Only the coordinator manages leases.
+    pub(crate) fn disable(&mut self) {
+        self.due_ns = u64::MAX;
+    }
+
+    pub(crate) fn take_offered(&mut self) -> Option<Records> {
+        self.offered.take()
+    }
+
+    pub(crate) fn take_script_messages(&mut self) -> Vec<(NodeId, Vec<u8>)> {
+        std::mem::take(&mut self.scripts)
     }
 }
 

@@ -182,7 +182,9 @@ impl Replication {
             store.released[place] = replica.applied.0;
         }
         let more = replica.pending.front().is_some_and(|entry| entry.index <= point);
-        context.more_housekeeping |= more && store.shards.holds(place);
+        if more && store.shards.holds(place) {
+            context.housekeeping.set_backlog(true);
+        }
     }
 
     /// The effects that a shard is to get next, with their index. The entry stays pending until

@@ -29,14 +29,6 @@ impl Scripts {
         }
     }
 
-    /// A follower runs read-only scripts itself. Returns whether a KILL is for this node alone.
-    pub fn kill_at_follower(&mut self, context: &mut Context) -> bool {
-        if !self.long.has_scripts() {
-            context.tell_others_of(&Question::KillScripts);
-        }
-        self.long.has_scripts()
-    }
-
     /// A follower caches the scripts that it passes on: the leader may fail before it shares them.
     pub fn note_passed_on(
         &mut self,

@@ -1,24 +1,18 @@
-//! The scripts of a core: their cache, their sandbox, and those that take several turns.
-//!
-//! Invariant: nobody sees or logs half of a job. A job that cannot end is undone (ADR 37).
+//! The scripts of a core: their cache and their sandbox. They run as [`crate::jobs`].
 //!
 //! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
 //! - [`sharing`]: the cache on its way to other nodes.
 //! - `libraries`: known functions. `top_level`: their registration. `function_command`: FUNCTION.
-//! - [`job`]: the state of one job. [`timer`]: its slices. [`long_jobs`]: jobs between slices.
 //!
 //! The flows are in `dispatch/scripts.rs` and `dispatch/slice.rs`.
 
 pub mod cache;
 pub mod command;
 mod function_command;
-pub mod job;
 mod libraries;
 pub mod log;
-pub mod long_jobs;
 pub mod sharing;
 pub mod source;
-pub mod timer;
 pub mod top_level;
 
 use std::sync::Arc;
@@ -31,15 +25,17 @@ pub use lua::functions as offline;
 use lua::{Callee, Sandbox, Sha, sha_of};
 
 use crate::context::Context;
+use crate::jobs::LongJobs;
+use crate::jobs::job::{Job, Running};
+#[doc(hidden)] // Former paths.
+pub use crate::jobs::{self as long_jobs, job, timer};
 use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Load, Script, ScriptNews, Source};
 use crate::metrics::scripts::ScriptFigures;
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use cache::{Cache, Habits};
-use job::{Job, Running};
 use libraries::{Libraries, NOT_FOUND};
 use log::Log;
-use long_jobs::LongJobs;
 use source::{count_keys, parse_sha, split_shebang};
 use top_level::TopLevel;
 
@@ -50,16 +46,12 @@ pub struct Scripts {
     pub cache: Cache,
     pub sharing: sharing::Sharing,
     libraries: Libraries,
-    pub long: LongJobs,
     /// Made for the first script. A slice takes it out.
     pub sandbox: Option<Box<Sandbox>>,
     /// A turn has something to do here.
     pub is_active: bool,
-    /// With `busy-blocks-node`: the cores that have a script over the threshold.
-    pub blocking: Vec<u16>,
     spare: Option<Box<Job>>,
     undone: u64,
-    pub large_commands: u64,
     pub log: Log,
 }
 
@@ -205,26 +197,13 @@ impl Scripts {
                     }
                 }
             }
-            ScriptNews::Blocking { core, blocks: true } => self.blocking.push(core),
-            ScriptNews::Blocking { core, .. } => self.blocking.retain(|other| *other != core),
             ScriptNews::Flushed { stamp } => self.cache.flush(stamp),
-            ScriptNews::Occupied(occupation) => self.long.on_occupied(occupation),
-            ScriptNews::Recalled(shard) => self.long.on_recalled(shard),
-            ScriptNews::Vacated { core, trip } => self.long.on_vacated(context, core, trip),
-        }
-    }
-
-    pub fn note_blocking(&mut self, context: &mut Context) {
-        let blocks =
-            context.config.busy_blocks_node && self.long.jobs.iter().any(|long| long.is_reported);
-        if blocks != self.blocking.contains(&context.id) {
-            self.tell(context, ScriptNews::Blocking { core: context.id, blocks });
         }
     }
 
     /// Frees a slice of what scripts have left.
-    pub fn end_turn(&mut self) {
-        let collects = self.long.is_idle() && self.has_garbage();
+    pub fn end_turn(&mut self, jobs: &LongJobs) {
+        let collects = jobs.is_idle() && self.has_garbage();
         if let Some(sandbox) = &mut self.sandbox {
             let retired = self.cache.retired.drain(..).chain(self.libraries.retired.drain(..));
             retired.for_each(|function| sandbox.unload(function));
@@ -232,19 +211,10 @@ impl Scripts {
                 sandbox.collect_slice();
             }
         }
-        self.is_active = self.has_garbage() || !self.long.is_idle() || self.long.has_occupations();
+        self.is_active = self.has_garbage();
     }
 
-    #[inline]
-    pub fn next_wake_ns(&self, context: &Context) -> Option<u64> {
-        match self.is_active {
-            false => None,
-            true if self.long.is_idle() && self.has_garbage() => Some(context.now.mono_ns),
-            true => self.long.next_wake_ns(context),
-        }
-    }
-
-    pub fn figures(&self, context: &Context) -> ScriptFigures {
+    pub fn figures(&self, context: &Context, jobs: &LongJobs) -> ScriptFigures {
         ScriptFigures {
             cached: self.cache.count(),
             cached_bytes: self.cache.bytes,
@@ -255,15 +225,15 @@ impl Scripts {
             ],
             evicted: self.cache.evicted,
             sandbox_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.used_bytes()),
-            long: self.long.script_count(),
-            large_commands: self.large_commands,
+            long: jobs.script_count(),
+            large_commands: jobs.large_commands,
             undone: self.undone,
-            busy_shards: self.long.busy_shards(context).len(),
+            busy_shards: jobs.busy_shards(context).len(),
         }
     }
 
     pub fn reset_figures(&mut self) {
-        (self.cache.evicted, self.undone, self.large_commands) = (0, 0, 0);
+        (self.cache.evicted, self.undone) = (0, 0);
     }
 
     fn loaded(
@@ -277,7 +247,7 @@ impl Scripts {
         ScriptNews::Cached { script, load: Load { stamp, is_pinned, source } }
     }
 
-    fn has_garbage(&self) -> bool {
+    pub(crate) fn has_garbage(&self) -> bool {
         self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_garbage())
     }
 

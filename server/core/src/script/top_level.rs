@@ -9,8 +9,8 @@ pub use lua::functions::split_head;
 use lua::{Host, Pace, Registered, Sandbox};
 
 use super::log::Log;
-use super::timer::Timer;
 use crate::context::Context;
+use crate::jobs::timer::Timer;
 
 /// The host of the top levels that one command runs. Together they get `script-stall-limit`.
 pub(super) struct TopLevel<'a> {

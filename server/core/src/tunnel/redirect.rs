@@ -42,7 +42,7 @@ pub(crate) fn redirect(
     let slot = slot_of_command(spec, args)?;
     let leader = heard_leader(context, replication, connection)?;
     connection.expects_leader = false;
-    Some(moved(slot, &leader.of_slot(slot, context.homes.len())))
+    Some(moved(slot, &leader.of_slot(slot, context.shard_count())))
 }
 
 /// The error for a command at a core's own port whose only shard is another core's. A transaction
@@ -56,14 +56,15 @@ pub(crate) fn redirect_to_core(
 ) -> Option<String> {
     let is_alone = connection.transaction.is_none() && connection.watched.is_empty();
     let is_on_keys = matches!(spec.run, Run::Engine(_)) || spec.is_script();
-    if !is_alone || !is_on_keys || !connection.is_at_core_port() || !replication.leads() {
+    if !is_alone || !is_on_keys || !connection.is_at_core_port() || !replication.leadership.leads()
+    {
         return None;
     }
     let (slot, own) =
         (slot_of_command(spec, args)?, replication.topology(context, connection.local).own);
     Some(match is_planted(Fault::MovedToOwnCore) {
         true => moved(slot, &own.of_core(context.id)),
-        false => moved(slot, &own.of_slot(slot, context.homes.len())),
+        false => moved(slot, &own.of_slot(slot, context.shard_count())),
     })
 }
 
@@ -74,7 +75,7 @@ pub(crate) fn refuse_unscoped(
     connection: &Connection,
     spec: &CommandSpec,
 ) -> Option<String> {
-    let applied = replication.links.applied_by(replication.leader(context)?)?;
+    let applied = replication.links.applied_by(replication.leadership.leader(context)?)?;
     let is_scoped = connection.scope.is_some() && spec.is_per_endpoint();
     (is_scoped && applied.most < Version::SPREAD && place_of(connection, spec) == Place::Primary)
         .then(|| "ERR The leader runs an older program, which knows no ports of cores".into())
@@ -92,7 +93,7 @@ pub(crate) fn moved_to(
 ) -> String {
     let endpoint =
         replication.endpoint(context, node).map(|it| it.seen_from(context, connection.local));
-    endpoint.map_or(SHARD_DOWN.into(), |it| moved(slot, &it.of_slot(slot, context.homes.len())))
+    endpoint.map_or(SHARD_DOWN.into(), |it| moved(slot, &it.of_slot(slot, context.shard_count())))
 }
 
 fn heard_leader(
@@ -100,7 +101,7 @@ fn heard_leader(
     replication: &Replication,
     connection: &Connection,
 ) -> Option<Endpoint> {
-    let leader = replication.endpoint(context, replication.leader(context)?)?;
+    let leader = replication.endpoint(context, replication.leadership.leader(context)?)?;
     let leader = leader.seen_from(context, connection.local);
     let is_heard = leader.is_up && replication.links.is_linked(leader.node);
     (leader.cluster_enabled && is_heard).then_some(leader)

@@ -114,7 +114,9 @@ fn set_client(connection: &mut Connection, args: Args<'_>, now: Now) -> Option<(
 
 fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -> Option<()> {
     let generation = args.get(8).map_or(Some(0), parse_i64)? as u64;
-    connection.login.set_user(context.users.get_again(args.get(7).unwrap_or(DEFAULT), generation)?);
+    connection
+        .login
+        .set_user(context.auth.users.get_again(args.get(7).unwrap_or(DEFAULT), generation)?);
     connection.db = engine::command::parse::database(args.at(1)).ok()?;
     connection.protocol = if args.at(2) == b"3" { Protocol::Resp3 } else { Protocol::Resp2 };
     connection.name = args.at(3).to_vec();
@@ -124,7 +126,7 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
     connection.no_touch = args.at(6).contains(&b't');
     let number = |text| parse_i64(text).and_then(|number| u16::try_from(number).ok());
     connection.scope = match args.at(6).split(|byte| *byte == b':').collect::<Vec<_>>()[..] {
-        [first, end, _] => Some((number(first)?, number(end)?.min(context.homes.len() as u16))),
+        [first, end, _] => Some((number(first)?, number(end)?.min(context.shard_count() as u16))),
         _ => None,
     };
     let digits = args.at(6).rsplit(|byte| !byte.is_ascii_digit()).next();

@@ -46,7 +46,7 @@ impl Tunnels {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
-        let leader = match replication.replicas.serving {
+        let leader = match replication.leadership.serving() {
             Serving::AsReplica(leader) => leader,
             Serving::Waits => None,
             Serving::Everything => return self.retire_tunnel(context, waiting, connection),
@@ -74,7 +74,7 @@ impl Tunnels {
         match tunnel.upstream {
             Upstream::None if replication.holds_new_tunnels(context) => {}
             // What was not begun when this node is to stop is not begun.
-            Upstream::None if !tunnel.queue.is_empty() && !context.draining => {
+            Upstream::None if !tunnel.queue.is_empty() && !context.lifecycle.is_draining() => {
                 let Some((leader, address)) =
                     leader.and_then(|node| Some((node, replication.links.address_of(node)?)))
                 else {
@@ -93,7 +93,9 @@ impl Tunnels {
                 context.outputs.push(Output::Connect { attempt, address });
             }
             Upstream::Greeting { conn, .. } => send_upstream(context, tunnel, conn, false),
-            Upstream::Open { conn, .. } if !context.draining || tunnel.queue.is_under_way() => {
+            Upstream::Open { conn, .. }
+                if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
+            {
                 send_upstream(context, tunnel, conn, true);
             }
             Upstream::None | Upstream::Connecting { .. } | Upstream::Open { .. } => {}

@@ -33,6 +33,10 @@ struct Reading {
 #[derive(Default)]
 pub struct CatchUp {
     pace: Pace,
+    /// A checkpoint that another node is sending.
+    receiving: Option<Receiving>,
+    /// The delay after a checkpoint that could not be received.
+    patience: patience::Patience,
     readings: BTreeMap<Target, Reading>,
     /// A piece of the log is being read: its segment and offset.
     under_way: Option<(u64, u64)>,
@@ -79,6 +83,10 @@ impl CatchUp {
     /// When more may be read, if anything is to be.
     pub fn next_wake_ns(&self) -> Option<u64> {
         (!self.is_idle()).then(|| self.pace.free_ns())
+    }
+
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.receiving.is_some()
     }
 }
 

@@ -30,7 +30,7 @@ impl Replication {
         replica: &Replica,
     ) {
         let (leader, now_ns) = (replica.group.leader(), context.now.mono_ns);
-        if let Some(receiving) = &mut self.replicas.receiving
+        if let Some(receiving) = &mut self.catch_up.receiving
             && receiving.step == Step::Between
         {
             // Who leads no more sends no more, and this node may be the one that others wait for.
@@ -71,9 +71,9 @@ impl Replication {
             return;
         }
         let now_ns = context.now.mono_ns;
-        match &mut self.replicas.receiving {
+        match &mut self.catch_up.receiving {
             // An operation of the directory is under way, or failed a moment ago: it comes again.
-            None if checkpoints.uses_directory() || self.replicas.patience.waits(now_ns) => {}
+            None if checkpoints.uses_directory() || self.catch_up.patience.waits(now_ns) => {}
             None if offset == 0 => {
                 let first = Piece { size, stamp, bytes: piece };
                 self.begin_receiving(context, from, shard, index, first);
@@ -121,7 +121,7 @@ impl Replication {
         first: Piece,
     ) {
         let Piece { size, stamp, bytes: piece } = first;
-        self.replicas.receiving = Some(Receiving {
+        self.catch_up.receiving = Some(Receiving {
             shard,
             from,
             index,
@@ -145,7 +145,7 @@ impl Replication {
 
     /// Begins the operation of the present step.
     fn push_receiving(&mut self, context: &mut Context) {
-        let Some(receiving) = &mut self.replicas.receiving else { return };
+        let Some(receiving) = &mut self.catch_up.receiving else { return };
         let Receiving { shard, index, offset, .. } = *receiving;
         let operation = match receiving.step {
             Step::Between => return,
@@ -197,7 +197,7 @@ impl Replication {
         let Err(error) = result else {
             return self.on_receiving_done(context, checkpoints, Ok(()));
         };
-        let Some(receiving) = &mut self.replicas.receiving else { return };
+        let Some(receiving) = &mut self.catch_up.receiving else { return };
         receiving.step = Step::Remove;
         let Receiving { shard, from, index, .. } = *receiving;
         let retry_s = self.lose_received(context, checkpoints);
@@ -215,7 +215,7 @@ impl Replication {
     /// What came is of no use. Returns in how many seconds it is taken again.
     fn lose_received(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
         checkpoints.stats.failed += 1;
-        self.replicas.patience.on_failed(context.now.mono_ns) / 1_000_000_000
+        self.catch_up.patience.on_failed(context.now.mono_ns) / 1_000_000_000
     }
 
     /// The operation on the file that is being received ended.
@@ -225,7 +225,7 @@ impl Replication {
         checkpoints: &mut Checkpoints,
         result: Result<(), OsError>,
     ) {
-        let Some(receiving) = &mut self.replicas.receiving else { return };
+        let Some(receiving) = &mut self.catch_up.receiving else { return };
         if let Err(error) = result
             && receiving.step != Step::Remove
         {
@@ -259,12 +259,12 @@ impl Replication {
             Step::Between => Step::Between,
             Step::SyncDirectory => {
                 checkpoints.add_received(shard.0, index, receiving.encryptor.written_bytes());
-                self.replicas.receiving = None;
-                self.replicas.patience.on_received();
+                self.catch_up.receiving = None;
+                self.catch_up.patience.on_received();
                 return self.say_progress(from, shard, index, NAMED);
             }
             Step::Remove => {
-                self.replicas.receiving = None;
+                self.catch_up.receiving = None;
                 return;
             }
         };

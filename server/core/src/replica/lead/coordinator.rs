@@ -18,12 +18,12 @@ impl Replication {
     /// A core says how it stands.
     pub(crate) fn on_stand(&mut self, stand: Stand) {
         let place = usize::from(stand.from);
-        self.replicas.coordinator.stands[place] = Some(stand);
+        self.leadership.coordinator.stands[place] = Some(stand);
     }
 
     /// The next step for all cores that is due. Returns whether there was one.
     pub(crate) fn coordinate(&mut self, context: &mut Context, store: &mut Store) -> bool {
-        let worked = match self.replicas.coordinator.opening {
+        let worked = match self.leadership.coordinator.opening {
             Some(period) => self.open_if_begun(context, period),
             None => self.settle_or_begin(context, store),
         };
@@ -33,14 +33,14 @@ impl Replication {
     }
 
     fn open_if_begun(&mut self, context: &mut Context, period: Period) -> bool {
-        if self.replicas.period != period {
+        if self.leadership.period != period {
             // Some core could not, or has lost what it had.
-            self.replicas.coordinator.opening = None;
+            self.leadership.coordinator.opening = None;
             return true;
         }
-        let begun = self.replicas.coordinator.all(|stand| stand.period == period);
+        let begun = self.leadership.coordinator.all(|stand| stand.period == period);
         if begun {
-            self.replicas.coordinator.opening = None;
+            self.leadership.coordinator.opening = None;
             context.tell_others(&Word::Open { period });
             self.on_open(context, period);
         }
@@ -52,8 +52,8 @@ impl Replication {
             return false;
         }
         let now_ns = context.lease_now_ns();
-        let period = self.replicas.period;
-        let coordinator = &self.replicas.coordinator;
+        let period = self.leadership.period;
+        let coordinator = &self.leadership.coordinator;
         let ready = !period.is_primary()
             && coordinator.all(|stand| {
                 !stand.period.is_primary()
@@ -93,7 +93,7 @@ impl Replication {
     /// Who has something open says anew how it stands once that is settled.
     fn settle_all(&mut self, context: &mut Context, store: &mut Store, cuts: &[Option<Index>]) {
         for core in 0..context.config.cores as u16 {
-            let stand = &mut self.replicas.coordinator.stands[usize::from(core)];
+            let stand = &mut self.leadership.coordinator.stands[usize::from(core)];
             let Some(ready) = stand.as_ref().and_then(|stand| stand.ready.as_ref()) else {
                 continue;
             };
@@ -107,12 +107,12 @@ impl Replication {
     }
 
     fn begin_all(&mut self, context: &mut Context, store: &mut Store) {
-        let periods = self.replicas.coordinator.stands.iter().flatten().map(|stand| stand.period);
+        let periods = self.leadership.coordinator.stands.iter().flatten().map(|stand| stand.period);
         let period = periods.max().unwrap_or_default().next();
-        self.replicas.coordinator.opening = Some(period);
-        self.replicas.coordinator.told_until_ns = 0;
+        self.leadership.coordinator.opening = Some(period);
+        self.leadership.coordinator.told_until_ns = 0;
         for core in 0..context.config.cores as u16 {
-            let stand = self.replicas.coordinator.stands[usize::from(core)].take();
+            let stand = self.leadership.coordinator.stands[usize::from(core)].take();
             let Some(ready) = stand.and_then(|stand| stand.ready) else { continue };
             self.tell_core(context, store, core, Word::Begin { period, number: ready.number });
         }
@@ -120,13 +120,13 @@ impl Replication {
 
     /// All cores answer clients only as long as the leases of all are known to hold.
     fn tell_lease(&mut self, context: &mut Context) {
-        let period = self.replicas.period;
+        let period = self.leadership.period;
         if !period.is_primary() || context.config.cores == 1 || is_taken(Point::LeaseToldLate) {
             return;
         }
-        let others = self.replicas.coordinator.others_leased_until_ns(period);
+        let others = self.leadership.coordinator.others_leased_until_ns(period);
         let until_ns = self.leased_until_ns().min(others);
-        let coordinator = &mut self.replicas.coordinator;
+        let coordinator = &mut self.leadership.coordinator;
         // Less is not worth a message.
         if until_ns > coordinator.told_until_ns.saturating_add(context.config.group_tick_ns()) {
             coordinator.told_until_ns = until_ns;
@@ -136,12 +136,12 @@ impl Replication {
 
     fn tell_lead(&mut self, context: &mut Context) {
         let lead = Lead {
-            is_apart: self.replicas.coordinator.all(|stand| !stand.period.is_primary()),
+            is_apart: self.leadership.coordinator.all(|stand| !stand.period.is_primary()),
             is_handing_over: self.handover.is_under_way(),
             ..self.first_lead()
         };
-        if lead != self.replicas.lead {
-            self.replicas.lead = lead;
+        if lead != self.leadership.lead {
+            self.leadership.lead = lead;
             context.tell_others(&Word::Lead(lead));
         }
     }

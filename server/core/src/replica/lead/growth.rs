@@ -25,6 +25,7 @@ use crate::mesh::lead::Lead;
 use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker};
 use crate::replica::Replication;
+use crate::replica::leadership::Leadership;
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
 use base::config::cluster::Cluster;
@@ -61,6 +62,14 @@ impl Growth {
             self.round += 1;
             tell_others(context, GrowthStep::Idle(report));
         }
+    }
+
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.is_at_rest
+    }
+
+    pub(crate) fn take_asker(&mut self) -> Option<Asker> {
+        self.asker.take()
     }
 }
 
@@ -133,13 +142,13 @@ impl Replication {
             GrowthStep::Resume => {}
             GrowthStep::Founded(founding) => {
                 if let Err(error) = self.start_groups(context, store, &founding) {
-                    context.failure = Some(format!("cannot become a node: {error}"));
+                    context.lifecycle.fail(format!("cannot become a node: {error}"));
                 }
             }
         }
         self.growth.is_at_rest = false;
         self.handover.enter(Stage::Idle);
-        context.was_pressed = true;
+        context.backpressure.note_stalled();
     }
 
     /// Ends a turn in which commands are held. The first core returns the outcome in the end.
@@ -153,7 +162,7 @@ impl Replication {
         let all_idle =
             is_idle && (self.growth.report_idle(context) || is_planted(Fault::GrowsUndrained));
         let founding = self.growth.founding?;
-        if context.draining {
+        if context.lifecycle.is_draining() {
             return Some(Err("the server stops".into()));
         }
         if all_idle {
@@ -180,7 +189,8 @@ impl Replication {
         let counts = (store.shards.count(), context.config.cores);
         let (tick_ns, seed) = (context.config.group_tick_ns(), context.rng.next_u64());
         self.replicas = Replicas::new(node, counts, groups, tick_ns, seed)?;
-        self.replicas.lead = Lead { leader: Some(node), is_own: true, ..Lead::default() };
+        self.leadership = Leadership::single(context.config.cores);
+        self.leadership.lead = Lead { leader: Some(node), is_own: true, ..Lead::default() };
         for replica in self.replicas.by_shard.iter_mut().flatten() {
             replica.group.campaign()?;
         }

@@ -27,6 +27,8 @@ use crate::mesh::lead::{Drained, FailoverOrder, Step, Word};
 use crate::mesh::message::Message;
 use crate::mesh::question::Question;
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::{
@@ -42,7 +44,7 @@ impl Replication {
         let again = std::mem::replace(&mut self.handover.stops, true);
         if at_once || again || !self.replicas.is_grouped() {
             self.drain(context);
-        } else if self.is_spread() {
+        } else if self.leadership.mode() == Mode::PerShard {
             self.begin_spread_stop(context);
         } else if !context.is_coordinator() {
             // The first core was told too, and says what comes of it.
@@ -76,7 +78,7 @@ impl Replication {
 
     /// What FAILOVER asks for.
     pub fn obey_failover(&mut self, context: &mut Context, order: FailoverOrder) {
-        if !context.is_coordinator() || self.is_spread() {
+        if !context.is_coordinator() || self.leadership.mode() == Mode::PerShard {
             return;
         }
         match order {
@@ -133,7 +135,7 @@ impl Replication {
     fn stop_if_let(&mut self, context: &mut Context) {
         let lets = self.handover.lets_stop
             && self.handover.is_idle()
-            && self.spread.stop_until_ns.is_none();
+            && self.handover.stop_until_ns.is_none();
         if self.handover.stops && lets {
             self.drain(context);
         }
@@ -146,7 +148,7 @@ impl Replication {
 
     /// Whether this node serves clients as leader of all groups.
     fn leads_groups(&self) -> bool {
-        self.replicas.is_open
+        self.leadership.is_open
     }
 
     /// Other nodes that are there and may lead. One that joins has no vote yet.
@@ -268,9 +270,9 @@ impl Replication {
     fn transfer_if_drained(&mut self, context: &mut Context) -> bool {
         let drained = &self.handover.drained;
         if self.handover.for_spread {
-            self.replicas.resigns = drained.len() == context.config.cores;
-            self.handover.wants_turn |= self.replicas.resigns;
-            return self.replicas.resigns;
+            self.leadership.resigns = drained.len() == context.config.cores;
+            self.handover.wants_turn |= self.leadership.resigns;
+            return self.leadership.resigns;
         }
         let is_ready = |node: &NodeId| drained.iter().all(|core| core.ready.contains(node));
         let to = match drained.len() == context.config.cores {
@@ -285,17 +287,9 @@ impl Replication {
     }
 
     fn transfer(&mut self, context: &Context, to: NodeId) {
-        self.replicas.handed_over = !is_planted(Fault::LeasesToldKept);
+        self.leadership.handed_over = !is_planted(Fault::LeasesToldKept);
         let shards: Vec<u16> = self.replicas.iter().map(|(shard, _)| shard).collect();
-        for shard in shards {
-            if let Some(replica) = self.replicas.get_mut(shard)
-                && replica.group.role() == Role::Leader
-            {
-                replica.group.hand_over(to);
-            }
-        }
-        let until_ns = context.now.mono_ns + context.config.election_timeout_ns();
-        self.handover.enter(Stage::Transferring { to, until_ns });
+        self.handover.enter(self.replicas.transfer_leadership(context, &shards, to));
 
         let waited_ns = context.now.mono_ns.saturating_sub(self.handover.held_since_ns);
         let waited_us = waited_ns / 1000;
@@ -324,7 +318,7 @@ impl Replication {
     fn follows_other(&self, context: &Context) -> bool {
         let lead = match context.is_coordinator() {
             true => self.first_lead(),
-            false => self.replicas.lead,
+            false => self.leadership.lead,
         };
         lead.leader.is_some_and(|leader| leader.0 != context.node.node)
             && self.replicas.iter().all(|(_, replica)| {
@@ -358,7 +352,7 @@ impl Replication {
             context.tell_others(&Word::HandOver(Step::Stop));
         }
         // Those whose commands have waited.
-        context.was_pressed = true;
+        context.backpressure.note_stalled();
     }
 
     /// It has failed, or was called off.
@@ -370,10 +364,32 @@ impl Replication {
         self.handover.last = Some(why);
         self.handover.target = None;
         self.handover.enter(Stage::Idle);
-        context.was_pressed = true;
+        context.backpressure.note_stalled();
         match self.handover.stops && context.is_coordinator() {
             true => self.step_all(context, &Step::Stop),
             false => self.stop_if_let(context),
+        }
+    }
+}
+
+impl Replicas {
+    /// Asks a node to stand for election in these shards. Their leases end for this term.
+    pub(super) fn transfer_leadership(
+        &mut self,
+        context: &Context,
+        shards: &[u16],
+        to: NodeId,
+    ) -> Stage {
+        for shard in shards {
+            if let Some(replica) = self.get_mut(*shard)
+                && replica.group.role() == Role::Leader
+            {
+                replica.group.hand_over(to);
+            }
+        }
+        Stage::Transferring {
+            to,
+            until_ns: context.now.mono_ns + context.config.election_timeout_ns(),
         }
     }
 }

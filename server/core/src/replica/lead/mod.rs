@@ -12,8 +12,11 @@ pub mod growth;
 pub mod handover;
 pub mod primary;
 pub mod serving;
+mod shard_handover;
 pub mod standing;
 pub mod stopping;
+
+use std::collections::BTreeMap;
 
 use replication::group::NodeId;
 use replication::ids::Index;
@@ -95,7 +98,18 @@ enum Stage {
     Lingering { until_ns: u64, quiet_ns: u64, bytes_in: u64 },
 }
 
-/// A hand-over on one core.
+/// The hand-over of one shard. It passes through `Draining` and `Transferring`.
+#[derive(Default)]
+struct ShardHandover {
+    stage: Stage,
+    /// `None`: the cluster returns to a single leader.
+    target: Option<NodeId>,
+    /// Consecutive attempts that timed out, and the earliest time for the next one.
+    failures: u32,
+    not_before_ns: u64,
+}
+
+/// The hand-overs of one core.
 #[derive(Default)]
 pub struct Handover {
     stage: Stage,
@@ -121,7 +135,11 @@ pub struct Handover {
     lets_stop: bool,
     /// The stage has changed at the end of a turn: what follows from it wants one.
     pub(crate) wants_turn: bool,
-    pub(crate) stopping: Stopping,
+    stopping: Stopping,
+    /// With a leader per shard: the shards that are handed over one by one.
+    shards: BTreeMap<u16, ShardHandover>,
+    /// A stopping node waits until then for those.
+    stop_until_ns: Option<u64>,
 }
 
 impl Handover {
@@ -182,6 +200,22 @@ impl Handover {
     fn enter(&mut self, stage: Stage) {
         self.stage = stage;
         self.wants_turn = true;
+    }
+
+    pub(crate) fn done_count(&self) -> u64 {
+        self.done_count
+    }
+
+    pub(crate) fn wants_turn(&self) -> bool {
+        self.wants_turn
+    }
+
+    pub(crate) fn on_turn(&mut self) {
+        self.wants_turn = false;
+    }
+
+    pub(crate) fn stopping_since_ns(&self) -> u64 {
+        self.stopping.since_ns
     }
 }
 

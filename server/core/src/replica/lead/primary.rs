@@ -20,6 +20,7 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::{Period, Ready, Stand, Word};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
 use base::limits::GROUP_EARLY_REPORTS_MAX;
@@ -31,12 +32,12 @@ impl Replication {
             Word::Settle { number, cuts } => self.settle_open(context, store, number, &cuts),
             Word::Begin { period, number } => self.begin_period(context, store, period, number),
             Word::Open { period } => self.on_open(context, period),
-            Word::Ended { period } => self.replicas.ended = self.replicas.ended.max(period),
-            Word::Leased { period, until_ns } if period == self.replicas.period => {
-                self.replicas.others_leased_until_ns = until_ns;
+            Word::Ended { period } => self.leadership.ended = self.leadership.ended.max(period),
+            Word::Leased { period, until_ns } if period == self.leadership.period => {
+                self.leadership.others_leased_until_ns = until_ns;
             }
             Word::Leased { .. } => {}
-            Word::Lead(lead) => self.replicas.lead = lead,
+            Word::Lead(lead) => self.leadership.lead = lead,
             Word::Around(around) => self.on_around(context, *around),
             Word::Plan(plan) => self.on_plan(*plan),
             Word::Linked(node) => self.links.hurry(node),
@@ -50,8 +51,8 @@ impl Replication {
     }
 
     pub(crate) fn on_open(&mut self, context: &Context, period: Period) {
-        if self.replicas.period == period {
-            self.replicas.is_open = true;
+        if self.leadership.period == period {
+            self.leadership.is_open = true;
             tracing::info!(core = context.id, node = context.node.node, "this node is the primary");
         }
     }
@@ -61,14 +62,14 @@ impl Replication {
     pub(crate) fn say_stand(&mut self, context: &mut Context, store: &Store) -> bool {
         let (seen, sought) = self.see_ready(context, store);
         let leased_until_ns = self.leased_until_ns();
-        let told = &mut self.replicas.told;
+        let told = &mut self.leadership.told;
         let same_logs = match (&told.ready, &seen) {
             (None, None) => true,
             (Some((_, told)), Some(seen)) => told == seen,
             _ => false,
         };
-        let same = told.once && told.period == self.replicas.period && same_logs;
-        let leads = seen.is_some() || self.replicas.period.is_primary();
+        let same = told.once && told.period == self.leadership.period && same_logs;
+        let leads = seen.is_some() || self.leadership.period.is_primary();
         let news_ns = told.leased_until_ns.saturating_add(context.config.group_tick_ns());
         if same && !(leads && leased_until_ns > news_ns) {
             return sought;
@@ -78,7 +79,7 @@ impl Replication {
             told.ready = seen.map(|seen| (told.last_number, seen));
         }
         (told.period, told.leased_until_ns, told.once) =
-            (self.replicas.period, leased_until_ns, true);
+            (self.leadership.period, leased_until_ns, true);
         let number = told.ready.as_ref().map(|(number, _)| *number);
         let ready = number.map(|number| Ready {
             number,
@@ -87,7 +88,7 @@ impl Replication {
             logs: self.own_logs(store),
         });
         let stand =
-            Stand { from: context.id, period: self.replicas.period, ready, leased_until_ns };
+            Stand { from: context.id, period: self.leadership.period, ready, leased_until_ns };
         match context.is_coordinator() {
             true => self.on_stand(stand),
             false => context.outbox.send(COORDINATOR, Message::Stand(Box::new(stand))),
@@ -100,7 +101,10 @@ impl Replication {
     /// been replaced in a group and has not heard of it may lack parts of transactions, and must
     /// not void the others. Says too whether that was asked just now.
     fn see_ready(&mut self, context: &Context, store: &Store) -> (Option<Vec<LogSeen>>, bool) {
-        if self.replicas.period.is_primary() || self.is_spread() || !self.leads_all(store) {
+        if self.leadership.period.is_primary()
+            || self.leadership.mode() == Mode::PerShard
+            || !self.leads_all(store)
+        {
             return (None, false);
         }
         if is_planted(Fault::ServesAtOnce) {
@@ -178,7 +182,7 @@ impl Replication {
     /// Whether the logs are as the first core was told under this number.
     fn is_as_told(&mut self, context: &Context, store: &Store, number: u64) -> bool {
         let (seen, _) = self.see_ready(context, store);
-        let told = self.replicas.told.ready.as_ref();
+        let told = self.leadership.told.ready.as_ref();
         told.is_some_and(|(told, logs)| *told == number && seen.as_ref() == Some(logs))
     }
 
@@ -193,7 +197,7 @@ impl Replication {
     ) {
         if !self.is_as_told(context, store, number) {
             // The first core waits for news.
-            self.replicas.told.once = false;
+            self.leadership.told.once = false;
             return;
         }
         self.for_each_replica(|_, shard, replica| {
@@ -213,7 +217,7 @@ impl Replication {
             let _ = replica.group.propose(encode_void(cut));
         });
         self.release_decided(context, store);
-        self.replicas.told.once = false;
+        self.leadership.told.once = false;
     }
 
     /// Each shard begins with a marker: entries behind it are looked for by later takeovers, others
@@ -225,19 +229,19 @@ impl Replication {
         period: Period,
         number: u64,
     ) {
-        let can = period > self.replicas.ended
+        let can = period > self.leadership.ended
             && (self.is_as_told(context, store, number) || is_planted(Fault::ServesAtOnce))
             && self.is_caught_up();
         if !can {
-            self.replicas.period = period.next();
+            self.leadership.period = period.next();
             context.tell_others(&Word::Ended { period });
             self.say_stand(context, store);
             return;
         }
-        self.replicas.period = period;
-        self.replicas.is_open = false;
-        self.replicas.handed_over = false;
-        self.replicas.others_leased_until_ns = 0;
+        self.leadership.period = period;
+        self.leadership.is_open = false;
+        self.leadership.handed_over = false;
+        self.leadership.others_leased_until_ns = 0;
         store.release.begin_deciding();
         self.for_each_replica(|this, shard, replica| {
             this.begin_serving(context, store, shard, replica);
@@ -256,9 +260,9 @@ impl Replication {
         store: &Store,
         tell: bool,
     ) -> bool {
-        let period = self.replicas.period;
-        self.replicas.period = period.next();
-        (self.replicas.is_open, self.replicas.resigns) = (false, false);
+        let period = self.leadership.period;
+        self.leadership.period = period.next();
+        (self.leadership.is_open, self.leadership.resigns) = (false, false);
         if tell {
             context.tell_others(&Word::Ended { period });
         }
@@ -310,7 +314,7 @@ impl Replication {
     /// Now and then: who leads a group hands it to who leads the first one, and who leads that
     /// stands for election where nobody leads.
     pub(crate) fn gather_leads(&mut self, context: &Context, store: &Store) {
-        let lead = self.replicas.lead;
+        let lead = self.leadership.lead;
         let own = NodeId(context.node.node);
         // Who is out of the first group already hears of no primary: any other node will do.
         let out = self.is_out(context);

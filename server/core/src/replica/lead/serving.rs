@@ -17,6 +17,7 @@ use crate::mesh::members::Out;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::Here;
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::Standing;
 use crate::replica::spread::verdict::Verdict;
 use base::limits::UNCOMMITTED_BYTES_MAX;
@@ -26,33 +27,26 @@ pub const READ_ONLY: &str = "READONLY You can't write against a read only replic
 
 impl Replication {
     pub(crate) fn serving_at(&self, context: &Context, now_ns: u64) -> Serving {
-        if self.replicas.period.is_primary() {
+        if self.leadership.period.is_primary() {
             let overall = self.replicas.overall();
-            let holds = self.replicas.is_open
-                && !self.replicas.handed_over
-                && now_ns < self.others_leased_until_ns(context)
+            let holds = self.leadership.is_open
+                && !self.leadership.handed_over
+                && now_ns < self.leadership.others_leased_until_ns(context)
                 && now_ns < overall.leased_until_ns
                 && overall.serves;
             return if holds { Serving::Everything } else { Serving::Waits };
         }
         let lead = match context.is_coordinator() {
             true => self.first_lead(),
-            false => self.replicas.lead,
+            false => self.leadership.lead,
         };
+        let first = self.shard_state(0);
         match lead.leader {
-            _ if self.is_spread() && self.spread.here(0) == Here::Serves => Serving::Everything,
-            _ if self.is_spread() && self.spread.here(0) == Here::Holds => Serving::Waits,
+            _ if first == Some(Here::Serves) => Serving::Everything,
+            _ if first == Some(Here::Holds) => Serving::Waits,
             _ if lead.is_own => Serving::Waits,
             None if self.handover.awaits_leader() => Serving::Waits,
             leader => Serving::AsReplica(leader),
-        }
-    }
-
-    /// Until when the other cores hold their leases.
-    fn others_leased_until_ns(&self, context: &Context) -> u64 {
-        match context.is_coordinator() {
-            true => self.replicas.coordinator.others_leased_until_ns(self.replicas.period),
-            false => self.replicas.others_leased_until_ns,
         }
     }
 
@@ -71,7 +65,7 @@ impl Replication {
     /// Commands wait: whether this node may act as leader is not known now, or too much of what it
     /// has done is not committed.
     pub(crate) fn waits_for_group(&self) -> bool {
-        self.replicas.serving == Serving::Waits && !self.is_spread()
+        self.leadership.serving() == Serving::Waits && self.leadership.mode() != Mode::PerShard
             || is_taken(Point::UncommittedFull)
             || self.replicas.overall().uncommitted_bytes > UNCOMMITTED_BYTES_MAX
     }
@@ -85,10 +79,9 @@ impl Replication {
     /// Whether replies must stay: what they tell was true while the lease held, and that is known
     /// only if it still holds now.
     pub(crate) fn withholds_replies(&self, context: &Context) -> bool {
-        self.replicas.is_grouped()
-            && !self.is_spread()
+        self.leadership.mode() == Mode::Single
             && !is_planted(Fault::RepliesUnleased)
-            && matches!(self.replicas.serving, Serving::Everything | Serving::Waits)
+            && matches!(self.leadership.serving(), Serving::Everything | Serving::Waits)
             && {
                 let passed_ns = context.host.monotonic_ns().saturating_sub(context.now.mono_ns);
                 self.serving_at(context, context.lease_now_ns() + passed_ns) == Serving::Waits
@@ -97,7 +90,7 @@ impl Replication {
 
     /// Why clients are not served at this node now, if they are not.
     pub(crate) fn why_not_ready(&self, context: &Context) -> Option<&'static str> {
-        if context.draining {
+        if context.lifecycle.is_draining() {
             return Some("this node stops");
         }
         if let Some(why) = self.membership.out {
@@ -106,7 +99,7 @@ impl Replication {
         if self.membership.removed {
             return Some("this node was removed from the cluster");
         }
-        match self.replicas.serving {
+        match self.leadership.serving() {
             // Without the first shard the others are still served.
             _ if self.is_any_led() => None,
             Serving::AsReplica(None) => Some("no node leads"),
@@ -118,9 +111,10 @@ impl Replication {
     /// Whether this node decides what expires and what is evicted. Where leaders are spread it
     /// does so in the shards that are not frozen.
     pub(crate) fn decides(&self, context: &Context) -> bool {
-        let serves = self.replicas.serving == Serving::Everything || self.is_spread();
+        let serves = self.leadership.serving() == Serving::Everything
+            || self.leadership.mode() == Mode::PerShard;
         // Of a core that stops, what it began now might never be committed.
-        let stops = context.draining && !is_planted(Fault::ExpiresStopping);
+        let stops = context.lifecycle.is_draining() && !is_planted(Fault::ExpiresStopping);
         serves && !self.handover.holds_commands() && !stops
     }
 
@@ -128,13 +122,15 @@ impl Replication {
     /// the primary's, or not in the period in which it was sent.
     #[inline]
     pub(crate) fn must_refuse(&self, head: &ForwardedHead) -> bool {
-        self.replicas.is_grouped() && {
-            if self.is_spread() {
-                return self.verdict(head.shard, true) != Verdict::Run;
+        match self.leadership.mode() {
+            Mode::Standalone => false,
+            Mode::PerShard => self.verdict(head.shard, true) != Verdict::Run,
+            Mode::Single => {
+                let same =
+                    head.period == self.leadership.period && self.leadership.period.is_primary();
+                let reads = head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
+                !same && !reads && !is_planted(Fault::FollowerAnswers)
             }
-            let same = head.period == self.replicas.period && self.replicas.period.is_primary();
-            let reads = head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
-            !same && !reads && !is_planted(Fault::FollowerAnswers)
         }
     }
 
@@ -154,7 +150,7 @@ impl Replication {
         connection: &Connection,
         spec: &CommandSpec,
     ) -> Option<String> {
-        let Serving::AsReplica(leader) = self.replicas.serving else { return None };
+        let Serving::AsReplica(leader) = self.leadership.serving() else { return None };
         let acts = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
             || spec.needs_primary();
         if self.takes_no_part() && acts {
@@ -177,25 +173,69 @@ impl Replication {
         })
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        !matches!(self.replicas.serving, Serving::AsReplica(_)) || self.is_spread()
+    /// Whether the single leader must end its period now.
+    pub(crate) fn must_step_down(&self) -> bool {
+        self.leadership.is_single_leader()
+            && (self.replicas.overall().has_lost || self.leadership.resigns)
     }
 
-    /// Whether nothing more may be executed here: the lead is lost, or handed over. Where leaders
-    /// are spread that is asked of each shard instead.
-    pub(crate) fn has_left_lead(&self) -> bool {
-        let replicas = &self.replicas;
-        replicas.is_grouped()
-            && !replicas.is_spread
-            && (!replicas.period.is_primary() || replicas.handed_over)
+    /// Whether each shard has its own leader, or is about to.
+    pub(crate) fn has_shard_leaders(&self) -> bool {
+        self.leadership.mode() == Mode::PerShard || self.spread.is_wanted
     }
 
-    /// Who leads, if that is known.
-    pub(crate) fn leader(&self, context: &Context) -> Option<NodeId> {
-        match self.replicas.serving {
-            Serving::AsReplica(leader) => leader,
-            Serving::Everything => Some(NodeId(context.node.node)),
-            Serving::Waits => self.replicas.lead.leader,
+    /// `None` unless the shard has its own leader.
+    pub(crate) fn shard_state(&self, shard: u16) -> Option<Here> {
+        (self.leadership.mode() == Mode::PerShard).then(|| self.spread.here(shard))
+    }
+
+    /// Whether this node executes the commands of a shard.
+    pub(crate) fn serves(&self, shard: u16) -> bool {
+        self.shard_state(shard).map_or(!self.leadership.has_left_lead(), |it| it == Here::Serves)
+    }
+
+    /// Whether no other node can have led an own shard since the last input arrived.
+    pub(crate) fn holds_lease(&self, context: &Context, shard: u16) -> bool {
+        match self.leadership.mode() {
+            Mode::PerShard => self.is_leased(shard),
+            Mode::Standalone | Mode::Single => !self.withholds_replies(context),
+        }
+    }
+
+    /// The shards of this core that the node leads. `None` while one of them lacks its lease.
+    pub(crate) fn led_shards(&self, context: &Context) -> Option<Vec<u16>> {
+        let own = context.own_shards();
+        match self.leadership.mode() {
+            Mode::PerShard => own
+                .filter(|it| self.replicas.executes(*it))
+                .map(|it| self.is_leased(it).then_some(it))
+                .collect(),
+            Mode::Standalone | Mode::Single => Some(own.collect()),
+        }
+    }
+
+    /// The voters of a shard, as the coordinator knows them; empty if it does not.
+    pub(crate) fn voters_of(&self, context: &Context, shard: u16) -> Vec<NodeId> {
+        match self.leadership.mode() {
+            Mode::Standalone => Some(vec![NodeId(context.node.node)]),
+            Mode::Single => self.first_members().map(|members| members.voters.clone()),
+            Mode::PerShard => self.report_of(shard).map(|report| report.voters.clone()),
+        }
+        .unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn begin_turn(&mut self, now_ns: u64) {
+        self.replicas.count_ticks(now_ns);
+        self.links.begin_turn(now_ns);
+        self.spread.checked_ns = now_ns;
+    }
+
+    /// A shard's lease must cover each input, and the thread may have been paused in this turn.
+    #[inline]
+    pub(crate) fn on_input(&mut self, context: &Context) {
+        if self.leadership.mode() == Mode::PerShard {
+            self.spread.checked_ns = context.now.mono_ns.max(context.host.monotonic_ns());
         }
     }
 }

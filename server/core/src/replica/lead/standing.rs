@@ -21,6 +21,7 @@ use super::aside::look_at_aside;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 use crate::replica::members::versions::follow_version;
 use crate::replica::shard::{Replica, Standing};
 use crate::replica::work::note_end;
@@ -41,7 +42,7 @@ impl Replication {
         replica.standing = Standing::Serving { term };
         self.replicas.set_executing(shard.0, true);
         replica.refused = false;
-        if !self.is_spread() {
+        if self.leadership.mode() != Mode::PerShard {
             replica.dependencies.clear();
         }
         follow_index(store, shard, replica);

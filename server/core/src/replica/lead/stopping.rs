@@ -4,15 +4,16 @@
 
 use replication::fault::{Fault, is_planted};
 
-use crate::context::Context;
+use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::Word;
+use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::store::Store;
 
 impl Replication {
     /// What is under way ends, and nothing begins.
     pub(crate) fn drain(&mut self, context: &mut Context) {
-        if !std::mem::replace(&mut context.draining, true) {
+        if context.lifecycle.begin_draining() {
             self.handover.stopping.since_ns = context.now.mono_ns;
         }
         self.handover.wants_turn = true;
@@ -35,7 +36,7 @@ impl Replication {
 
     /// Every client has been answered: groups are not heard any more.
     pub(crate) fn is_all_quiet(&self, context: &Context) -> bool {
-        context.draining && self.handover.stopping.all_quiet
+        context.lifecycle.is_draining() && self.handover.stopping.all_quiet
     }
 
     /// What a core proposed while the last ones said that they had answered stays as it is.
@@ -43,5 +44,19 @@ impl Replication {
         let writes = store.log.as_ref().is_some_and(|log| log.durable() < log.appended());
         let awaits = is_planted(Fault::ExpiresStopping);
         self.replicas.is_grouped() && self.is_all_quiet(context) && !writes && !awaits
+    }
+
+    /// Tells the coordinator whether this core has answered all clients, if that has changed.
+    pub(crate) fn report_quiet(&mut self, context: &mut Context, quiet: bool) {
+        if quiet && is_planted(Fault::LeavesAlone) {
+            self.on_all_quiet();
+        }
+        if std::mem::replace(&mut self.handover.stopping.said, quiet) == quiet {
+            return;
+        }
+        match context.is_coordinator() {
+            true => self.on_quiet(context, COORDINATOR, quiet),
+            false => context.outbox.send(COORDINATOR, Message::Quiet { from: context.id, quiet }),
+        }
     }
 }

@@ -68,7 +68,8 @@ impl Replication {
         let Some(log) = store.log.as_ref().filter(|_| self.replicas.is_grouped()) else { return };
         let (now_ns, fitness) = (context.now.mono_ns, &mut self.membership.fitness);
         // The leader hears of it while others still have room for what is on its way.
-        let least_ns = if self.replicas.serving == Serving::Everything { FULL_NS_MIN } else { 0 };
+        let least_ns =
+            if self.leadership.serving() == Serving::Everything { FULL_NS_MIN } else { 0 };
         let lacks_space = log.is_gone() || log.lack() == Some(Lack::Space);
         fitness.full_since_ns = lacks_space.then(|| fitness.full_since_ns.unwrap_or(now_ns));
         let is_full = fitness.full_since_ns.is_some_and(|since_ns| now_ns >= since_ns + least_ns);
@@ -126,7 +127,7 @@ impl Replication {
         }
         // Spread leads leave shard by shard, as those of any node that is not willing.
         if let Some(why) = self.why_passed_over(own)
-            && self.replicas.is_open
+            && self.leadership.is_open
             && self.handover.is_idle()
             && now_ns >= self.membership.fitness.next_try_ns
         {

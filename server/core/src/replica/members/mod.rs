@@ -147,3 +147,14 @@ pub struct Fitness {
     next_gossip_ns: u64,
     next_try_ns: u64,
 }
+
+impl Membership {
+    pub(crate) fn split_failure(&self) -> Option<&str> {
+        self.split.failure.as_deref()
+    }
+
+    /// Measures the latency of the log, between the start and the end of a turn.
+    pub(crate) fn note_log_progress(&mut self, turn_ns: (u64, u64), durable: Lsn, appended: Lsn) {
+        self.fitness.meter.on_turn(turn_ns, durable, appended);
+    }
+}

@@ -97,7 +97,7 @@ impl Replication {
         let found = self.membership.found.iter();
         let news = found.filter(|(node, found)| is_news(**node, found));
         for (node, address) in news.map(|(node, f)| (*node, f.address)).collect::<Vec<_>>() {
-            if let Serving::AsReplica(Some(leader)) = self.replicas.serving {
+            if let Serving::AsReplica(Some(leader)) = self.leadership.serving() {
                 let mut message = node.0.to_le_bytes().to_vec();
                 encode_address(&address, &mut message);
                 message.push(MOVED);

@@ -17,6 +17,7 @@ use crate::mesh::kinds::JOIN;
 use crate::mesh::members::MembersOrder;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
+use crate::replica::leadership::Mode;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 use base::config::cluster::{Cluster, NODES_MAX};
@@ -115,7 +116,7 @@ impl Replication {
                 goal.roster.layout = self.check_split(context, members, count)?;
                 own
             }
-            MembersOrder::Balance(_) if !self.is_spread() => {
+            MembersOrder::Balance(_) if self.leadership.mode() != Mode::PerShard => {
                 return Err("leaders are together: there is nothing to balance".into());
             }
             MembersOrder::Balance(is_on) => {
@@ -129,7 +130,7 @@ impl Replication {
 
     /// A node that wants to join has asked here, and another one leads: that one hears of it.
     pub(crate) fn pass_on_join(&mut self, address: SocketAddr, directory: DirectoryId) {
-        if let Serving::AsReplica(Some(leader)) = self.replicas.serving {
+        if let Serving::AsReplica(Some(leader)) = self.leadership.serving() {
             let mut message = directory.0.to_vec();
             encode_address(&address, &mut message);
             message.push(JOIN);
@@ -153,7 +154,7 @@ impl Replication {
     }
 
     fn check_primary(&self) -> Result<(), String> {
-        match self.replicas.serving {
+        match self.leadership.serving() {
             _ if !self.replicas.is_grouped() => Err("this node is not part of a cluster".into()),
             Serving::Everything if self.handover.is_idle() => Ok(()),
             Serving::AsReplica(Some(NodeId(node))) => {
@@ -279,7 +280,7 @@ impl Replication {
         store: &mut Store,
         question: &meeting::Question,
     ) -> meeting::Answer {
-        let shards = context.homes.len() as u16;
+        let shards = context.shard_count() as u16;
         if question.shards != 0 && question.shards != shards {
             let asked = question.shards;
             return meeting::Answer::Wait(format!(

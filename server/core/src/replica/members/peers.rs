@@ -20,6 +20,7 @@ use crate::mesh::members::{Around, Entrances, GroupsHave, Out};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
@@ -87,7 +88,10 @@ impl Replication {
         }
         let own = NodeId(context.node.node);
         // The roster of a shard that has moved away stays as it was.
-        let current = self.replicas.iter().filter(|(shard, _)| *shard == 0 || !self.is_spread());
+        let current = self
+            .replicas
+            .iter()
+            .filter(|(shard, _)| *shard == 0 || self.leadership.mode() != Mode::PerShard);
         let rosters: Vec<Roster> = current.map(|(_, r)| roster_of(context, r)).collect();
         let nodes: BTreeMap<NodeId, Known> = rosters
             .iter()
@@ -160,7 +164,7 @@ impl Replication {
         let reluctant = !self.is_willing(context, NodeId(context.node.node));
         let was_reluctant = std::mem::replace(&mut self.membership.is_reluctant, reluctant);
         // Dormant replicas are not woken for nothing.
-        if was_reluctant != reluctant || !self.is_spread() {
+        if was_reluctant != reluctant || self.leadership.mode() != Mode::PerShard {
             self.for_each_replica(|_, _, replica| replica.group.set_reluctant(reluctant));
         }
         if self.membership.around.removed {
@@ -323,7 +327,7 @@ impl Replication {
         let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
         let is_heard = |leader| is_voter || self.links.is_linked(leader);
         let is_led = replica.group.leader().is_some_and(is_heard)
-            && !matches!(self.replicas.serving, Serving::Waits);
+            && !matches!(self.leadership.serving(), Serving::Waits);
         let begins = self.membership.leaderless_ns == 0;
         if is_led && !self.has_moved(context) || begins {
             self.membership.leaderless_ns = now_ns;

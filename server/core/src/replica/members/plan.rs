@@ -25,6 +25,7 @@ use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::lead::standing::follow_index;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
@@ -36,13 +37,14 @@ impl Replication {
     pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         self.drive_peers(context, store);
         self.drive_split(context);
-        let acts = self.replicas.serving == Serving::Everything && !self.is_group_silent(context);
+        let acts =
+            self.leadership.serving() == Serving::Everything && !self.is_group_silent(context);
         if !acts || !self.handover.is_idle() {
             return;
         }
-        if self.is_spread() {
+        if self.leadership.mode() == Mode::PerShard {
             if context.is_coordinator() && self.spread.is_wanted {
-                self.take_next_step(context, store);
+                self.take_next_step_per_shard(context, store);
                 self.balance(context);
             }
             return;
@@ -62,7 +64,7 @@ impl Replication {
     /// The first core's word on what is to be, if it is another than before.
     fn make_plan(&mut self, context: &mut Context, voting: Option<NodeId>) {
         let Some(members) = self.first_members().cloned() else { return };
-        let (period, before) = (self.replicas.period, self.membership.plan.as_ref());
+        let (period, before) = (self.leadership.period, self.membership.plan.as_ref());
         let of_period = before.filter(|plan| plan.period == period);
         let voting = voting.or(of_period.and_then(|plan| plan.voting));
         let voting = voting.filter(|node| members.learners.contains(node));
@@ -82,7 +84,7 @@ impl Replication {
     /// Brings this core's groups a step nearer to what is planned, and tells how far they are.
     fn follow_plan(&mut self, context: &mut Context, store: &mut Store) {
         let Some(plan) = self.membership.plan.take() else { return };
-        if plan.period == self.replicas.period {
+        if plan.period == self.leadership.period {
             let mut along = true;
             for shard in (0..store.shards.count() as u16).filter(|shard| *shard != FIRST.0) {
                 let Some(replica) = self.replicas.get(shard) else { continue };
@@ -123,34 +125,37 @@ impl Replication {
         let own = self.membership.followed[usize::from(context.id)].as_ref();
         let plan = self.membership.plan.as_ref().filter(|plan| plan.voting.is_none());
         plan.is_some_and(|plan| {
-            plan.period == self.replicas.period
+            plan.period == self.leadership.period
                 && own.is_some_and(|own| (own.period, own.number) == (plan.period, plan.number))
         })
     }
 
     /// Whether all groups of all cores are as the first one, and as it is now.
     pub(super) fn is_followed(&self) -> bool {
-        if self.is_spread() {
+        if self.leadership.mode() == Mode::PerShard {
             // Each leader follows by itself.
             return self.first_members().is_some_and(|first| first.roster == *self.roster());
         }
         let Some(plan) = &self.membership.plan else { return false };
         let follows =
-            |own: &Followed| own.period == self.replicas.period && own.number == plan.number;
+            |own: &Followed| own.period == self.leadership.period && own.number == plan.number;
         let all = self.membership.followed.iter();
-        plan.period == self.replicas.period
+        plan.period == self.leadership.period
             && self.first_members() == Some(&plan.members)
             && all.into_iter().all(|own| own.as_ref().is_some_and(follows))
     }
 
     /// Whether a node lacks little of any group; where leaders are spread, of the first.
     pub(super) fn is_near(&self, node: NodeId) -> bool {
-        if let Some(first) = self.replicas.get(FIRST.0).filter(|_| self.is_spread()) {
+        if let Some(first) =
+            self.replicas.get(FIRST.0).filter(|_| self.leadership.mode() == Mode::PerShard)
+        {
             return first.group.leader() == Some(node)
                 || self.links.is_linked(node)
                     && first.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
         }
-        let near = |own: &Followed| own.period == self.replicas.period && own.near.contains(&node);
+        let near =
+            |own: &Followed| own.period == self.leadership.period && own.near.contains(&node);
         self.membership.followed.iter().all(|own| own.as_ref().is_some_and(near))
     }
 
@@ -161,33 +166,14 @@ impl Replication {
                 && groups.all(|group| group.is_close(node, HANDOVER_CLOSE_ENTRIES))
     }
 
-    /// The first group's members change by what is due, if anything is.
+    /// Makes the next membership change that is due in shard 0's group, under a single leader.
     fn take_next_step(&mut self, context: &mut Context, store: &mut Store) {
-        let Some(members) = self.members_of_first(context) else { return };
-        let own = NodeId(context.node.node);
-        let Layout { leaders, split, .. } = members.roster.layout;
-        if leaders == Leaders::Spreading || split != Split::None {
-            let is_due = split == Split::None || self.has_split_votes(context, store);
-            if is_due && context.now.mono_ns >= self.membership.next_drain_ns {
-                self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
-                self.drain_for_spread(context);
-            }
-            return;
+        let Some(members) = self.members_to_change(context, store) else { return };
+        if let Some(node) = leaving_node(context, &members) {
+            return self.remove_if_safe(store, &members, node);
         }
-        let leaving = members.roster.nodes.iter().find(|known| known.duty == Duty::Leaving);
-        if let Some(known) = leaving.filter(|known| known.node != own) {
-            let without = without(&members, known.node);
-            let is_free = !self.is_spread() || self.is_followed() && self.is_emptied(known.node);
-            if is_free && self.has_majority(&without) {
-                self.change_first(store, &without);
-            }
-            // Its shards may have to wait for a node that joins.
-            if !self.is_spread() {
-                return;
-            }
-        }
-        let hands_over = !self.may_lead(context, own) && !self.is_spread();
-        if hands_over && context.now.mono_ns >= self.membership.next_drain_ns {
+        let must_yield = !self.may_lead(context, NodeId(context.node.node));
+        if must_yield && context.now.mono_ns >= self.membership.next_drain_ns {
             self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
             if self.candidates(context).next().is_some() {
                 self.hand_over_all(context);
@@ -197,24 +183,57 @@ impl Replication {
         if self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal)) {
             return;
         }
-        let voting = self.membership.plan.as_ref().and_then(|plan| plan.voting);
-        match voting.filter(|_| !self.is_spread()) {
-            Some(node) if self.is_near(node) => {
+        if let Some(node) = self.membership.plan.as_ref().and_then(|plan| plan.voting) {
+            if self.is_near(node) {
                 self.change_first(store, &with_voter(&members, node));
             }
-            Some(_) => {}
-            None => {
-                let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
-                let ready = near.next();
-                match ready.filter(|_| near.next().is_some() || !is_growing(context, &members)) {
-                    Some(node) if self.is_spread() => {
-                        self.change_first(store, &with_voter(&members, node));
-                    }
-                    Some(node) => self.make_plan(context, Some(node)),
-                    None => {}
-                }
-            }
+        } else if let Some(node) = self.promotable_learner(context, &members) {
+            self.make_plan(context, Some(node));
         }
+    }
+
+    /// The same with a leader per shard. The balancer changes the other groups.
+    fn take_next_step_per_shard(&mut self, context: &mut Context, store: &mut Store) {
+        let Some(members) = self.members_to_change(context, store) else { return };
+        // A leaving node blocks no join, since its shards may need the new node.
+        if let Some(node) = leaving_node(context, &members)
+            && self.is_followed()
+            && self.is_emptied(node)
+        {
+            self.remove_if_safe(store, &members, node);
+        }
+        if !self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal))
+            && let Some(node) = self.promotable_learner(context, &members)
+        {
+            self.change_first(store, &with_voter(&members, node));
+        }
+    }
+
+    /// `None` while the mode or the number of shards changes. That change is driven instead.
+    fn members_to_change(&mut self, context: &mut Context, store: &mut Store) -> Option<Members> {
+        let members = self.members_of_first(context)?;
+        let Layout { leaders, split, .. } = members.roster.layout;
+        if leaders != Leaders::Spreading && split == Split::None {
+            return Some(members);
+        }
+        let is_due = split == Split::None || self.has_split_votes(context, store);
+        if is_due && context.now.mono_ns >= self.membership.next_drain_ns {
+            self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
+            self.drain_for_spread(context);
+        }
+        None
+    }
+
+    fn remove_if_safe(&mut self, store: &mut Store, members: &Members, node: NodeId) {
+        let remaining = without(members, node);
+        if self.has_majority(&remaining) {
+            self.change_first(store, &remaining);
+        }
+    }
+
+    fn promotable_learner(&self, context: &Context, members: &Members) -> Option<NodeId> {
+        let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
+        near.next().filter(|_| near.next().is_some() || !is_growing(context, members))
     }
 
     /// The members with the keys of linked nodes pinned, if that is news (`docs/adr/0048`).
@@ -233,7 +252,7 @@ impl Replication {
         (goal != *members).then_some(goal)
     }
 
-    pub(super) fn first_members(&self) -> Option<&Members> {
+    pub(crate) fn first_members(&self) -> Option<&Members> {
         self.replicas.get(FIRST.0).map(|first| first.group.members())
     }
 
@@ -268,6 +287,12 @@ impl Replication {
         let near = members.voters.iter().filter(|node| self.is_near(**node)).count();
         near * 2 > members.voters.len() || is_planted(Fault::RemovesAnyway)
     }
+}
+
+/// The node that is being removed, unless it is this one.
+fn leaving_node(context: &Context, members: &Members) -> Option<NodeId> {
+    let leaving = members.roster.nodes.iter().find(|known| known.duty == Duty::Leaving)?;
+    Some(leaving.node).filter(|node| node.0 != context.node.node)
 }
 
 /// Proposes the next step towards these members, if it would be taken now. Returns whether it

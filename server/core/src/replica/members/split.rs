@@ -36,7 +36,7 @@ impl Replication {
         members: &Members,
         count: u16,
     ) -> Result<Layout, String> {
-        let (roster, has) = (&members.roster, context.homes.len());
+        let (roster, has) = (&members.roster, context.shard_count());
         let is_down = |node: &NodeId| node.0 != context.node.node && !self.links.is_heard(*node);
         Err(match roster.nodes.iter().map(|known| known.node).find(is_down) {
             _ if usize::from(count) <= has || i64::from(count) > SHARDS_MAX => {
@@ -71,7 +71,7 @@ impl Replication {
             return;
         }
         if let Some(at_ns) = self.membership.split.stops_ns {
-            if context.now.mono_ns >= at_ns && !context.draining {
+            if context.now.mono_ns >= at_ns && !context.lifecycle.is_draining() {
                 context.tell_others(&Word::StopForSplit);
                 self.stop_for_split(context);
             }

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::mesh::members::{Announcement, Entrance};
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
+use crate::replica::leadership::Mode;
 use base::limits::CORES_MAX;
 use base::placement::{CorePorts, home_of};
 
@@ -132,28 +133,28 @@ impl Replication {
         endpoints.sort_by_key(|endpoint| endpoint.node);
         let leader = if is_alone { Some(node) } else { self.membership.last_leader };
         let outlook = &self.membership.around.outlook;
-        let has_majority =
-            !self.takes_no_part() && (outlook.has_majority || self.leader(context).is_some());
+        let has_majority = !self.takes_no_part()
+            && (outlook.has_majority || self.leadership.leader(context).is_some());
         let slots_of = |shard: u16| {
             let [first, end] =
-                [shard, shard + 1].map(|it| first_slot_of(it.into(), context.homes.len()));
+                [shard, shard + 1].map(|it| first_slot_of(it.into(), context.shard_count()));
             u32::from(end - first)
         };
         Topology {
             slots_down: match () {
-                () if self.is_spread() && !self.takes_no_part() => {
+                () if self.leadership.mode() == Mode::PerShard && !self.takes_no_part() => {
                     self.shards_down().map(slots_of).sum()
                 }
                 () if has_majority => 0,
                 () => SLOT_COUNT,
             },
             leader: endpoints.iter().find(|endpoint| Some(endpoint.node) == leader).cloned(),
-            shard_leaders: self.is_spread().then(|| {
+            shard_leaders: (self.leadership.mode() == Mode::PerShard).then(|| {
                 self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
             }),
             endpoints,
             own,
-            is_led: self.leader(context).is_some(),
+            is_led: self.leadership.leader(context).is_some(),
             has_majority,
             epoch: outlook.epoch,
             cluster_id: match context.public_id() {
@@ -180,7 +181,10 @@ impl Replication {
 
     /// Returns the former leader and the new one, if the lead has moved since the last call.
     pub(crate) fn note_leader(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
-        let new = self.leader(context).filter(|_| self.replicas.serving != Serving::Waits)?;
+        let new = self
+            .leadership
+            .leader(context)
+            .filter(|_| self.leadership.serving() != Serving::Waits)?;
         let former = self.membership.last_leader.replace(new)?;
         (former != new).then_some((former, new))
     }

@@ -8,10 +8,10 @@ use replication::ids::ShardId;
 use super::Move;
 use super::balancer::{Balancer, Node};
 use super::limits::{BALANCE_PERIOD_NS, LEAD_MOVE_NS_MAX, MOVES_MAX};
-use super::reports::tell;
 use crate::context::Context;
 use crate::mesh::spread::{Goal, Report, SpreadNews};
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 use base::limits::GOSSIP_NS;
 
 /// Moves that a dry run lists at most.
@@ -117,8 +117,8 @@ impl Replication {
         }
         (it.goal.revision, it.told) = (revision, Some((claim.term, now_ns)));
         if claim.node.0 == context.node.node {
-            let home = context.homes[usize::from(it.goal.shard)];
-            tell(context, home, SpreadNews::Goal(it.goal.clone()));
+            let home = context.home_of(it.goal.shard);
+            context.send_news(home, SpreadNews::Goal(it.goal.clone()));
         } else {
             self.links.send(claim.node, ShardId(it.goal.shard), &it.goal.encode());
         }
@@ -157,7 +157,7 @@ impl Replication {
     ) -> Result<(), String> {
         let count = self.spread.known.len();
         let report = match self.report_of(shard) {
-            _ if !self.is_spread() => {
+            _ if self.leadership.mode() != Mode::PerShard => {
                 return Err("leaders are together: every node has every shard".into());
             }
             _ if usize::from(shard) >= count => {

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use replication::group::NodeId;
 
-use super::reports::tell;
 use crate::context::Context;
 use crate::mesh::spread::{Report, SpreadNews};
 use crate::replica::Replication;
@@ -23,7 +22,7 @@ impl Replication {
         let reports: Vec<Option<&Report>> = self.spread.known.iter().map(Option::as_ref).collect();
         let bytes = allowances(&reports, limit_bytes / 4 * 3);
         for core in 0..context.config.cores as u16 {
-            tell(context, core, SpreadNews::Allowances(bytes.clone()));
+            context.send_news(core, SpreadNews::Allowances(bytes.clone()));
         }
     }
 }

@@ -50,8 +50,6 @@ pub struct Spread {
     pub(crate) holds_replies: bool,
     /// Nodes that have not got all that this core's clients have published, and do not know.
     pub(crate) have_missed: BTreeSet<NodeId>,
-    /// The node stops once this core has handed over, or then.
-    pub(crate) stop_until_ns: Option<u64>,
 
     // On the first core.
     /// The newest report of each shard.
@@ -82,10 +80,6 @@ pub struct ShardLead {
 /// The state of an own shard's lead.
 #[derive(Debug, Default)]
 struct Tenure {
-    hold: Option<Hold>,
-    /// Hand-overs that were given up in a row, and the earliest time for the next.
-    failures: u32,
-    not_before_ns: u64,
     /// Followers that have the shard in memory, and until when that is believed.
     ready: Vec<(NodeId, u64)>,
     /// A learner that has caught up, the last entry then, and since when it waits for the archive.
@@ -100,15 +94,6 @@ struct Tenure {
     counted: (u64, u64),
     /// Two checkpoints say that the replica is vacant, or soon will.
     is_sealed: bool,
-}
-
-/// Commands wait, so that all that was executed is committed.
-#[derive(Clone, Copy, Debug)]
-enum Hold {
-    /// `None`: leaders come together again.
-    Draining { to: Option<NodeId>, until_ns: u64 },
-    /// The other node was told to stand. This term ends in any case.
-    Transferring,
 }
 
 /// A move that the balancer has begun.
@@ -132,5 +117,42 @@ impl Spread {
 
     pub fn here(&self, shard: u16) -> Here {
         self.leads[usize::from(shard)].here
+    }
+
+    pub(crate) fn lead(&self, shard: u16) -> &ShardLead {
+        &self.leads[usize::from(shard)]
+    }
+
+    pub(crate) fn set_lease(&mut self, shard: u16, until_ns: u64) {
+        self.leads[usize::from(shard)].leased_until_ns = until_ns;
+    }
+
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.is_wanted
+    }
+
+    /// Commands that wait for a leader are to be admitted again.
+    pub(crate) fn note_news(&mut self) {
+        self.has_news = true;
+    }
+
+    pub(crate) fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news)
+    }
+
+    pub(crate) fn take_tick(&mut self) -> bool {
+        std::mem::take(&mut self.has_ticked)
+    }
+
+    pub(crate) fn take_published(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.published)
+    }
+
+    pub(crate) fn has_lost_publications(&self) -> bool {
+        !self.have_missed.is_empty()
+    }
+
+    pub(crate) fn hold_replies(&mut self) {
+        self.holds_replies = true;
     }
 }

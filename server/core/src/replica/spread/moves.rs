@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::mesh::members::with_voter;
 use crate::mesh::spread::{Goal, Here, Report};
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 use crate::replica::members::plan::change_members;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
@@ -32,7 +33,9 @@ enum Step {
 impl Replication {
     pub(crate) fn on_goal(&mut self, context: &Context, goal: Goal) {
         let place = usize::from(goal.shard);
-        if self.is_spread() && self.replicas.get(goal.shard).is_some_and(Replica::executes) {
+        if self.leadership.mode() == Mode::PerShard
+            && self.replicas.get(goal.shard).is_some_and(Replica::executes)
+        {
             self.spread.tenures[place].goal = Some((goal, context.now.mono_ns + GOAL_NS_MAX));
         }
     }
@@ -45,19 +48,19 @@ impl Replication {
         archiving: &Archiving,
     ) {
         let own = NodeId(context.node.node);
-        let sheds = !self.is_willing(context, own) || self.spread.stop_until_ns.is_some();
+        let sheds = !self.is_willing(context, own) || self.handover.is_shedding();
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
             let serves = self.spread.here(shard) == Here::Serves && self.spread.is_wanted;
             let tenure = &mut self.spread.tenures[usize::from(shard)];
             tenure.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);
-            let is_free = serves && tenure.hold.is_none();
+            let is_free = serves && !self.handover.holds_shard(shard);
             let Some(replica) = self.replicas.get(shard).filter(|_| is_free) else { continue };
             if sheds {
                 let successors = self.successors(context, replica);
                 self.begin_hold(context, store, shard, &successors);
             }
-            if self.spread.tenures[usize::from(shard)].hold.is_some() {
+            if self.handover.holds_shard(shard) {
                 continue;
             }
             match self.next_step(context, shard) {
@@ -177,9 +180,13 @@ impl Replication {
         let is_at_rest = replica.standing == Standing::Following
             && group.role() != Role::Leader
             && store.shards.holds(place)
-            && self.replicas.receiving.is_none()
+            && !self.catch_up.is_receiving()
             && !checkpoints.has_behind(shard, at.1);
-        if !self.is_spread() || !is_due || !is_at_rest || !group.may_vacate(at) {
+        if self.leadership.mode() != Mode::PerShard
+            || !is_due
+            || !is_at_rest
+            || !group.may_vacate(at)
+        {
             return;
         }
         let Report { voters, learners, .. } = report;

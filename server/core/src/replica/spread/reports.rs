@@ -8,7 +8,9 @@ use engine::limits::DATABASE_COUNT;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
+use super::limits::LINK_PUBLISHED_BYTES_MAX;
 use crate::context::{COORDINATOR, Context};
+use crate::links::Links;
 use crate::mesh::cuts::CutMessage;
 use crate::mesh::fitness::Unfit;
 use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY};
@@ -16,9 +18,11 @@ use crate::mesh::message::Message;
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
 use crate::replica::Replication;
 use crate::replica::lead::primary::propose_marker;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::GOSSIP_NS;
+use base::placement::shards_of;
 
 impl Replication {
     /// Notes the members of a shard that is served, if they are news.
@@ -83,7 +87,7 @@ impl Replication {
     pub(crate) fn send_reports(&mut self, context: &mut Context) {
         if !self.spread.reports.is_empty() {
             let reports = std::mem::take(&mut self.spread.reports);
-            tell(context, COORDINATOR, SpreadNews::Reports(reports));
+            context.send_news(COORDINATOR, SpreadNews::Reports(reports));
         }
     }
 
@@ -104,7 +108,7 @@ impl Replication {
 
     /// The node's status with all its reports: to one that was just linked, or else to all.
     pub(crate) fn say_status(&mut self, context: &Context, to: Option<NodeId>) {
-        if self.is_spread() {
+        if self.leadership.mode() == Mode::PerShard {
             let is_own = |report: &&Report| report.claim.node.0 == context.node.node;
             let reports = self.spread.known.iter().flatten().filter(is_own);
             let message = self.own_status(context).encode(reports);
@@ -131,8 +135,9 @@ impl Replication {
             GOAL => Goal::decode(shard.0, body).map(|goal| self.on_goal(context, goal)),
             READY => body.first().map(|says| self.on_ready(context, (from, shard), *says != 0)),
             CUT => CutMessage::decode(body)
-                .map(|message| tell(context, context.id, SpreadNews::Cut(from, message))),
-            PUBLISHED => self.is_spread().then(|| self.spread.published.push(body.to_vec())),
+                .map(|message| context.send_news(context.id, SpreadNews::Cut(from, message))),
+            PUBLISHED => (self.leadership.mode() == Mode::PerShard)
+                .then(|| self.spread.published.push(body.to_vec())),
             _ => Status::decode(from, body).filter(|_| context.is_coordinator()).map(
                 |(status, reports)| {
                     self.spread.statuses.insert(from, status);
@@ -156,7 +161,7 @@ impl Replication {
                 claims.push((report.shard, report.claim));
             }
             if !report.has(NodeId(context.node.node)) && !report.claim.is_over && place != 0 {
-                outside.entry(context.homes[place]).or_default().push(report.clone());
+                outside.entry(context.homes()[place]).or_default().push(report.clone());
             }
             if known.as_ref().is_none_or(|known| !known.members().eq(report.members())) {
                 let held = &mut self.spread.held;
@@ -172,10 +177,10 @@ impl Replication {
             self.spread.held_max = self.spread.held.values().copied().max().unwrap_or(0);
         }
         for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
-            tell(context, core, SpreadNews::Claims(claims.clone()));
+            context.send_news(core, SpreadNews::Claims(claims.clone()));
         }
         for (home, reports) in outside {
-            tell(context, home, SpreadNews::Outside(reports));
+            context.send_news(home, SpreadNews::Outside(reports));
         }
     }
 
@@ -187,15 +192,34 @@ impl Replication {
         let others = others.filter(|node| stops(*node) || is_full(*node));
         let is_own = self.handover.stops() || is_full(NodeId(context.node.node));
         let all = others.chain(is_own.then_some(NodeId(context.node.node)));
-        all.filter(|_| self.is_spread()).collect()
+        all.filter(|_| self.leadership.mode() == Mode::PerShard).collect()
     }
-}
 
-/// News for this core wait until the flows take them.
-pub(crate) fn tell(context: &mut Context, core: u16, news: SpreadNews) {
-    match core == context.id {
-        true => context.own_news.push(news),
-        false => context.outbox.send(core, Message::Spread(Box::new(news))),
+    /// Sends published messages to all nodes. Returns whether publishers must wait for a link.
+    pub(crate) fn broadcast_publications(
+        &mut self,
+        context: &Context,
+        mut message: Vec<u8>,
+    ) -> bool {
+        let own = context.own_shards();
+        // Always the same link, so the order holds.
+        let shard = ShardId(if own.is_empty() { 0 } else { own.start });
+        message.push(PUBLISHED);
+        let (had_missed, mut are_busy) = (std::mem::take(&mut self.spread.have_missed), false);
+        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
+            let (is_heard, links) = (self.is_heard_by_first(node), &mut self.links);
+            let is_busy =
+                |links: &mut Links| links.queued_bytes(node, shard) > LINK_PUBLISHED_BYTES_MAX;
+            // A silent node holds up no publisher. It gets what its link takes.
+            let is_open = links.is_linked(node) && (is_heard || !is_busy(links));
+            let mut send = |message: &[u8]| is_open && links.send(node, shard, message);
+            let knows = !had_missed.contains(&node) || send(&[PUBLISHED]);
+            if !knows || message.len() > 1 && !send(&message) {
+                self.spread.have_missed.insert(node);
+            }
+            are_busy |= is_heard && is_busy(&mut self.links);
+        }
+        are_busy
     }
 }
 

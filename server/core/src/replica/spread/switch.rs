@@ -11,6 +11,7 @@ use replication::version::Version;
 
 use crate::context::Context;
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
 use base::config::cluster::NODES_MAX;
 use base::limits::{GROUP_ELECTION_TICKS, HANDOVER_SYNC_NS_MAX};
@@ -44,7 +45,7 @@ impl Replication {
         let mute = members.roster.nodes.iter().find(|known| !speaks(known.node));
         Err(match mute {
             _ if members.roster.version < Version::SPREAD => AWAITS_VERSION.into(),
-            _ if context.homes.len() == 1 => "the cluster has only one shard".into(),
+            _ if context.shard_count() == 1 => "the cluster has only one shard".into(),
             _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
             Some(_) if !context.config.discovery.cluster_enabled => NEEDS_PROTOCOL.into(),
             Some(known) => format!("node {} is down, or lacks --cluster-enabled yes", known.node.0),
@@ -125,34 +126,13 @@ impl Replication {
     }
 
     /// This core changes over. None of its shards is served.
-    pub(crate) fn set_spread(&mut self, is_spread: bool) {
-        self.replicas.is_spread = is_spread;
+    pub(crate) fn set_mode(&mut self, mode: Mode) {
+        self.leadership.set_mode(mode);
         self.membership.changed = true;
         self.spread.moves.clear();
         self.for_each_replica(|_, shard, replica| {
-            let goes_first = is_spread || shard.0 == 0;
+            let goes_first = mode == Mode::PerShard || shard.0 == 0;
             replica.group.set_patience(if goes_first { 0 } else { GROUP_ELECTION_TICKS });
         });
-    }
-
-    /// Each core hands over its own shards.
-    pub(crate) fn begin_spread_stop(&mut self, context: &Context) {
-        self.spread.stop_until_ns = Some(context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
-        if context.is_coordinator() {
-            self.say_status(context, None);
-        }
-    }
-
-    /// With each tick: the stop goes on once no lead is left that another node could take.
-    pub(crate) fn drive_spread_stop(&mut self, context: &mut Context) {
-        let Some(until_ns) = self.spread.stop_until_ns else { return };
-        let may_go = |(_, replica): (u16, &Replica)| {
-            replica.group.role() == Role::Leader && !self.successors(context, replica).is_empty()
-        };
-        if !self.is_spread() || context.now.mono_ns >= until_ns || !self.replicas.iter().any(may_go)
-        {
-            self.spread.stop_until_ns = None;
-            self.linger(context);
-        }
     }
 }

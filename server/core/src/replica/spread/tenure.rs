@@ -12,8 +12,8 @@ use replication::fault::{Fault, is_planted};
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
+use super::Tenure;
 use super::limits::{HOLD_NS_MIN, READY_NS_MAX, READY_PENDING_BYTES_MAX};
-use super::{Hold, Tenure};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::READY;
@@ -21,27 +21,13 @@ use crate::mesh::spread::Here;
 use crate::replica::Replication;
 use crate::replica::lead::handover::is_settled;
 use crate::replica::lead::primary::propose_marker;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
 use base::limits::{HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX};
 use base::placement::add_shard;
 
 impl Replication {
-    /// Whether a shard that is served has lost its lead, or gives it up.
-    pub(crate) fn must_end(&self, context: &Context, store: &Store, shard: u16) -> bool {
-        let Some(replica) = self.replicas.get(shard).filter(|_| self.replicas.executes(shard))
-        else {
-            return false;
-        };
-        let gives_up = match self.spread.tenures[usize::from(shard)].hold {
-            Some(Hold::Draining { to: None, until_ns }) => {
-                is_drained(store, shard, replica) || context.now.mono_ns >= until_ns
-            }
-            _ => false,
-        };
-        replica.has_lost() || gives_up
-    }
-
     /// The replica follows from here on. Its clients have been told.
     pub(crate) fn end_tenure(
         &mut self,
@@ -50,6 +36,7 @@ impl Replication {
         checkpoints: &mut Checkpoints,
         shard: u16,
     ) {
+        self.handover.forget_shard(shard);
         let tenure = std::mem::take(&mut self.spread.tenures[usize::from(shard)]);
         if let Some(mut report) = tenure.report.filter(|report| report.index > 0) {
             report.claim.is_over = true;
@@ -88,7 +75,7 @@ impl Replication {
             return (if comes { Here::Holds } else { Here::No }, 0);
         }
         let until_ns = replica.group.leased_until_ns();
-        let is_held = self.spread.tenures[usize::from(shard)].hold.is_some();
+        let is_held = self.handover.holds_shard(shard);
         (
             if is_held || self.spread.checked_ns >= until_ns { Here::Holds } else { Here::Serves },
             until_ns,
@@ -122,6 +109,7 @@ impl Replication {
             });
         } else if is_applied {
             self.spread.tenures[usize::from(shard)] = Tenure::default();
+            self.handover.forget_shard(shard);
             self.with_replica(shard, |this, replica| {
                 this.begin_serving(context, store, id, replica);
                 this.keep_members(shard, context, replica);
@@ -140,70 +128,9 @@ impl Replication {
         replica.group.step_to(&members.voters, &members.learners, self.roster()).is_ok()
     }
 
-    fn advance_hold(&mut self, context: &Context, store: &Store, shard: u16) -> bool {
-        let (now_ns, tenure) = (context.now.mono_ns, &mut self.spread.tenures[usize::from(shard)]);
-        let Some(replica) = self.replicas.get(shard) else { return false };
-        match tenure.hold {
-            None if !self.spread.is_wanted => {
-                let until_ns = now_ns + HANDOVER_DRAIN_NS_MAX;
-                tenure.hold = Some(Hold::Draining { to: None, until_ns });
-                self.replicas.stir(shard);
-                true
-            }
-            Some(Hold::Draining { to: Some(to), until_ns }) => {
-                let is_ready =
-                    is_drained(store, shard, replica) || is_planted(Fault::HandoverUndrained);
-                if is_ready && replica.group.lag_of(to) == Some(0) {
-                    tenure.hold = Some(Hold::Transferring);
-                    self.with_replica(shard, |_, replica| replica.group.hand_over(to));
-                    self.handover.done_count += 1;
-                    tracing::info!(
-                        core = context.id,
-                        shard,
-                        node = to.0,
-                        "the lead is handed over"
-                    );
-                    return true;
-                }
-                if now_ns >= until_ns {
-                    tenure.not_before_ns = now_ns + 4 * hold_ns(tenure.failures);
-                    (tenure.hold, tenure.failures) = (None, tenure.failures + 1);
-                }
-                false
-            }
-            _ => false,
-        }
-    }
-
-    /// Holds a shard's commands, if one of these nodes could take its lead now.
-    pub(super) fn begin_hold(
-        &mut self,
-        context: &Context,
-        store: &mut Store,
-        shard: u16,
-        to: &[NodeId],
-    ) {
-        let least_ns = self.drain_ns_max(context, 0);
-        let close: Vec<NodeId> =
-            to.iter().copied().filter(|node| self.is_ready(context, shard, *node)).collect();
-        let Some(replica) = self.replicas.get(shard) else { return };
-        let (now_ns, tenure) = (context.now.mono_ns, &mut self.spread.tenures[usize::from(shard)]);
-        if close.is_empty() || now_ns < tenure.not_before_ns || !replica.group.can_change() {
-            return;
-        }
-        // The shards of a node go to different ones, and so do the tries of a shard.
-        let to = close[(usize::from(shard) + tenure.failures as usize) % close.len()];
-        let most_ns = hold_ns(tenure.failures).max(least_ns);
-        tenure.hold = Some(Hold::Draining { to: Some(to), until_ns: now_ns + most_ns });
-        if most_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_out {
-            add_shard(&mut store.away.recalled, shard);
-        }
-        self.replicas.stir(shard);
-    }
-
     /// Whether a member lacks little of the log, and has the shard in memory. A checkpoint that has
     /// just come may take seconds to be read. Unless that is known, the member is asked.
-    pub(super) fn is_ready(&mut self, context: &Context, shard: u16, node: NodeId) -> bool {
+    pub(crate) fn is_ready(&mut self, context: &Context, shard: u16, node: NodeId) -> bool {
         let is_close = |replica: &Replica| replica.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
         if !self.replicas.get(shard).is_some_and(is_close) {
             return false;
@@ -234,13 +161,13 @@ impl Replication {
             ready.push((from, context.now.mono_ns + READY_NS_MAX));
             // With a long election timeout the next tick comes too late for it.
             self.spread.has_ticked = true;
-        } else if has_memory && self.is_spread() && !self.handover.stops() {
+        } else if has_memory && self.leadership.mode() == Mode::PerShard && !self.handover.stops() {
             self.links.send(from, shard, &[1, READY]);
         }
     }
 
     /// The other voters of a shard that are there and may lead.
-    pub(super) fn successors(&self, context: &Context, replica: &Replica) -> Vec<NodeId> {
+    pub(crate) fn successors(&self, context: &Context, replica: &Replica) -> Vec<NodeId> {
         let voters = replica.group.members().voters.iter().copied();
         let is_there =
             |node: &NodeId| self.links.is_linked(*node) && self.roster().get(*node).is_some();
@@ -250,20 +177,4 @@ impl Replication {
         let must_leave = !self.is_eligible(context, NodeId(context.node.node));
         if willing.is_empty() && must_leave { unfit } else { willing }
     }
-
-    /// Whether a deadline of a shard's lead is near, so that every tick has to look.
-    pub(crate) fn has_holds(&self) -> bool {
-        let holds = |(shard, _)| self.spread.here(shard) == Here::Holds;
-        self.spread.stop_until_ns.is_some() || self.replicas.iter_awake().any(holds)
-    }
-}
-
-fn hold_ns(failures: u32) -> u64 {
-    (HOLD_NS_MIN << failures.min(16)).min(HANDOVER_DRAIN_NS_MAX)
-}
-
-/// The shard is at home, and all that it has executed is committed.
-fn is_drained(store: &Store, shard: u16, replica: &Replica) -> bool {
-    let is_quiet = store.shards.get(shard.into()).is_some_and(|held| held.effects.is_empty());
-    is_quiet && !replica.is_out && is_settled(store, shard, replica)
 }

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::mesh::lead::Period;
 use crate::mesh::spread::{Claim, Here};
 use crate::replica::Replication;
+use crate::replica::leadership::Mode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -18,17 +19,6 @@ pub enum Verdict {
 }
 
 impl Replication {
-    #[inline]
-    pub fn is_spread(&self) -> bool {
-        self.replicas.is_spread
-    }
-
-    /// What one core does with another's shard counts only if both are in the same one.
-    #[inline]
-    pub(crate) fn period(&self) -> Period {
-        if self.is_spread() { Period::SPREAD } else { self.replicas.period }
-    }
-
     /// `is_near`: the shard is at home here, or in hand. Otherwise its home checks the lease.
     pub(crate) fn verdict(&self, shard: u16, is_near: bool) -> Verdict {
         let lead = &self.spread.leads[usize::from(shard)];
@@ -76,20 +66,26 @@ impl Replication {
 
     /// Shards whose commands get CLUSTERDOWN.
     pub(crate) fn shards_down(&self) -> impl Iterator<Item = u16> {
-        let is_down =
-            |shard: &u16| self.is_spread() && self.spread.leads[usize::from(*shard)].is_down;
+        let is_down = |shard: &u16| {
+            self.leadership.mode() == Mode::PerShard
+                && self.spread.leads[usize::from(*shard)].is_down
+        };
         (0..self.spread.leads.len() as u16).filter(is_down)
     }
 
     /// Whether any shard has a leader, here or elsewhere.
     pub(crate) fn is_any_led(&self) -> bool {
         let is_led = |shard| matches!(self.verdict(shard, false), Verdict::Run | Verdict::Moved(_));
-        self.is_spread() && (0..self.spread.leads.len() as u16).any(is_led)
+        self.leadership.mode() == Mode::PerShard && (0..self.spread.leads.len() as u16).any(is_led)
     }
 
     /// The number of parts of `maxmemory`; 0 while leaders are together.
     pub(crate) fn held_max(&self) -> u16 {
-        if self.is_spread() { self.membership.around.outlook.held_max } else { 0 }
+        if self.leadership.mode() == Mode::PerShard {
+            self.membership.around.outlook.held_max
+        } else {
+            0
+        }
     }
 
     /// Whether clients can be sent to a node. One that was removed hears nobody, and its clients
@@ -140,5 +136,21 @@ impl Replication {
             }
         }
         self.spread.has_news = true;
+    }
+
+    /// Subscribers of a shard that has left are notified once its next leader is known.
+    pub(crate) fn schedule_unsubscribe(&mut self, context: &Context, shard: u16) {
+        let is_known = self
+            .spread
+            .lead(shard)
+            .claim
+            .is_some_and(|it| it.node.0 != context.node.node && !it.is_over);
+        let wait_ns = if is_known { CLAIM_SPREADS_NS } else { LEADER_WAIT_NS_MAX };
+        self.spread.left.push((shard, context.now.mono_ns + wait_ns));
+    }
+
+    /// Returns whether a notification was scheduled.
+    pub(crate) fn cancel_unsubscribe(&mut self, shard: u16) -> bool {
+        self.spread.left.extract_if(.., |it| it.0 == shard).count() > 0
     }
 }

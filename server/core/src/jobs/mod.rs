@@ -1,20 +1,33 @@
-//! The long jobs of this core, and the shards that those of all cores occupy.
+//! Operations that take several turns: long scripts, long transactions and large commands.
+//!
+//! Invariant: no client or log sees half of a job. A job that cannot finish is undone (ADR 37).
+//!
+//! - [`job`]: the state of one job. [`timer`]: the length of its time slices.
+//!
+//! The flows are in `dispatch/scripts.rs`, `dispatch/slice.rs` and `dispatch/large.rs`.
+
+pub mod job;
+pub mod timer;
 
 use std::collections::VecDeque;
 
 use engine::command::spec::flag::WRITE;
 use replication::buggify::{self, Point};
 
-use super::job::{Hand, LongJob, Work};
 use crate::context::Context;
 use crate::mesh::message::Gather;
+use crate::mesh::message::Message;
+use crate::mesh::question::Question;
 use crate::mesh::question::{Answer, Asker};
+use crate::mesh::scripts::JobNews;
 use crate::mesh::scripts::{Occupation, RunningFunction};
 use base::limits::{
     SCRIPT_GRACE_NS, SCRIPT_HURRIED_NS, SCRIPT_SLICE_NS_MAX, SCRIPT_SLICE_NS_MIN, SCRIPT_YIELD_NS,
 };
 use base::placement::ShardSet;
+use job::{Hand, LongJob, Work};
 
+/// The long jobs of this core, and the shards that jobs of any core occupy.
 #[derive(Default)]
 pub struct LongJobs {
     /// The first that can run has the next slice.
@@ -27,6 +40,11 @@ pub struct LongJobs {
     last_slice_end_ns: u64,
     /// The clients of CLIENT PAUSE that wait for large writes.
     pub pausers: Vec<Asker>,
+    /// With `busy-blocks-node`: the cores that have a script over the threshold.
+    blocking: Vec<u16>,
+    /// The next turn has work here.
+    pub(crate) is_active: bool,
+    pub(crate) large_commands: u64,
 }
 
 impl LongJobs {
@@ -52,21 +70,6 @@ impl LongJobs {
         let busy =
             self.occupations.iter().filter(|one| busy_from_ns(context, one) <= context.now.mono_ns);
         busy.flat_map(|one| one.shards.iter().copied()).collect()
-    }
-
-    pub(super) fn on_occupied(&mut self, occupation: Occupation) {
-        self.occupations.push(occupation);
-    }
-
-    pub(super) fn on_recalled(&mut self, shard: u16) {
-        self.jobs.iter_mut().for_each(|long| long.is_recalled |= long.held().contains(&shard));
-    }
-
-    pub(super) fn on_vacated(&mut self, context: &Context, core: u16, trip: u64) {
-        self.occupations.retain(|one| (one.core, one.trip) != (core, trip));
-        // The long jobs of other cores come before this one's next.
-        self.not_before_ns =
-            context.now.mono_ns + SCRIPT_YIELD_NS * (1 + u64::from(core == context.id));
     }
 
     /// The next job that has held its shards for long.
@@ -191,7 +194,7 @@ impl LongJobs {
         }))
     }
 
-    pub(super) fn next_wake_ns(&self, context: &Context) -> Option<u64> {
+    pub(crate) fn next_wake_ns(&self, context: &Context) -> Option<u64> {
         let now_ns = context.now.mono_ns;
         let jobs = self.jobs.iter().filter_map(|long| match long.hand {
             _ if long.can_run() => Some(now_ns),
@@ -202,6 +205,56 @@ impl LongJobs {
         });
         let busy = self.occupations.iter().map(|one| busy_from_ns(context, one));
         jobs.chain(busy.filter(|at_ns| *at_ns > now_ns)).min()
+    }
+
+    /// A follower runs read-only scripts itself. Returns whether a KILL is for this node alone.
+    pub fn kill_at_follower(&mut self, context: &mut Context) -> bool {
+        if !self.has_scripts() {
+            context.tell_others_of(&Question::KillScripts);
+        }
+        self.has_scripts()
+    }
+
+    /// Applies news here and sends it to all other cores.
+    pub(crate) fn broadcast(&mut self, context: &mut Context, news: JobNews) {
+        for core in context.other_cores() {
+            context.outbox.send(core, Message::Jobs(Box::new(news.clone())));
+        }
+        self.on_news(context, news);
+    }
+
+    pub(crate) fn on_news(&mut self, context: &Context, news: JobNews) {
+        self.is_active = true;
+        match news {
+            JobNews::Blocking { core, blocks: true } => self.blocking.push(core),
+            JobNews::Blocking { core, .. } => self.blocking.retain(|other| *other != core),
+            JobNews::Occupied(occupation) => self.occupations.push(occupation),
+            JobNews::Recalled(shard) => {
+                for long in &mut self.jobs {
+                    long.is_recalled |= long.held().contains(&shard);
+                }
+            }
+            JobNews::Vacated { core, trip } => {
+                self.occupations.retain(|one| (one.core, one.trip) != (core, trip));
+                // The jobs of other cores run before the next one of this core.
+                self.not_before_ns =
+                    context.now.mono_ns + SCRIPT_YIELD_NS * (1 + u64::from(core == context.id));
+            }
+        }
+    }
+
+    /// Whether all commands get BUSY, because of `busy-blocks-node`.
+    pub(crate) fn blocks_node(&self) -> bool {
+        !self.blocking.is_empty()
+    }
+
+    pub(crate) fn end_turn(&mut self, context: &mut Context) {
+        let blocks =
+            context.config.busy_blocks_node && self.jobs.iter().any(|long| long.is_reported);
+        if blocks != self.blocking.contains(&context.id) {
+            self.broadcast(context, JobNews::Blocking { core: context.id, blocks });
+        }
+        self.is_active = !self.is_idle() || self.has_occupations();
     }
 }
 

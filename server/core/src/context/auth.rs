@@ -1,0 +1,38 @@
+//! A core's state for authentication: users, tokens, and the record of refusals.
+
+use base::acl::failures::Failures;
+use base::acl::log::Log;
+use base::acl::table::Users;
+
+use super::tokens::Tokens;
+use crate::connection::Connection;
+use crate::connection::login::Login;
+
+pub struct Auth {
+    pub(crate) users: Users,
+    pub(crate) failed_logins: Failures,
+    pub(crate) acl_log: Log,
+    pub(crate) tokens: Tokens,
+}
+
+impl Auth {
+    pub(super) fn new(users: Users) -> Auth {
+        Auth {
+            users,
+            failed_logins: Failures::default(),
+            acl_log: Log::default(),
+            tokens: Tokens::default(),
+        }
+    }
+
+    /// Whether a client has yet to give the password. As in Redis it need not once there is none.
+    #[inline]
+    pub(crate) fn is_unauthenticated(&self, connection: &Connection) -> bool {
+        !connection.login.is_proven && !self.users.is_open()
+    }
+
+    /// The login of a new connection.
+    pub(crate) fn first_login(&self) -> Login {
+        Login::new(self.users.default_user(), self.users.is_open())
+    }
+}
