@@ -40,7 +40,7 @@ pub(crate) fn cluster_command(
         let result = match name {
             _ if !context.config.discovery.cluster_enabled => Err(NO_CLUSTER),
             // An error makes clients ask another node.
-            "slots" | "shards" | "nodes" if replication.takes_no_part() => {
+            "slots" | "shards" | "nodes" if replication.membership.takes_no_part() => {
                 Err(CommandError::new("CLUSTERDOWN This node takes no part in the cluster"))
             }
             "failover" => failover(context, replication, args).map(|()| reply.ok()),
@@ -68,7 +68,7 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
             "ERR This node is drained or removed, and may not lead"
         }
         None => "ERR Master is down or failed. A majority elects the next one by itself",
-        Some(leader) if replication.endpoint(context, leader).is_none() => {
+        Some(leader) if replication.membership.endpoint(context, leader).is_none() => {
             "ERR The leader runs an older program. Send FAILOVER to it"
         }
         Some(leader) => {

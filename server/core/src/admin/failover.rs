@@ -87,7 +87,8 @@ fn failover_order(
         return Err(CommandError::new("ERR FAILOVER target replica is not online."));
     }
     let targets = replication.candidates(context).filter(|node| to.is_none_or(|to| to == *node));
-    if let Some((Some(why), node)) = targets.map(|it| (replication.why_passed_over(it), it.0)).min()
+    if let Some((Some(why), node)) =
+        targets.map(|it| (replication.membership.why_passed_over(it), it.0)).min()
     {
         return Err(CommandError::from_text(format!(
             "ERR FAILOVER target node {node} is unfit to lead: {why}"
@@ -107,7 +108,7 @@ fn hands_over(context: &Context, replication: &Replication) -> bool {
 /// The other node at that address.
 fn named_node(replication: &Replication, host: &[u8], port: i64) -> Result<NodeId, CommandError> {
     let (host, port) = (std::str::from_utf8(host).ok(), u16::try_from(port).ok());
-    let found = host.zip(port).and_then(|(host, port)| replication.node_at(host, port));
+    let found = host.zip(port).and_then(|(host, port)| replication.membership.node_at(host, port));
     found.ok_or(NO_REPLICA)
 }
 

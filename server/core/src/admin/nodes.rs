@@ -97,7 +97,10 @@ pub(crate) fn describe_nodes(
         let (number, address) = (node.0, known.address);
         let clients = match node == own {
             true => Some((own_host(context, address), context.config.client_port())),
-            false => replication.entrance_of(node).filter(|_| replication.has_told_entrance(node)),
+            false => replication
+                .membership
+                .entrance_of(node)
+                .filter(|_| replication.membership.has_told_entrance(node)),
         };
         let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));
         let pinned = if known.key.is_some() { "yes" } else { "no" };

@@ -69,8 +69,10 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
         .min();
     if context.is_coordinator() {
         seen.failover = Some((replication.handover.state(), replication.handover.last()));
-        let silent =
-            replication.other_nodes().filter(|(node, _)| !replication.links.is_heard(*node));
+        let silent = replication
+            .membership
+            .other_nodes()
+            .filter(|(node, _)| !replication.links.is_heard(*node));
         seen.silent = silent.map(|(node, _)| node.0).collect();
     }
     seen
@@ -79,7 +81,7 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
 fn others(context: &Context, replication: &Replication, groups: &GroupsSeen) -> Vec<Other> {
     let matched = |node: NodeId| groups.matched.get(&node.0).copied().unwrap_or_default();
     let other = |(node, _)| {
-        let (host, port) = replication.entrance_of(node).unwrap_or_default();
+        let (host, port) = replication.membership.entrance_of(node).unwrap_or_default();
         let linked = replication.links.is_linked(node) && !groups.silent.contains(&node.0);
         let silent_ns =
             replication.links.heard_ns(node).map(|at| context.now.mono_ns.saturating_sub(at));
@@ -94,7 +96,7 @@ fn others(context: &Context, replication: &Replication, groups: &GroupsSeen) -> 
             matched: matched(node),
         }
     };
-    replication.other_nodes().map(other).collect()
+    replication.membership.other_nodes().map(other).collect()
 }
 
 pub(super) fn info_replication(
@@ -132,7 +134,8 @@ pub(super) fn info_replication(
         text_of_range(Some(context.config.applied)),
     );
     text += &format!("quoring_link_protection:{}\r\n", super::nodes::own_protection(context));
-    let unfit = replication.unfitness(NodeId(context.node.node)).map_or("no", |why| why.name());
+    let unfit =
+        replication.membership.unfitness(NodeId(context.node.node)).map_or("no", |why| why.name());
     text += &format!("quoring_unfit_to_lead:{unfit}\r\n");
     text += &format!("quoring_cluster_tokens:{}\r\n", replication.links.token_count());
     text += &super::drift::info(context);

@@ -74,7 +74,7 @@ pub(crate) fn run(
         check_rights(context, connection, find_command(args.tail(1))?, args.tail(1), Way::Direct)?;
     }
     let mut topology = replication.topology(context, connection.local);
-    topology.leader.take_if(|_| replication.takes_no_part());
+    topology.leader.take_if(|_| replication.membership.takes_no_part());
     let reply = &mut Reply::new(connection.replies.begin().0, connection.protocol);
     match (name, args.len()) {
         ("sentinel", 2..) => return sentinel(context, replication, &topology, reply, args),
@@ -97,9 +97,9 @@ pub(crate) fn publish_switch(
     clients: &mut Clients,
     (former, new): (NodeId, NodeId),
 ) {
-    let Some(new) = replication.endpoint(context, new) else { return };
+    let Some(new) = replication.membership.endpoint(context, new) else { return };
     // The former leader may be removed by now, or run an older program.
-    let former = replication.endpoint(context, former).unwrap_or_else(|| new.clone());
+    let former = replication.membership.endpoint(context, former).unwrap_or_else(|| new.clone());
     let name = &context.config.discovery.master_name;
     let mut told = Vec::new();
     for connection in clients.connections.iter_mut().filter(|c| c.is_sentinel && !c.closing) {

@@ -64,7 +64,7 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
     for shard in 0..count {
         let (first, last) = (first_slot_of(shard, count), first_slot_of(shard + 1, count) - 1);
         text += &format!("shard={shard} slots={first}-{last} ");
-        text += &match replication.report_of(shard as u16) {
+        text += &match replication.spread.report_of(shard as u16) {
             _ if !roster.layout.is_spread() => {
                 let leader = replication.leadership.leader(context).map_or(0, |node| node.0);
                 format!("leader={leader} voters={} learners=", list(&all))
@@ -72,7 +72,7 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
             Some(report) => describe_report(context, replication, report),
             None => "leader=0 voters= learners=".into(),
         };
-        if let Some(goal) = replication.goal_of(shard as u16) {
+        if let Some(goal) = replication.spread.goal_of(shard as u16) {
             text += &describe_goal(goal);
         }
         text += "\r\n";
@@ -91,7 +91,7 @@ fn describe_report(context: &Context, replication: &Replication, report: &Report
 }
 
 fn describe_move(replication: &Replication, goal: &Goal) -> String {
-    let Some(report) = replication.report_of(goal.shard) else { return String::new() };
+    let Some(report) = replication.spread.report_of(goal.shard) else { return String::new() };
     let (shard, leader, bytes) = (goal.shard, report.claim.node.0, report.bytes);
     let (voters, goal) = (list(&report.voters), describe_goal(goal));
     format!("shard={shard} leader={leader} voters={voters} bytes={bytes}{goal}\r\n")

@@ -24,7 +24,7 @@ pub(crate) fn store_configured(
 ) {
     if context.auth.users.has_stored_configured
         || !replication.may_edit_system(context, store)
-        || replication.lack_of_log(store).is_some()
+        || replication.membership.lack_of_log(store).is_some()
     {
         return;
     }

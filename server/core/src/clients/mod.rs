@@ -25,7 +25,6 @@ use ahead::Ahead;
 use base::limits::SENDS_PER_TURN_MAX;
 use base::machine::io::ConnId;
 use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
-use base::placement::shards_of;
 use table::Connections;
 
 #[derive(Default)]

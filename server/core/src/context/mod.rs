@@ -20,8 +20,6 @@ use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
 use sha2::{Digest, Sha256};
 
-use crate::connection::Connection;
-use crate::connection::login::Login;
 use crate::mesh::lead::Word;
 use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
@@ -31,9 +29,6 @@ use crate::metrics::measure::Measures;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
 use auth::Auth;
-use base::acl::failures::Failures;
-use base::acl::log::Log;
-use base::acl::table::Users;
 use base::config::Config;
 use base::config::shared::node::NodeSettings;
 use base::directory::orders::{StorageOperation, VerifyOrder};
@@ -45,7 +40,6 @@ use budget::{Backpressure, Budget, Housekeeping};
 use lifecycle::Lifecycle;
 use pause::Pause;
 use system::SystemCopy;
-use tokens::Tokens;
 
 /// The environment of all parts of a core.
 pub struct Context {

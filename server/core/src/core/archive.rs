@@ -46,7 +46,7 @@ fn schedule(core: &mut Core) {
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
-    own.has_peers = replication.other_nodes().next().is_some();
+    own.has_peers = replication.membership.other_nodes().next().is_some();
     let lead = (!replication.leadership.has_left_lead()).then_some(replication.leadership.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
     match lead {
@@ -186,7 +186,11 @@ fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled
         points: own.clone().map(|shard| (shard, store.release.point(ShardId(shard)).0)).collect(),
     };
     let changes = own.map(|shard| Some(store.shards.get(shard.into())?.stats.changes)).sum();
-    Some(Polled { view, changes, takes_entries: replication.lack_of_log(store).is_none() })
+    Some(Polled {
+        view,
+        changes,
+        takes_entries: replication.membership.lack_of_log(store).is_none(),
+    })
 }
 
 fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: Poll) {

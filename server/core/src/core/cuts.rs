@@ -246,7 +246,7 @@ fn pause_ns(context: &Context) -> u64 {
 
 /// To the first core of every node.
 pub(super) fn tell_nodes(core: &mut Core, message: &CutMessage) {
-    let others = core.replication.other_nodes().map(|(node, _)| node);
+    let others = core.replication.membership.other_nodes().map(|(node, _)| node);
     for node in others.chain([NodeId(core.context.node.node)]).collect::<Vec<_>>() {
         answer(core, node, message.clone());
     }

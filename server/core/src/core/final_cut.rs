@@ -14,7 +14,6 @@ use super::{Core, cuts};
 use crate::checkpoint::departures::FinalCut;
 use crate::mesh::archive::ArchiveNews;
 use crate::mesh::cuts::{CutMessage, Departure, Step};
-use crate::mesh::spread::Here;
 use crate::replica::leadership::Mode;
 
 /// SIGTERM or SHUTDOWN, on every core. A second one does not wait.
@@ -79,7 +78,7 @@ fn announce(core: &mut Core) {
     let Core { context, checkpoints, replication, .. } = core;
     let (now_ns, departures) = (context.now.mono_ns, &mut checkpoints.archiving.departures);
     let stage = match () {
-        () if replication.is_all_quiet(context) => Some(Departure::Left),
+        () if replication.handover.is_all_quiet(context) => Some(Departure::Left),
         () if departures.may_stop => Some(Departure::Leaving),
         () => departures.waits_until_ns.map(|_| Departure::Waiting),
     };
@@ -96,7 +95,7 @@ fn announce(core: &mut Core) {
 fn may_announce(Core { replication, .. }: &Core) -> bool {
     replication.replicas.is_grouped()
         && replication.roster().version >= Version::SETTINGS
-        && !replication.takes_no_part()
+        && !replication.membership.takes_no_part()
 }
 
 /// Whether each shard has a majority among the nodes that are up and whose stage `counts`.

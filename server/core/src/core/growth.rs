@@ -13,7 +13,7 @@ use base::machine::founding::Prepared;
 #[cold]
 pub(super) fn on_prepared(core: &mut Core, prepared: Result<Prepared, String>) {
     let Core { context, replication, .. } = core;
-    match prepared.and_then(|prepared| replication.on_growth_prepared(context, prepared)) {
+    match prepared.and_then(|prepared| replication.growth.on_growth_prepared(context, prepared)) {
         Ok(Some(step)) => step_all(core, step),
         outcome => answer(core, outcome.map(drop)),
     }

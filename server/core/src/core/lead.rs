@@ -9,9 +9,7 @@ use crate::admin::sentinel::publish_switch;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
-use crate::context::COORDINATOR;
 use crate::mesh::lead::{Step, Word};
-use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
 use crate::replica::lead::handover::is_settled;
 use crate::replica::shard::Replica;
@@ -145,7 +143,7 @@ impl Core {
         }
         if matches!(self.replication.leadership.serving(), Serving::AsReplica(_)) {
             self.dismiss_tunnelled(|_| true);
-            self.replication.forget_moves();
+            self.replication.spread.forget_moves();
         }
         if !self.tunnels.is_empty() {
             self.tend_all_tunnels();
@@ -285,7 +283,9 @@ impl Core {
 
     /// Before the turn's messages leave: the first core hears whether this one has answered all.
     pub(crate) fn say_if_quiet(&mut self) {
-        if !self.context.lifecycle.is_draining() || self.replication.is_all_quiet(&self.context) {
+        if !self.context.lifecycle.is_draining()
+            || self.replication.handover.is_all_quiet(&self.context)
+        {
             return;
         }
         // What a checkpoint would wait for is committed too: later nothing would be.
@@ -295,7 +295,7 @@ impl Core {
         let quiet = !self.has_answers()
             && self.clients.dirty.is_empty()
             && self.replication.replicas.iter().all(settled);
-        self.replication.report_quiet(&mut self.context, quiet);
+        self.replication.handover.report_quiet(&mut self.context, quiet);
     }
 
     /// Something is under way that clients are to hear of.
@@ -321,7 +321,7 @@ impl Core {
         if !self.context.lifecycle.is_draining() || self.context.lifecycle.is_stopped() {
             return;
         }
-        if self.replication.is_all_quiet(&self.context)
+        if self.replication.handover.is_all_quiet(&self.context)
             && self.replication.withholds_replies(&self.context)
         {
             // They came in between, and no lease will be had any more: nobody knows what is true.
@@ -329,7 +329,7 @@ impl Core {
                 self.close_connection(conn);
             }
         }
-        if !self.replication.is_all_quiet(&self.context)
+        if !self.replication.handover.is_all_quiet(&self.context)
             || self.has_answers()
             || self.tunnels.awaits_upstream(&self.context, &self.clients)
             || !self.checkpoints.finish_checkpoints(&self.context, &self.store)

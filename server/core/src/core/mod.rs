@@ -154,7 +154,7 @@ impl Core {
     /// As NODES GROW, without a client.
     pub fn order_growth(&mut self, order: &GrowthOrder) {
         let asker = Asker { core: self.context.id, ticket: self.context.next_ticket() };
-        self.replication.order_growth(&mut self.context, order, asker);
+        self.replication.growth.order_growth(&mut self.context, order, asker);
     }
 
     /// For simulations.

@@ -50,7 +50,8 @@ fn write_notice(
     let words_of = |&(shard, from, claim): &Move| {
         let [first, end] = [shard, shard + 1].map(|it| first_slot_of(it.into(), count));
         let address = |node| {
-            let endpoint = replication.endpoint(context, node)?.seen_from(context, local);
+            let endpoint =
+                replication.membership.endpoint(context, node)?.seen_from(context, local);
             let endpoint = endpoint.of_slot(first, count);
             Some(format!("{}:{}", endpoint.host, endpoint.port))
         };

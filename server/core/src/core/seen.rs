@@ -173,7 +173,7 @@ impl<'a> Inspection<'a> {
 
     /// The first core has moves under way.
     pub fn is_moving(self, shard: u16) -> bool {
-        self.0.replication.goal_of(shard).is_some()
+        self.0.replication.spread.goal_of(shard).is_some()
     }
 
     pub fn archive(self) -> String {

@@ -68,7 +68,8 @@ pub(super) fn on_records(core: &mut Core) {
 /// The first core answers the orders that have ended, and passes on the next one.
 pub(super) fn drive(core: &mut Core) {
     core.replication.confirm_orders(&mut core.context);
-    while let Some((request, result)) = core.replication.take_settled_order(&core.context) {
+    while let Some((request, result)) = core.replication.settings.take_settled_order(&core.context)
+    {
         let values = result.map(|()| request.change.local).unwrap_or_default();
         values.iter().for_each(|(name, value)| core.context.host.note_setting(name, value));
         change(core, &values);

@@ -5,8 +5,6 @@
 //! committed. Another leader's entry will have that index.
 
 use engine::slot::{shard_of_slot, slot_of};
-use replication::group::NodeId;
-use replication::ids::ShardId;
 
 use super::lead::IN_DOUBT;
 use super::notices::announce_moves;
@@ -14,20 +12,13 @@ use super::{Core, cuts};
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
-use crate::links::Links;
 use crate::mesh::cuts::{CutMessage, Reason, Step};
-use crate::mesh::kinds::PUBLISHED;
 use crate::mesh::message::{Answers, Message};
 use crate::mesh::spread::{Here, SpreadNews};
 use crate::replica::leadership::Mode;
-use crate::replica::spread::Spread;
-use crate::replica::spread::limits::{
-    CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LINK_PUBLISHED_BYTES_MAX,
-};
 use crate::store::gate::Waiter;
 use crate::tunnel::redirect::moved_to;
 use base::machine::io::ConnId;
-use base::placement::shards_of;
 
 /// Ends the turn of the shards' leads, behind that of their groups.
 pub(super) fn drive(core: &mut Core) {
@@ -39,7 +30,7 @@ pub(super) fn drive(core: &mut Core) {
     if has_ticked {
         replication.drive_moves(context, store, &core.checkpoints.archiving);
         replication.time_waits(context);
-        replication.lend_memory(context);
+        replication.spread.lend_memory(context);
         replication.drive_stirred(context, store, &mut core.checkpoints);
     }
     while advance_driven(core) && core.context.lifecycle.failure().is_none() {
@@ -51,7 +42,7 @@ pub(super) fn drive(core: &mut Core) {
         switch(core, Mode::Single);
     }
     core.memory.account.set_part_count(core.replication.held_max());
-    core.replication.send_reports(&mut core.context);
+    core.replication.spread.send_reports(&mut core.context);
     take_own_news(core);
     if core.checkpoints.archiving.cutting.is_active() {
         cuts::drive(core);
@@ -81,10 +72,10 @@ fn tend_subscribers(core: &mut Core) {
     if core.replication.spread.has_lost_publications() {
         send_publications(core);
     }
-    for shard in core.replication.take_left_shards(core.context.now.mono_ns) {
+    for shard in core.replication.spread.take_left_shards(core.context.now.mono_ns) {
         end_shard_channels(core, shard);
     }
-    if core.replication.takes_no_part() {
+    if core.replication.membership.takes_no_part() {
         dismiss_deprived(core);
     }
 }
@@ -180,7 +171,7 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
         SpreadNews::Reports(reports) => replication.on_own_reports(context, reports),
         SpreadNews::Claims(claims) => {
             announce_moves(context, replication, &mut core.clients, &claims);
-            replication.on_claims(&claims, context.now.mono_ns);
+            replication.spread.on_claims(&claims, context.now.mono_ns);
         }
         SpreadNews::Outside(reports) => {
             reports
@@ -213,13 +204,13 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
 }
 
 fn on_here(core: &mut Core, shard: u16, here: Here) {
-    let before = core.replication.set_here(shard, here);
+    let before = core.replication.spread.set_here(shard, here);
     core.replication.spread.note_news();
     if let Some(here) = core.replication.shard_state(shard) {
         core.store.set_access(shard, here);
     }
 
-    if here != Here::No && core.replication.cancel_unsubscribe(shard) {
+    if here != Here::No && core.replication.spread.cancel_unsubscribe(shard) {
         // Another node may have led in between.
         end_shard_channels(core, shard);
     }
@@ -237,7 +228,7 @@ fn on_here(core: &mut Core, shard: u16, here: Here) {
 
 /// This core's clients have nothing more to expect of a shard.
 fn leave_shard(core: &mut Core, shard: u16) {
-    core.replication.schedule_unsubscribe(&core.context, shard);
+    core.replication.spread.schedule_unsubscribe(&core.context, shard);
     let count = core.store.shards.count();
     let is_of = |name: &[u8]| shard_of_slot(slot_of(name), count) == usize::from(shard);
     let is_blocked = |connection: &Connection| match &connection.waiting {

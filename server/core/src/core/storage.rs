@@ -15,9 +15,7 @@ use crate::mesh::question::Answer;
 use crate::mesh::spread::Here;
 use crate::replica::shard::Replica;
 use crate::store::lack::tell_lack;
-use base::limits::{
-    EXPIRED_PER_TURN_MAX, HOUSEKEEPING_PERIOD_NS, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS,
-};
+use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
 use base::placement::ShardSet;
 
 impl Core {
@@ -80,7 +78,7 @@ impl Core {
         }
         let (id, index) = (ShardId(shard), Index(held.open_index()));
         if replication.replicas.is_grouped() {
-            return replication.propose_entry(context, store, id, index, transaction);
+            return replication.replicas.propose_entry(context, store, id, index, transaction);
         }
         checkpoints.note_logged(shard, held.effects.len(), context.config.checkpoint_log_bytes);
         let entry = EntryRef {
@@ -143,7 +141,7 @@ impl Core {
         if let Some((shard, base)) =
             self.checkpoints.drive_checkpoints(&mut self.context, &mut self.store, groups)
         {
-            self.replication.note_checkpoint(shard, base);
+            self.replication.replicas.note_checkpoint(shard, base);
         }
         if std::mem::take(&mut self.checkpoints.may_release) {
             self.replication.release_segments(&self.context, &mut self.store, &self.checkpoints);
@@ -208,7 +206,7 @@ impl Core {
                 return replication.on_looked_up(context, found, unknown);
             }
             LogDone::Rebuilt { shard, through, result } => {
-                replication.on_rebuilt(context, store, shard, through, result);
+                replication.replicas.on_rebuilt(context, store, shard, through, result);
                 // Clients that sent READONLY have waited for it.
                 return waiting.wake_line(shard);
             }

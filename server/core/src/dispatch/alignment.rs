@@ -31,7 +31,7 @@ fn compare(core: &Core, shards: &[u16]) -> bool {
         return shards.iter().all(|shard| core.gatherings.aligned.binary_search(shard).is_ok());
     }
     let mut alignment = Alignment::new(core.context.shard_count());
-    shards.iter().for_each(|shard| core.replication.note_position(*shard, &mut alignment));
+    shards.iter().for_each(|shard| core.replication.replicas.note_position(*shard, &mut alignment));
     alignment.state() == State::Aligned
 }
 
@@ -109,7 +109,7 @@ fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index
     let Core { context, store, replication, .. } = core;
     let is_usable = |place: &usize| {
         gather.period == replication.leadership.period()
-            && replication.is_of_this_period(&gather.collected[*place])
+            && replication.replicas.is_of_this_period(&gather.collected[*place])
     };
     let place = gather.collected.iter().position(|held| held.id() == shard).filter(is_usable);
     let (Some(place), Some(alignment)) = (place, &mut gather.alignment) else {
@@ -119,10 +119,10 @@ fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index
     store.shards.put(gather.collected.swap_remove(place));
     let mut is_reached = false;
     replication.with_replica(shard, |this, replica| {
-        this.apply_committed(context, store, (ShardId(shard), target), replica);
+        this.replicas.apply_committed(context, store, (ShardId(shard), target), replica);
         is_reached = replica.applied >= target;
     });
-    replication.note_position(shard, alignment);
+    replication.replicas.note_position(shard, alignment);
     gather.collected.extend(core.send_away(shard));
     is_reached
 }

@@ -427,13 +427,15 @@ impl Core {
             return None;
         }
         checkpoints.look_for_log(context, store, true);
-        replication.lack_of_log(store)?;
+        replication.membership.lack_of_log(store)?;
         let text = match spec.frees {
             Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(refusal),
             Some(Frees::Something) => store.refuse_entries(),
             // A right can be taken away on a full disk.
             None if !spec.has(WRITE) => store.refuse_entries(),
-            Some(Frees::Nothing) | None => return Some(replication.refuse_growth(store)),
+            Some(Frees::Nothing) | None => {
+                return Some(replication.membership.refuse_growth(store));
+            }
         };
         text.map(CommandError::new)
     }

@@ -138,7 +138,7 @@ impl Core {
             && gather.wanted.len() + gather.collected.len() > 1
         {
             let new = || Box::new(Alignment::new(context.shard_count()));
-            replication.note_position(shard, gather.alignment.get_or_insert_with(new));
+            replication.replicas.note_position(shard, gather.alignment.get_or_insert_with(new));
         } else if shard == SYSTEM_SHARD && replication.settings.has_submissions() {
             // Between trips of other cores the shard is at home only for this moment.
             replication.store_settings(context, store);
@@ -199,7 +199,8 @@ impl Core {
     }
 
     pub(crate) fn may_run(&self, gather: &Gather) -> bool {
-        let counts = gather.collected.iter().all(|shard| self.replication.is_of_this_period(shard));
+        let counts =
+            gather.collected.iter().all(|shard| self.replication.replicas.is_of_this_period(shard));
         !gather.is_turned_back && self.is_now(gather.period) && counts
     }
 
@@ -400,7 +401,7 @@ impl Core {
         for shard in all {
             self.replication.replicas.note_out(shard.id(), false);
             self.waiting.wake_line(shard.id());
-            match self.replication.is_of_this_period(&shard) {
+            match self.replication.replicas.is_of_this_period(&shard) {
                 true => shards.push(shard),
                 false => self.replication.receive_shard(
                     &self.context,

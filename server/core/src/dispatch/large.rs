@@ -148,7 +148,7 @@ pub(super) fn start(core: &mut Core, mut long: LongJob) {
     let (spec, args) = (long.spec, long.command.as_args());
     // The disk may have filled up meanwhile.
     let is_refused = core.refuse_logging(spec).is_some();
-    let Core { context, jobs, clients, .. } = core;
+    let Core { context, scripts, clients, .. } = core;
     let command = match long.work {
         Work::Forwarded { from, head } => {
             let client = (client_at(from, head.conn), head.is_tracked);
@@ -276,7 +276,8 @@ pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
 #[cold]
 pub(super) fn apply_entries(core: &mut Core) {
     for shard in core.replication.replicas.take_large_next() {
-        let Some((index, effects)) = core.replication.next_released(&core.store, shard) else {
+        let Some((index, effects)) = core.replication.replicas.next_released(&core.store, shard)
+        else {
             continue;
         };
         let Some(taken) = core.send_away(shard) else { continue };
@@ -298,7 +299,7 @@ pub(super) fn on_applied(core: &mut Core, mut entry: LargeEntry) {
         let message = format!("entry {}: {error}", entry.index.0);
         return context.fail_replica(ShardId(entry.shard), &message);
     }
-    replication.note_applied(store, &mut shard, entry.index);
+    replication.replicas.note_applied(store, &mut shard, entry.index);
     core.jobs.large_commands += 1;
     core.return_unused(shard);
 }

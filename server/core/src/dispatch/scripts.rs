@@ -425,7 +425,7 @@ impl Core {
         };
         (long.period, long.was_leader) != now
             || shards.iter().any(|shard| self.store.shards.is_hidden((*shard).into()))
-            || !long.shards.iter().all(|shard| self.replication.is_of_this_period(shard))
+            || !long.shards.iter().all(|shard| self.replication.replicas.is_of_this_period(shard))
     }
 
     pub(super) fn undo_long_job(&mut self, long: &mut LongJob) {

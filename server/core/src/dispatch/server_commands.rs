@@ -339,7 +339,7 @@ impl Core {
             Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
             Question::ClusterSettings(change) => settings::on_order(self, change, asker),
             Question::Split => answer_split(context, replication),
-            Question::Grow(order) => replication.order_growth(context, order, asker),
+            Question::Grow(order) => replication.growth.order_growth(context, order, asker),
             Question::Checkpoint { wait } => {
                 answer_checkpoint(context, store, checkpoints, *wait, asker)
             }
@@ -441,8 +441,8 @@ impl Core {
             log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
             table_bytes,
             checkpoints: CheckpointStats {
-                refused_for: replication.lack_of_log(store),
-                disk_hangs: replication.is_disk_hanging(),
+                refused_for: replication.membership.lack_of_log(store),
+                disk_hangs: replication.membership.is_disk_hanging(),
                 ..self.checkpoints.checkpoint_stats(store)
             },
             turns: context.turn_times().clone(),

@@ -82,7 +82,7 @@ pub(super) fn run(
             return waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
         }
     }
-    let verdict = match replication.unleased_ns(context) {
+    let verdict = match replication.spread.unleased_ns(context) {
         None => examine(core, connection, spec, args),
         Some(unleased_ns) => examine_unleased(core, connection, spec, args, unleased_ns),
     };
@@ -150,11 +150,11 @@ fn examine(
     args: Args<'_>,
 ) -> Result<(), Obstacle> {
     let in_multi = connection.transaction.is_some();
-    if core.replication.takes_no_part() {
+    if core.replication.membership.takes_no_part() {
         if is_node_wide(spec) || matches!(spec.name, "publish" | "subscribe" | "psubscribe") {
-            return Err(core.replication.why_no_part().into());
+            return Err(core.replication.membership.why_no_part().into());
         }
-    } else if is_slot_map(spec) && !in_multi && core.replication.awaits_claims() {
+    } else if is_slot_map(spec) && !in_multi && core.replication.spread.awaits_claims() {
         return Err(Obstacle::Wait);
     }
     if is_node_wide(spec) || spec.has(SYSTEM) {
@@ -276,7 +276,7 @@ pub(super) fn tell_if_lost(
     origin: u16,
     gathering: u64,
 ) -> bool {
-    let is_lost = !shards.iter().all(|shard| core.replication.is_of_this_period(shard));
+    let is_lost = !shards.iter().all(|shard| core.replication.replicas.is_of_this_period(shard));
     if is_lost {
         core.context.send_news(origin, SpreadNews::InDoubt { gathering });
     }

@@ -44,7 +44,8 @@ impl Core {
         if let Some(text) = moved.as_ref().filter(|_| is_planted(Fault::MovedUnnoted)) {
             return connection.behind_tunnel(|c| c.reply(|reply| reply.error(text)));
         }
-        let leaves = self.replication.handover.stops() || self.replication.takes_no_part();
+        let leaves =
+            self.replication.handover.stops() || self.replication.membership.takes_no_part();
         let refusal = || leaves.then(|| self.replication.refuse_as_replica(connection, spec))?;
         let unscoped = || refuse_unscoped(&self.context, &self.replication, connection, spec);
         if let Some(text) = moved.or_else(refusal).or_else(unscoped) {
@@ -382,7 +383,7 @@ impl Core {
         out.extend_from_slice(&arrival.answer);
         // Every node bounds its own clients, and may have as many as this one.
         let each = context.config.maxclients.div_ceil(context.config.cores);
-        if clients.connections.tunnelled() >= each * replication.other_nodes().count() {
+        if clients.connections.tunnelled() >= each * replication.membership.other_nodes().count() {
             context.stats.connections_refused += 1;
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
             connection.closing = true;
@@ -427,7 +428,7 @@ impl Core {
         if !matches!(self.replication.leadership.serving(), Serving::Everything) {
             return self.tunnels.silences = Default::default();
         }
-        for (node, _) in self.replication.other_nodes().collect::<Vec<_>>() {
+        for (node, _) in self.replication.membership.other_nodes().collect::<Vec<_>>() {
             let heard_ns = self.replication.links.heard_ns(node);
             if !self.tunnels.silences.note(node, heard_ns, self.context.now.mono_ns) {
                 continue;

@@ -512,3 +512,10 @@ fn a_process_that_takes_no_part_says_of_nobody_that_he_was_removed() {
         assert_eq!(notice, (!forgets).then_some(Notice::Removed));
     }
 }
+
+#[test]
+#[should_panic(expected = "assertion")]
+fn planted_acceptance_of_a_second_process_is_found() {
+    replication::fault::plant(Some(replication::fault::Fault::TwinsTaken));
+    a_second_process_of_a_node_is_refused_while_the_first_one_is_heard();
+}

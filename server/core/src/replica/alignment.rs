@@ -7,36 +7,15 @@ use replication::version::Version;
 
 use super::Replication;
 use super::dependencies::{Dependencies, FloorQueries};
+use super::replicas::Replicas;
 use super::shard::Replica;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::alignment::{Alignment, Floor, Position};
 use crate::mesh::kinds::FLOOR;
 use crate::mesh::message::Message;
 
 impl Replication {
-    /// Adds an own shard as it is now.
-    pub(crate) fn note_position(&self, shard: u16, alignment: &mut Alignment) {
-        let Some(replica) = self.replicas.get(shard) else { return };
-        let (own, applied) = (&replica.dependencies, replica.applied);
-        let loaded_ns = if is_planted(Fault::CheckpointUnaligned) { 0 } else { own.loaded_ns };
-        alignment.note(Position { shard, applied, floor: own.floor }, loaded_ns);
-        own.required.iter().enumerate().for_each(|(other, index)| alignment.require(other, *index));
-        let recent = own.recent.iter().take_while(|(index, _)| *index <= applied);
-        for part in recent.flat_map(|(_, transaction)| &transaction.participants) {
-            alignment.require(part.shard.0.into(), part.index);
-        }
-    }
-
-    /// A checkpoint of the leader replaces a shard. All shards need new floors.
-    pub(super) fn note_loaded(&mut self, context: &mut Context, replica: &mut Replica) {
-        let loaded_ns = context.now.mono_ns.max(self.floors.loaded_ns + 1);
-        replica.dependencies = Dependencies { loaded_ns, ..Default::default() };
-        self.floors.on_load(loaded_ns);
-        for core in context.other_cores() {
-            context.outbox.send(core, Message::ShardLoaded { loaded_ns });
-        }
-    }
-
     /// With each tick, until all own shards have their floors.
     pub(super) fn ask_for_floors(&mut self, context: &Context) {
         let FloorQueries { loaded_ns, next_ns } = self.floors;
@@ -65,28 +44,56 @@ impl Replication {
             }
         }
     }
+}
 
-    pub(super) fn on_floor_message(
-        &mut self,
-        context: &mut Context,
-        (from, shard): (NodeId, ShardId),
-        body: &[u8],
-    ) {
-        let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
-        match (self.replicas.get_mut(shard.0), body.as_chunks::<8>().0) {
-            (Some(replica), [loaded_ns]) => {
-                if replica.executes() && now_ns < replica.group.leased_until_ns() {
-                    let index = replica.group.committed().0.to_le_bytes();
-                    self.links.send(from, shard, &[&loaded_ns[..], &index, &[FLOOR]].concat());
-                }
-            }
-            (Some(replica), &[loaded_ns, index]) => {
-                let [loaded_ns, index] = [loaded_ns, index].map(u64::from_le_bytes);
-                if loaded_ns > replica.dependencies.floor.loaded_ns {
-                    replica.dependencies.floor = Floor { loaded_ns, index: Index(index) };
-                }
-            }
-            _ => context.stats.group_messages_unknown += 1,
+impl FloorQueries {
+    /// A checkpoint of the leader replaces a shard. All shards need new floors.
+    pub(super) fn note_loaded(&mut self, context: &mut Context, replica: &mut Replica) {
+        let loaded_ns = context.now.mono_ns.max(self.loaded_ns + 1);
+        replica.dependencies = Dependencies { loaded_ns, ..Default::default() };
+        self.on_load(loaded_ns);
+        for core in context.other_cores() {
+            context.outbox.send(core, Message::ShardLoaded { loaded_ns });
         }
+    }
+}
+
+impl Replicas {
+    /// Adds an own shard as it is now.
+    pub(crate) fn note_position(&self, shard: u16, alignment: &mut Alignment) {
+        let Some(replica) = self.get(shard) else { return };
+        let (own, applied) = (&replica.dependencies, replica.applied);
+        let loaded_ns = if is_planted(Fault::CheckpointUnaligned) { 0 } else { own.loaded_ns };
+        alignment.note(Position { shard, applied, floor: own.floor }, loaded_ns);
+        own.required.iter().enumerate().for_each(|(other, index)| alignment.require(other, *index));
+        let recent = own.recent.iter().take_while(|(index, _)| *index <= applied);
+        for part in recent.flat_map(|(_, transaction)| &transaction.participants) {
+            alignment.require(part.shard.0.into(), part.index);
+        }
+    }
+}
+
+pub(super) fn on_floor_message(
+    links: &mut Links,
+    replicas: &mut Replicas,
+    context: &mut Context,
+    (from, shard): (NodeId, ShardId),
+    body: &[u8],
+) {
+    let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
+    match (replicas.get_mut(shard.0), body.as_chunks::<8>().0) {
+        (Some(replica), [loaded_ns]) => {
+            if replica.executes() && now_ns < replica.group.leased_until_ns() {
+                let index = replica.group.committed().0.to_le_bytes();
+                links.send(from, shard, &[&loaded_ns[..], &index, &[FLOOR]].concat());
+            }
+        }
+        (Some(replica), &[loaded_ns, index]) => {
+            let [loaded_ns, index] = [loaded_ns, index].map(u64::from_le_bytes);
+            if loaded_ns > replica.dependencies.floor.loaded_ns {
+                replica.dependencies.floor = Floor { loaded_ns, index: Index(index) };
+            }
+        }
+        _ => context.stats.group_messages_unknown += 1,
     }
 }

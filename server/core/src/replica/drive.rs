@@ -10,15 +10,19 @@ use replication::log::LogWriter;
 use super::Replication;
 use super::catchup::log::log_follows_sent;
 use super::catchup::transfer::offer_checkpoint;
+use super::lead::Handover;
 use super::lead::Serving;
 use super::lead::standing::change_standing;
+use super::members::Membership;
 use super::replicas::Replicas;
 use super::shard::Replica;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
 use crate::mesh::message::GroupMessages;
 use crate::replica::leadership::Mode;
+use crate::replica::members::peers::unmet_founder;
 use crate::store::Store;
 use base::limits::GROUP_HEARTBEAT_TICKS;
 
@@ -43,7 +47,7 @@ impl Replication {
                 message,
             );
         };
-        if self.is_group_silent(context) {
+        if is_group_silent(&self.membership, &self.handover, context) {
             return;
         }
         let Some(replica) = self.replicas.get_mut(shard) else {
@@ -68,13 +72,8 @@ impl Replication {
             );
         }
         if let Some(loss) = replica.group.loss() {
-            self.on_loss(context, ShardId(shard), loss);
+            self.membership.on_loss(&mut self.links, context, ShardId(shard), loss);
         }
-    }
-
-    /// This node has no part in the groups any more.
-    pub(crate) fn is_group_silent(&self, context: &Context) -> bool {
-        self.membership.removed || self.is_all_quiet(context)
     }
 
     /// The log is durable up to here: what rests on it may leave. A follower that has much to apply
@@ -157,7 +156,7 @@ impl Replication {
                 self.carry_out(context, store, checkpoints, shard, replica, work);
                 worked = true;
             }
-            self.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
+            self.replicas.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
             worked |= change_standing(context, store, shard, replica);
             if !worked || context.lifecycle.failure().is_some() {
                 break;
@@ -168,9 +167,9 @@ impl Replication {
         if log_follows_sent(context, store, shard, replica) {
             replica.group.forget_beyond(memory_bytes, replica.applied);
         }
-        self.note_wanted_entries(context, store, shard, replica);
+        self.catch_up.note_wanted_entries(&self.links, context, store, shard, replica);
         offer_checkpoint(context, checkpoints, shard, replica);
-        self.note_untold(context, shard.0, replica.group.has_untold());
+        self.replicas.note_untold(context, shard.0, replica.group.has_untold());
     }
 
     pub(crate) fn route_group_message(
@@ -218,7 +217,8 @@ impl Replication {
         store: &mut Store,
         checkpoints: &Checkpoints,
     ) {
-        let (silent, removed) = (self.is_group_silent(context), self.membership.removed);
+        let (silent, removed) =
+            (is_group_silent(&self.membership, &self.handover, context), self.membership.removed);
         let steady = self.is_steady(context);
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
@@ -232,10 +232,10 @@ impl Replication {
                     if replica.group.leader().is_some_and(|leader| !this.links.is_linked(leader)) {
                         replica.group.on_leader_unlinked();
                     }
-                    this.excuse_silence(context, ShardId(shard), replica);
+                    excuse_silence(&mut this.links, context, ShardId(shard), replica);
                 }
                 // Without ticks a replica that has just started neither votes nor stands.
-                let abstains = this.unmet_founder(context, replica).is_some();
+                let abstains = unmet_founder(&this.links, context, replica).is_some();
                 if !silent && !abstains || removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
                 }
@@ -261,21 +261,6 @@ impl Replication {
         self.drive_members(context, store, looks);
     }
 
-    /// Heartbeats and their answers may wait behind a long message. While one is on its way, and
-    /// for an election timeout after that, the other side counts as heard.
-    fn excuse_silence(&mut self, context: &Context, shard: ShardId, replica: &mut Replica) {
-        let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
-        match group.leader() {
-            Some(_) if group.role() == Role::Leader => {
-                group.excuse_voters(|node| self.links.long_traffic(node, shard, within_ns).1);
-            }
-            Some(leader) if self.links.long_traffic(leader, shard, within_ns).0 => {
-                group.excuse_leader()
-            }
-            _ => {}
-        }
-    }
-
     /// Whether all is as it should be, and nothing is under way that looks at the time: steps are
     /// due otherwise that no change of a group's own brings.
     fn is_steady(&self, context: &Context) -> bool {
@@ -285,8 +270,10 @@ impl Replication {
             Serving::Waits => false,
         };
         let quiet = self.handover.is_idle() && !self.catch_up.is_receiving();
-        let quiet = quiet && !(self.leadership.mode() == Mode::PerShard && self.has_holds());
-        serves && quiet && !self.is_group_silent(context)
+        let quiet = quiet
+            && !(self.leadership.mode() == Mode::PerShard
+                && self.handover.has_holds(&self.replicas, &self.spread));
+        serves && quiet && !is_group_silent(&self.membership, &self.handover, context)
     }
 
     /// Decides, at the end of a turn, which tick has the next one.
@@ -305,14 +292,38 @@ impl Replication {
         clock.planned = if marks { 1 } else { soonest };
     }
 
-    pub(crate) fn note_untold(&mut self, context: &Context, shard: u16, is_untold: bool) {
-        self.replicas.telling.note(shard, is_untold, context.now.mono_ns);
-    }
-
     pub(crate) fn tell_committed(&mut self, context: &Context) {
         while let Some(shard) = self.replicas.telling.take_due(context.now.mono_ns) {
             self.with_replica(shard, |_, replica| replica.group.tell_committed());
         }
+    }
+}
+
+impl Replicas {
+    pub(crate) fn note_untold(&mut self, context: &Context, shard: u16, is_untold: bool) {
+        self.telling.note(shard, is_untold, context.now.mono_ns);
+    }
+}
+
+/// This node has no part in the groups any more.
+pub(crate) fn is_group_silent(
+    membership: &Membership,
+    handover: &Handover,
+    context: &Context,
+) -> bool {
+    membership.removed || handover.is_all_quiet(context)
+}
+
+/// Heartbeats and their answers may wait behind a long message. While one is on its way, and
+/// for an election timeout after that, the other side counts as heard.
+fn excuse_silence(links: &mut Links, context: &Context, shard: ShardId, replica: &mut Replica) {
+    let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
+    match group.leader() {
+        Some(_) if group.role() == Role::Leader => {
+            group.excuse_voters(|node| links.long_traffic(node, shard, within_ns).1);
+        }
+        Some(leader) if links.long_traffic(leader, shard, within_ns).0 => group.excuse_leader(),
+        _ => {}
     }
 }
 

@@ -16,6 +16,7 @@ use replication::ids::Lsn;
 use replication::log::LogWriter;
 
 use super::Replication;
+use super::replicas::Replicas;
 use crate::context::Context;
 use crate::mesh::question::{Answer, Asker, Watching};
 use crate::replica::leadership::Mode;
@@ -116,6 +117,12 @@ impl Holders {
     fn has_reached(&self, node: NodeId, number: u64) -> bool {
         self.reached.get(&node).is_some_and(|reached| *reached > number)
     }
+
+    /// A lone server has got groups. Its watches named none, so any node would do for them.
+    pub(crate) fn renew_watches(&mut self, replicas: &Replicas, store: &Store) {
+        let released = replicas.released_of_groups(store);
+        self.watches.values_mut().for_each(|watch| watch.released.clone_from(&released));
+    }
 }
 
 impl Watch {
@@ -129,18 +136,8 @@ impl Watch {
 impl Replication {
     /// Tells who asks which nodes have what is released now: at the end of the turn, and later.
     pub(crate) fn watch_holders(&mut self, store: &Store, asker: Asker, watching: Watching) {
-        let released = self.released_of_groups(store);
+        let released = self.replicas.released_of_groups(store);
         self.holders.add(Watch { asker, watching, released, written: None });
-    }
-
-    /// A lone server has got groups. Its watches named none, so any node would do for them.
-    pub(crate) fn renew_watches(&mut self, store: &Store) {
-        let released = self.released_of_groups(store);
-        self.holders.watches.values_mut().for_each(|watch| watch.released.clone_from(&released));
-    }
-
-    fn released_of_groups(&self, store: &Store) -> Box<[u64]> {
-        self.replicas.iter().map(|(shard, _)| store.released[usize::from(shard)]).collect()
     }
 
     /// Ends the turn for those that wait: what other nodes have confirmed in it is known.
@@ -194,6 +191,12 @@ impl Replication {
             }
         }
         (0..).map(|rank| NodeId(u64::MAX - rank)).zip(all).collect()
+    }
+}
+
+impl Replicas {
+    fn released_of_groups(&self, store: &Store) -> Box<[u64]> {
+        self.iter().map(|(shard, _)| store.released[usize::from(shard)]).collect()
     }
 }
 

@@ -10,6 +10,7 @@ use replication::release::{Report, Transaction};
 
 use super::Replication;
 use super::members::versions::emitted_version;
+use super::replicas::Replicas;
 use crate::context::Context;
 use crate::store::Store;
 
@@ -107,7 +108,9 @@ impl Replication {
             self.release_decided(context, store);
         }
     }
+}
 
+impl Replicas {
     /// Appends the entry of one shard to its group's log; what the core's log has to hold of it,
     /// and when it is committed, the group says.
     pub(crate) fn propose_entry(
@@ -118,10 +121,10 @@ impl Replication {
         index: Index,
         transaction: Option<Arc<Transaction>>,
     ) {
-        let Some(replica) = self.replicas.get(shard.0) else { return };
+        let Some(replica) = self.get(shard.0) else { return };
         let (version, decided) = (emitted_version(context, replica), store.release.point(shard));
         let Some(held) = store.shards.get_mut(usize::from(shard.0)) else { return };
-        let Some(replica) = self.replicas.get_mut(shard.0) else { return };
+        let Some(replica) = self.get_mut(shard.0) else { return };
         let (effects, at) = (held.effects.spliced(), (index, decided));
         let (payload, taken) = if context.is_long_entry(effects.len()) && !effects.has_inserts() {
             let (length, effects) = (effects.len(), held.effects.take().buffer);

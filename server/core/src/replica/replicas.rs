@@ -7,14 +7,11 @@ use std::collections::VecDeque;
 use engine::keyspace::ShardBits;
 use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
 
-use super::catchup::Receiving;
-use super::catchup::patience::Patience;
 use super::clock::Clock;
 use super::dependencies::Dependencies;
 use super::leadership::Mode;
 use super::shard::{Replica, Standing};
 use super::telling::Telling;
-use crate::mesh::lead::{Lead, Period};
 use base::limits::{
     GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS, GROUP_MESSAGE_BYTES_MAX,
     GROUP_MESSAGES_IN_FLIGHT_MAX,
@@ -27,31 +24,31 @@ pub struct Replicas {
     is_grouped: bool,
     pub(super) core_count: usize,
     /// With a leader per shard: the shards whose groups were driven since the flows looked.
-    pub(crate) driven: Vec<u16>,
+    driven: Vec<u16>,
     /// By shard; of other cores' none.
-    pub(crate) by_shard: Vec<Option<Box<Replica>>>,
+    pub(super) by_shard: Vec<Option<Box<Replica>>>,
     /// By shard: whether its replica may have changed since its group was driven, or waits for what
     /// no change of its own brings.
-    pub(crate) stirred: ShardBits,
+    pub(super) stirred: ShardBits,
     /// All that are not dormant. Those that are stirred are among them.
-    pub(crate) awake: ShardBits,
+    pub(super) awake: ShardBits,
     /// The groups' clock.
-    pub(crate) clock: Clock,
-    pub(crate) telling: Telling,
+    pub(super) clock: Clock,
+    pub(super) telling: Telling,
     /// By shard: whether its group has written what is not known to be durable.
-    pub(crate) writing: ShardBits,
+    pub(super) writing: ShardBits,
     /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
     /// which is taken out while its group is driven.
     executing: Vec<bool>,
     /// What all replicas together allow, unless one may have changed since that was looked at.
     overall: Cell<Option<Overall>>,
     /// Bytes of entries that this turn has applied, of all shards.
-    pub(crate) applied_bytes: usize,
+    pub(super) applied_bytes: usize,
     /// Shards whose next entry is large, and how many such entries threads apply now.
-    pub(crate) large_next: Vec<u16>,
-    pub(crate) applying: usize,
+    pub(super) large_next: Vec<u16>,
+    applying: usize,
     /// Shards whose memory was thrown away in this turn.
-    pub(crate) thrown_away: Vec<u16>,
+    pub(super) thrown_away: Vec<u16>,
 }
 
 /// What matters of all replicas together.

@@ -12,7 +12,9 @@ use replication::version::Version;
 use super::Replication;
 use super::lead::Serving;
 use super::settings_exchange::Request;
+use super::settings_exchange::SettingsExchange;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::SETTINGS;
 use crate::mesh::question::Asker;
 use crate::mesh::system::SettingsChange;
@@ -60,28 +62,6 @@ impl Replication {
         self.system.wake_by(0);
     }
 
-    /// The next order that has ended.
-    pub(crate) fn take_settled_order(
-        &mut self,
-        context: &Context,
-    ) -> Option<(Request, Result<(), &'static str>)> {
-        if self.settings.requests.len() > REQUESTS_MAX {
-            let refusal = Err("Too many changes of settings wait for the cluster; try again");
-            return Some((self.settings.requests.pop_back()?, refusal));
-        }
-        let (first, system) = (self.settings.requests.front()?, &context.system);
-        let stored = system.settings.cluster.nodes.get(&context.node.node).map(|it| it.order);
-        let users = system.released.table(Section::Users);
-        let result = match () {
-            () if self.settings.confirmed == first.id && stored == Some(first.id) => Ok(()),
-            () if first.doubted_users.as_ref().is_some_and(|it| it != users) => Err(USERS_CHANGED),
-            () if context.now.mono_ns >= first.deadline_ns => Err(UNCONFIRMED),
-            () => return None,
-        };
-        self.settings.next_report_ns = 0;
-        Some((self.settings.requests.pop_front()?, result))
-    }
-
     /// Sends the first order, or this node's report if the stored one is outdated.
     pub(crate) fn report_settings(&mut self, context: &mut Context, lacks_archive: bool) {
         if context.now.mono_ns < self.settings.next_report_ns {
@@ -104,7 +84,12 @@ impl Replication {
         } else if stored == Some(&report) {
             return;
         }
-        self.send_settings(context, leader, Message::Submit(report, order));
+        self.settings.send_settings(
+            &mut self.links,
+            context,
+            leader,
+            Message::Submit(report, order),
+        );
     }
 
     /// The leader brings the record up to date, if the first shard is in hand.
@@ -161,32 +146,67 @@ impl Replication {
         let leads = self.leadership.serving() == Serving::Everything;
         for (node, (id, revision)) in unconfirmed.into_iter().filter(|_| leads) {
             match revision <= context.system.currency.confirmed {
-                true => self.send_settings(context, node, Message::Confirmed(id)),
+                true => self.settings.send_settings(
+                    &mut self.links,
+                    context,
+                    node,
+                    Message::Confirmed(id),
+                ),
                 false => _ = self.settings.unconfirmed.insert(node, (id, revision)),
             }
         }
     }
 
+    fn has_current_users(&self, context: &Context) -> bool {
+        self.leadership.serving() == Serving::Everything || !self.lacks_lease(context)
+    }
+}
+
+impl SettingsExchange {
+    /// The next order that has ended.
+    pub(crate) fn take_settled_order(
+        &mut self,
+        context: &Context,
+    ) -> Option<(Request, Result<(), &'static str>)> {
+        if self.requests.len() > REQUESTS_MAX {
+            let refusal = Err("Too many changes of settings wait for the cluster; try again");
+            return Some((self.requests.pop_back()?, refusal));
+        }
+        let (first, system) = (self.requests.front()?, &context.system);
+        let stored = system.settings.cluster.nodes.get(&context.node.node).map(|it| it.order);
+        let users = system.released.table(Section::Users);
+        let result = match () {
+            () if self.confirmed == first.id && stored == Some(first.id) => Ok(()),
+            () if first.doubted_users.as_ref().is_some_and(|it| it != users) => Err(USERS_CHANGED),
+            () if context.now.mono_ns >= first.deadline_ns => Err(UNCONFIRMED),
+            () => return None,
+        };
+        self.next_report_ns = 0;
+        Some((self.requests.pop_front()?, result))
+    }
+
     pub(super) fn on_settings_message(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
         match serde_json::from_slice(body) {
             Ok(Message::Submit(report, order)) => {
-                self.settings.submissions.insert(from, (report, order));
+                self.submissions.insert(from, (report, order));
             }
-            Ok(Message::Confirmed(id)) => self.settings.confirmed = id,
+            Ok(Message::Confirmed(id)) => self.confirmed = id,
             Err(_) => context.stats.group_messages_unknown += 1,
         }
     }
 
-    fn send_settings(&mut self, context: &mut Context, to: NodeId, message: Message) {
+    fn send_settings(
+        &mut self,
+        links: &mut Links,
+        context: &mut Context,
+        to: NodeId,
+        message: Message,
+    ) {
         let mut bytes = serde_json::to_vec(&message).expect("its maps have texts as keys");
         if to.0 == context.node.node {
             return self.on_settings_message(context, to, &bytes);
         }
         bytes.push(SETTINGS);
-        self.links.send(to, ShardId(SYSTEM_SHARD), &bytes);
-    }
-
-    fn has_current_users(&self, context: &Context) -> bool {
-        self.leadership.serving() == Serving::Everything || !self.lacks_lease(context)
+        links.send(to, ShardId(SYSTEM_SHARD), &bytes);
     }
 }

@@ -18,7 +18,11 @@ use replication::version::Version;
 
 use super::Replication;
 use super::lead::Serving;
+use super::members::Membership;
+use super::settings_exchange::SettingsExchange;
+use super::spread::Spread;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
 use crate::mesh::lead::Period;
 use crate::mesh::system::Currency;
@@ -74,7 +78,7 @@ impl Replication {
             && !self
                 .leadership
                 .leader(context)
-                .is_some_and(|leader| self.is_too_old(context, leader))
+                .is_some_and(|leader| is_too_old(&self.links, context, leader))
     }
 
     /// Its clients may have logged in by outdated users, or rely on scripts that the leader lacks.
@@ -107,54 +111,10 @@ impl Replication {
         self.decides(context) && !self.leadership.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
     }
 
-    /// With spread leaders: the time for which this node has had no lease, if it has none. Its own
-    /// shards take no writes then, since a right or a function may have been revoked.
-    #[inline]
-    pub(crate) fn unleased_ns(&self, context: &Context) -> Option<u64> {
-        let since_ns = context.system.currency.leased_until_ns.max(context.config.started.mono_ns);
-        self.spread.checked_ns.checked_sub(since_ns)
-    }
-
     /// Such a node may have keys before it knows the cluster's password.
     fn has_just_joined(&self, context: &Context) -> bool {
         let has_joined = context.config.cluster.iter().any(|it| !it.founders.contains(&it.node));
         has_joined && context.system.released.revision() == 0 && self.shares_settings(context)
-    }
-
-    /// With a program that knows no leases, the cluster has no records.
-    fn is_too_old(&self, context: &Context, node: NodeId) -> bool {
-        let programs = [Some(context.config.applied), self.links.applied_by(node)];
-        programs.into_iter().flatten().any(|applied| applied.most < Version::SYSTEM)
-    }
-
-    pub(super) fn on_system_message(
-        &mut self,
-        context: &mut Context,
-        from: NodeId,
-        kind: u8,
-        body: &[u8],
-    ) {
-        let (own, numbers) = (&mut self.system, body.as_chunks::<8>().0);
-        own.due_ns = 0;
-        match (kind, numbers) {
-            (SYSTEM_REPORT, &[a, b, c, d]) => {
-                let [revision, sent_ns, partial_revision, partial_count] =
-                    [a, b, c, d].map(u64::from_le_bytes);
-                own.unanswered
-                    .insert(from, Report { revision, sent_ns, partial_revision, partial_count });
-            }
-            (SYSTEM_LEASE, &[sent_ns]) => {
-                let sent_ns = u64::from_le_bytes(sent_ns).min(context.now.mono_ns);
-                own.currency.leased_until_ns = sent_ns + lease_ns(duration_ns(context));
-                own.next_report_ns = sent_ns + duration_ns(context) / 4;
-            }
-            (SYSTEM_PIECE, &[revision, first, ..]) => {
-                own.on_piece(u64::from_le_bytes(revision), u64::from_le_bytes(first), &body[16..])
-            }
-            (SETTINGS, _) => self.on_settings_message(context, from, body),
-            (SCRIPTS, _) if context.is_coordinator() => own.scripts.push((from, body.to_vec())),
-            _ => context.stats.group_messages_unknown += 1,
-        }
     }
 
     /// Reports, grants and confirms. All cores get `records` before these messages leave.
@@ -166,28 +126,15 @@ impl Replication {
         match self.leadership.serving() {
             _ if !self.replicas.is_grouped() => self.system.currency.confirmed = records.revision(),
             Serving::Everything => self.grant_and_confirm(context, records),
-            Serving::AsReplica(Some(leader)) => self.report(context, leader, records.revision()),
+            Serving::AsReplica(Some(leader)) => {
+                self.system.report(&mut self.links, context, leader, records.revision())
+            }
             Serving::AsReplica(None) | Serving::Waits => self.system.partial = Default::default(),
         }
         // An election in the first shard may outlast the leases, and should move no other lead.
-        let is_long = self.unleased_ns(context) > Some(duration_ns(context));
+        let is_long = self.spread.unleased_ns(context) > Some(duration_ns(context));
         self.set_isolated(self.leadership.mode() == Mode::PerShard && is_long);
         Currency { is_behind: self.system.partial.0 != 0, ..self.system.currency }
-    }
-
-    fn report(&mut self, context: &Context, leader: NodeId, revision: u64) {
-        let (now_ns, is_too_old) = (context.now.mono_ns, self.is_too_old(context, leader));
-        let own = &mut self.system;
-        own.unanswered.clear();
-        if own.reported != Some((leader, revision)) || now_ns >= own.next_report_ns {
-            own.reported = Some((leader, revision));
-            own.next_report_ns = now_ns + duration_ns(context) / 8;
-            let numbers = [revision, now_ns, own.partial.0, own.partial.1.count() as u64];
-            if !is_too_old {
-                self.send_system(leader, SYSTEM_REPORT, &numbers, &[]);
-            }
-        }
-        self.system.due_ns = self.system.next_report_ns;
     }
 
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {
@@ -215,16 +162,17 @@ impl Replication {
         for (node, report) in std::mem::take(&mut own.unanswered).into_iter().filter(|_| leads) {
             if report.revision >= self.system.wanted {
                 self.system.holders.insert(node, Holder { revision: report.revision, until_ns });
-                self.send_system(node, SYSTEM_LEASE, &[report.sent_ns], &[]);
+                send_system(&mut self.links, node, SYSTEM_LEASE, &[report.sent_ns], &[]);
                 continue;
             }
             let goes_on = report.partial_revision == records.revision();
             let (first, mut piece) = (if goes_on { report.partial_count } else { 0 }, Vec::new());
             records.write_from(first as usize, SYSTEM_PIECE_BYTES, &mut piece);
-            self.send_system(node, SYSTEM_PIECE, &[records.revision(), first], &piece);
+            send_system(&mut self.links, node, SYSTEM_PIECE, &[records.revision(), first], &piece);
         }
         while self.system.currency.confirmed < records.revision() {
-            let (last_ns, own) = (self.last_outdated_lease_ns(), &mut self.system);
+            let (last_ns, own) =
+                (self.system.last_outdated_lease_ns(&self.membership), &mut self.system);
             if now_ns < last_ns && !is_planted(Fault::RevokedUnconfirmed) {
                 own.due_ns = own.due_ns.min(last_ns);
                 return;
@@ -232,21 +180,28 @@ impl Replication {
             own.currency.confirmed = std::mem::replace(&mut own.wanted, records.revision());
         }
     }
+}
 
-    /// The end of the last lease whose holder may lack the wanted revision.
-    fn last_outdated_lease_ns(&self) -> u64 {
-        let SystemLeases { inherited, wanted, holders, .. } = &self.system;
-        let is_any_unheard = self.other_nodes().any(|(node, _)| !holders.contains_key(&node));
-        let inherited = inherited.filter(|_| is_any_unheard).map(|(_, until_ns)| until_ns);
-        let outdated = holders.values().filter(|holder| holder.revision < *wanted);
-        outdated.map(|holder| holder.until_ns).chain(inherited).max().unwrap_or(0)
+impl Spread {
+    /// With spread leaders: the time for which this node has had no lease, if it has none. Its own
+    /// shards take no writes then, since a right or a function may have been revoked.
+    #[inline]
+    pub(crate) fn unleased_ns(&self, context: &Context) -> Option<u64> {
+        let since_ns = context.system.currency.leased_until_ns.max(context.config.started.mono_ns);
+        self.checked_ns.checked_sub(since_ns)
     }
+}
 
-    fn send_system(&mut self, to: NodeId, kind: u8, numbers: &[u64], piece: &[u8]) {
-        let mut message: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
-        message.extend(piece.iter().chain([&kind]));
-        self.links.send(to, ShardId(SYSTEM_SHARD), &message);
-    }
+/// With a program that knows no leases, the cluster has no records.
+fn is_too_old(links: &Links, context: &Context, node: NodeId) -> bool {
+    let programs = [Some(context.config.applied), links.applied_by(node)];
+    programs.into_iter().flatten().any(|applied| applied.most < Version::SYSTEM)
+}
+
+fn send_system(links: &mut Links, to: NodeId, kind: u8, numbers: &[u64], piece: &[u8]) {
+    let mut message: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+    message.extend(piece.iter().chain([&kind]));
+    links.send(to, ShardId(SYSTEM_SHARD), &message);
 }
 
 impl SystemLeases {
@@ -295,6 +250,60 @@ impl SystemLeases {
 
     pub(crate) fn take_script_messages(&mut self) -> Vec<(NodeId, Vec<u8>)> {
         std::mem::take(&mut self.scripts)
+    }
+
+    pub(super) fn on_system_message(
+        &mut self,
+        settings: &mut SettingsExchange,
+        context: &mut Context,
+        from: NodeId,
+        kind: u8,
+        body: &[u8],
+    ) {
+        let numbers = body.as_chunks::<8>().0;
+        self.due_ns = 0;
+        match (kind, numbers) {
+            (SYSTEM_REPORT, &[a, b, c, d]) => {
+                let [revision, sent_ns, partial_revision, partial_count] =
+                    [a, b, c, d].map(u64::from_le_bytes);
+                self.unanswered
+                    .insert(from, Report { revision, sent_ns, partial_revision, partial_count });
+            }
+            (SYSTEM_LEASE, &[sent_ns]) => {
+                let sent_ns = u64::from_le_bytes(sent_ns).min(context.now.mono_ns);
+                self.currency.leased_until_ns = sent_ns + lease_ns(duration_ns(context));
+                self.next_report_ns = sent_ns + duration_ns(context) / 4;
+            }
+            (SYSTEM_PIECE, &[revision, first, ..]) => {
+                self.on_piece(u64::from_le_bytes(revision), u64::from_le_bytes(first), &body[16..])
+            }
+            (SETTINGS, _) => settings.on_settings_message(context, from, body),
+            (SCRIPTS, _) if context.is_coordinator() => self.scripts.push((from, body.to_vec())),
+            _ => context.stats.group_messages_unknown += 1,
+        }
+    }
+
+    fn report(&mut self, links: &mut Links, context: &Context, leader: NodeId, revision: u64) {
+        let (now_ns, is_too_old) = (context.now.mono_ns, is_too_old(links, context, leader));
+        self.unanswered.clear();
+        if self.reported != Some((leader, revision)) || now_ns >= self.next_report_ns {
+            self.reported = Some((leader, revision));
+            self.next_report_ns = now_ns + duration_ns(context) / 8;
+            let numbers = [revision, now_ns, self.partial.0, self.partial.1.count() as u64];
+            if !is_too_old {
+                send_system(links, leader, SYSTEM_REPORT, &numbers, &[]);
+            }
+        }
+        self.due_ns = self.next_report_ns;
+    }
+
+    /// The end of the last lease whose holder may lack the wanted revision.
+    fn last_outdated_lease_ns(&self, membership: &Membership) -> u64 {
+        let SystemLeases { inherited, wanted, holders, .. } = self;
+        let is_any_unheard = membership.other_nodes().any(|(node, _)| !holders.contains_key(&node));
+        let inherited = inherited.filter(|_| is_any_unheard).map(|(_, until_ns)| until_ns);
+        let outdated = holders.values().filter(|holder| holder.revision < *wanted);
+        outdated.map(|holder| holder.until_ns).chain(inherited).max().unwrap_or(0)
     }
 }
 

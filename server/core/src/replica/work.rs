@@ -15,10 +15,14 @@ use replication::release::Release;
 use replication::release::resolve::Content;
 
 use super::Replication;
+use super::catchup::CatchUp;
+use super::replicas::Replicas;
 use super::shard::{Replica, bytes_of};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
+use crate::replica::members::versions::takes_versions;
 use crate::store::Store;
 use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 
@@ -32,17 +36,17 @@ impl Replication {
         replica: &mut Replica,
         mut work: Work,
     ) {
-        if !self.takes_versions(context, shard, replica, &work) {
+        if !takes_versions(&mut self.links, context, shard, replica, &work) {
             return;
         }
         if let Some(base) = &work.install {
             self.install(context, store, checkpoints, shard, replica, base);
-            self.note_loaded(context, replica);
+            self.floors.note_loaded(context, replica);
         }
         self.membership.changed |= !work.members.is_empty() || work.install.is_some();
         self.write_work(context, store, checkpoints, shard, replica, &work);
         for envelope in work.messages.drain(..) {
-            self.send_envelope(context, shard, replica, envelope);
+            send_envelope(&mut self.links, &mut self.catch_up, context, shard, replica, envelope);
         }
         // Records that call an entry decided stand behind what its members are then.
         for (term, index, members) in &work.members {
@@ -54,28 +58,6 @@ impl Replication {
             self.take_committed(context, store, shard, replica, work.entries);
         }
         self.take_committed(context, store, shard, replica, work.committed);
-    }
-
-    fn send_envelope(
-        &mut self,
-        context: &mut Context,
-        shard: ShardId,
-        replica: &mut Replica,
-        Envelope { to, mut bytes, long_entry, is_heartbeat, checkpoint }: Envelope,
-    ) {
-        if let Some(index) = checkpoint {
-            return self.send_checkpoint(context, shard, replica, (to, index), bytes);
-        }
-        if long_entry.is_some() || context.is_long_entry(bytes.len()) {
-            let end = Bytes::from_static(&[OF_GROUP]);
-            self.links.send_pieces(to, shard, &[bytes.into(), long_entry.unwrap_or_default(), end]);
-            return;
-        }
-        bytes.push(OF_GROUP);
-        match is_heartbeat {
-            true => self.links.send_unordered(to, shard, &bytes),
-            false => self.links.send(to, shard, &bytes),
-        };
     }
 
     fn write_work(
@@ -144,7 +126,9 @@ impl Replication {
             replica.applied = store.release.point(shard);
         }
     }
+}
 
+impl Replicas {
     /// Applies to memory what is released, some a turn of all shards together. None waits for the
     /// others for ever: each gets on by an entry a turn.
     pub(crate) fn apply_committed(
@@ -160,16 +144,16 @@ impl Replication {
         let point = store.release.point(shard).min(through);
         let place = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
-        while (self.replicas.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
+        while (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
             && store.shards.holds(place)
             && let Some(next) = replica.pending.front().filter(|entry| entry.index <= point)
         {
             if effects_of(next, shard).is_some_and(|effects| context.is_large_entry(effects)) {
-                self.replicas.large_next.push(shard.0);
+                self.large_next.push(shard.0);
                 break;
             }
             let Some(entry) = replica.pending.pop_front() else { break };
-            self.replicas.applied_bytes += bytes_of(&entry);
+            self.applied_bytes += bytes_of(&entry);
             replica.applied_ns = context.now.mono_ns;
             replica.pending_bytes -= bytes_of(&entry);
             if let Err(message) = apply_entry(context, store, shard, &entry) {
@@ -191,23 +175,46 @@ impl Replication {
     /// [`Replication::note_applied`], so nothing takes this node for one that has it in memory.
     pub(crate) fn next_released(&self, store: &Store, shard: u16) -> Option<(Index, Bytes)> {
         let point = store.release.point(ShardId(shard));
-        let next = self.replicas.get(shard)?.pending.front().filter(|it| it.index <= point)?;
+        let next = self.get(shard)?.pending.front().filter(|it| it.index <= point)?;
         Some((next.index, next.payload.slice_ref(effects_of(next, ShardId(shard))?)))
     }
 
     /// A thread has applied an entry to a shard that is about to come home.
     pub(crate) fn note_applied(&mut self, store: &mut Store, shard: &mut Shard, index: Index) {
         // Another node's checkpoint may have come meanwhile. Then this memory goes.
-        if self.replicas.lacks_memory(shard.id()) || is_planted(Fault::LargeEntryRepeated) {
+        if self.lacks_memory(shard.id()) || is_planted(Fault::LargeEntryRepeated) {
             return;
         }
-        let Some(replica) = self.replicas.get_mut(shard.id()) else { return };
+        let Some(replica) = self.get_mut(shard.id()) else { return };
         assert_eq!(replica.pending.front().map(|entry| entry.index), Some(index));
         replica.drop_pending_through(index);
         replica.applied = index;
         shard.resume_after(index.0);
         store.released[usize::from(shard.id())] = index.0;
     }
+}
+
+fn send_envelope(
+    links: &mut Links,
+    catch_up: &mut CatchUp,
+    context: &mut Context,
+    shard: ShardId,
+    replica: &mut Replica,
+    Envelope { to, mut bytes, long_entry, is_heartbeat, checkpoint }: Envelope,
+) {
+    if let Some(index) = checkpoint {
+        return catch_up.send_checkpoint(context, shard, replica, (to, index), bytes);
+    }
+    if long_entry.is_some() || context.is_long_entry(bytes.len()) {
+        let end = Bytes::from_static(&[OF_GROUP]);
+        links.send_pieces(to, shard, &[bytes.into(), long_entry.unwrap_or_default(), end]);
+        return;
+    }
+    bytes.push(OF_GROUP);
+    match is_heartbeat {
+        true => links.send_unordered(to, shard, &bytes),
+        false => links.send(to, shard, &bytes),
+    };
 }
 
 fn effects_of(entry: &Entry, shard: ShardId) -> Option<&[u8]> {

@@ -29,7 +29,7 @@ pub(crate) fn redirect(
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> Option<String> {
-    if !context.config.discovery.cluster_enabled || replication.takes_no_part() {
+    if !context.config.discovery.cluster_enabled || replication.membership.takes_no_part() {
         return None;
     }
     // What has begun by way of this node ends that way.
@@ -91,8 +91,10 @@ pub(crate) fn moved_to(
     slot: u16,
     node: NodeId,
 ) -> String {
-    let endpoint =
-        replication.endpoint(context, node).map(|it| it.seen_from(context, connection.local));
+    let endpoint = replication
+        .membership
+        .endpoint(context, node)
+        .map(|it| it.seen_from(context, connection.local));
     endpoint.map_or(SHARD_DOWN.into(), |it| moved(slot, &it.of_slot(slot, context.shard_count())))
 }
 
@@ -101,7 +103,8 @@ fn heard_leader(
     replication: &Replication,
     connection: &Connection,
 ) -> Option<Endpoint> {
-    let leader = replication.endpoint(context, replication.leadership.leader(context)?)?;
+    let leader =
+        replication.membership.endpoint(context, replication.leadership.leader(context)?)?;
     let leader = leader.seen_from(context, connection.local);
     let is_heard = leader.is_up && replication.links.is_linked(leader.node);
     (leader.cluster_enabled && is_heard).then_some(leader)

@@ -9,10 +9,13 @@
 use replication::ids::{Index, ShardId};
 use replication::log::{KeptFor, Lack, LogIdentity, LogReader, Readable};
 
+use super::CatchUp;
 use super::{Reading, Target};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
+use crate::links::Links;
 use crate::replica::Replication;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::directory::orders::{LogPieceOrder, StorageOperation};
@@ -20,46 +23,6 @@ use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
 use base::machine::io::Output;
 
 impl Replication {
-    /// What the group of a shard wants to be read: readers are placed where it lies.
-    pub(crate) fn note_wanted_entries(
-        &mut self,
-        context: &Context,
-        store: &Store,
-        shard: ShardId,
-        replica: &mut Replica,
-    ) {
-        for (node, next) in replica.group.wanting_entries() {
-            let target = (shard.0, node);
-            let known = self.catch_up.readings.get_mut(&target);
-            if let Some(reading) = known.filter(|reading| reading.reader.next() == next) {
-                reading.wanted = true;
-                continue;
-            }
-            self.catch_up.readings.remove(&target);
-            if !self.links.is_linked(node) {
-                continue;
-            }
-            let reach = log_reach(context, store, shard).filter(|reach| *reach <= next);
-            let place = store.log.as_ref().and_then(|log| log.place_of(shard, next));
-            let Some(place) = place.filter(|_| reach.is_some()) else {
-                lose_entries(context, store, shard, replica);
-                replica.group.try_again(node);
-                continue;
-            };
-            let identity = LogIdentity { core: context.id, ..context.node };
-            let reader =
-                LogReader::new(identity, &context.config.encryption.keyring, shard, next, place);
-            self.catch_up.readings.insert(target, Reading { reader, wanted: true });
-            tracing::info!(
-                core = context.id,
-                shard = shard.0,
-                node = node.0,
-                entry = next.0,
-                "a node gets from the log what it lacks"
-            );
-        }
-    }
-
     /// The log lets go of what two checkpoints of every shard have, but for what others lack: so
     /// much as the operator allows, and all behind a checkpoint that is on its way to one, or it
     /// would need another one once it has it. On a full disk clients' writes come first. Nothing
@@ -137,7 +100,7 @@ impl Replication {
             let Some(log) = &mut store.log else { return false };
             match log.readable(place.0, place.1) {
                 Readable::Until(end) => {
-                    self.read_log_piece(context, store, place, end);
+                    self.catch_up.read_log_piece(context, store, place, end);
                     return true;
                 }
                 Readable::In(next) => self.for_readings_at(context, place, |_, _, reading| {
@@ -152,25 +115,6 @@ impl Replication {
             }
         }
         false
-    }
-
-    fn read_log_piece(
-        &mut self,
-        context: &mut Context,
-        store: &mut Store,
-        (segment, offset): (u64, u64),
-        end: u64,
-    ) {
-        let len = (end - offset).min(CATCH_UP_PIECE_BYTES as u64) as usize;
-        let (core, directory) = (context.id, context.config.dir.clone());
-        let order = LogPieceOrder { core, segment, offset, len, end, directory };
-        if let Some(log) = &mut store.log {
-            log.hold(Some(segment));
-        }
-        self.catch_up.under_way = Some((segment, offset));
-        let rate = context.config.catch_up_bytes_per_second;
-        self.catch_up.pace.spend(context.now.mono_ns, rate, len as u64);
-        context.outputs.push(Output::Log(StorageOperation::ReadLog(Box::new(order))));
     }
 
     /// A piece of the log was read, or could not be.
@@ -216,13 +160,77 @@ impl Replication {
                 && reading.reader.wants() == place
                 && let Err(error) = act(self, target, &mut reading)
             {
-                self.give_up_reading(context, target, reading.reader.next(), &error);
+                self.replicas.give_up_reading(context, target, reading.reader.next(), &error);
                 continue;
             }
             self.catch_up.readings.insert(target, reading);
         }
     }
+}
 
+impl CatchUp {
+    /// What the group of a shard wants to be read: readers are placed where it lies.
+    pub(crate) fn note_wanted_entries(
+        &mut self,
+        links: &Links,
+        context: &Context,
+        store: &Store,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        for (node, next) in replica.group.wanting_entries() {
+            let target = (shard.0, node);
+            let known = self.readings.get_mut(&target);
+            if let Some(reading) = known.filter(|reading| reading.reader.next() == next) {
+                reading.wanted = true;
+                continue;
+            }
+            self.readings.remove(&target);
+            if !links.is_linked(node) {
+                continue;
+            }
+            let reach = log_reach(context, store, shard).filter(|reach| *reach <= next);
+            let place = store.log.as_ref().and_then(|log| log.place_of(shard, next));
+            let Some(place) = place.filter(|_| reach.is_some()) else {
+                lose_entries(context, store, shard, replica);
+                replica.group.try_again(node);
+                continue;
+            };
+            let identity = LogIdentity { core: context.id, ..context.node };
+            let reader =
+                LogReader::new(identity, &context.config.encryption.keyring, shard, next, place);
+            self.readings.insert(target, Reading { reader, wanted: true });
+            tracing::info!(
+                core = context.id,
+                shard = shard.0,
+                node = node.0,
+                entry = next.0,
+                "a node gets from the log what it lacks"
+            );
+        }
+    }
+
+    fn read_log_piece(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        (segment, offset): (u64, u64),
+        end: u64,
+    ) {
+        let len = (end - offset).min(CATCH_UP_PIECE_BYTES as u64) as usize;
+        let (core, directory) = (context.id, context.config.dir.clone());
+        let order = LogPieceOrder { core, segment, offset, len, end, directory };
+        if let Some(log) = &mut store.log {
+            log.hold(Some(segment));
+        }
+        self.under_way = Some((segment, offset));
+        let rate = context.config.catch_up_bytes_per_second;
+        self.pace.spend(context.now.mono_ns, rate, len as u64);
+        context.outputs.push(Output::Log(StorageOperation::ReadLog(Box::new(order))));
+    }
+}
+
+impl Replicas {
     fn give_up_reading(
         &mut self,
         context: &Context,
@@ -237,7 +245,7 @@ impl Replication {
             "the log of this core cannot be read for another node, which gets a checkpoint \
              instead: {error}"
         );
-        if let Some(replica) = self.replicas.get_mut(shard) {
+        if let Some(replica) = self.get_mut(shard) {
             replica.group.lose(next);
             replica.group.try_again(node);
         }

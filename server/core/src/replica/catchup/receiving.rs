@@ -10,9 +10,11 @@ use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
+use super::CatchUp;
 use super::{Receiving, Step};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::{DAMAGED, NAMED, PROGRESS};
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
@@ -22,29 +24,6 @@ use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
 use base::machine::io::{OsError, Output};
 
 impl Replication {
-    /// Once a tick: what leads nowhere is given up.
-    pub(crate) fn tend_receiving(
-        &mut self,
-        context: &mut Context,
-        shard: ShardId,
-        replica: &Replica,
-    ) {
-        let (leader, now_ns) = (replica.group.leader(), context.now.mono_ns);
-        if let Some(receiving) = &mut self.catch_up.receiving
-            && receiving.step == Step::Between
-        {
-            // Who leads no more sends no more, and this node may be the one that others wait for.
-            let abandoned = receiving.shard == shard
-                && leader.is_some_and(|leader| leader != receiving.from)
-                && !is_planted(Fault::AbandonedAwaited);
-            let silent = now_ns > receiving.heard_ns + TRANSFER_SILENCE_NS;
-            if abandoned || silent || is_taken(Point::ReceivingGivenUp) {
-                receiving.step = Step::Remove;
-                self.push_receiving(context);
-            }
-        }
-    }
-
     pub(crate) fn on_piece(
         &mut self,
         context: &mut Context,
@@ -62,7 +41,7 @@ impl Replication {
         let further = applied >= index;
         let is_said = further && !is_planted(Fault::FurtherUnsaid);
         if checkpoints.has(shard.0, index) || is_said {
-            return self.say_progress(from, shard, index, NAMED);
+            return say_progress(&mut self.links, from, shard, index, NAMED);
         }
         let whole = size.is_multiple_of(4096) && piece.len().is_multiple_of(4096);
         let end = offset.checked_add(piece.len() as u64);
@@ -76,11 +55,11 @@ impl Replication {
             None if checkpoints.uses_directory() || self.catch_up.patience.waits(now_ns) => {}
             None if offset == 0 => {
                 let first = Piece { size, stamp, bytes: piece };
-                self.begin_receiving(context, from, shard, index, first);
+                self.catch_up.begin_receiving(context, from, shard, index, first);
             }
             None if is_planted(Fault::RestartUnsaid) => {}
             // What came before went with a restart.
-            None => self.say_progress(from, shard, index, 0),
+            None => say_progress(&mut self.links, from, shard, index, 0),
             Some(receiving)
                 // Two nodes' files may be alike in all of that and differ in what is in them.
                 if (receiving.shard, receiving.index) == (shard, index)
@@ -91,11 +70,11 @@ impl Replication {
                 receiving.heard_ns = now_ns;
                 if offset != receiving.offset {
                     let offset = receiving.offset;
-                    return self.say_progress(from, shard, index, offset);
+                    return say_progress(&mut self.links, from, shard, index, offset);
                 }
                 receiving.piece = piece;
                 receiving.step = Step::Write;
-                self.push_receiving(context, );
+                self.catch_up.push_receiving(context, );
             }
             // Another one comes instead: what is here of this goes first. But one that goes on is
             // not given up for another shard's, or neither would ever be there.
@@ -106,65 +85,10 @@ impl Replication {
                         || now_ns > receiving.heard_ns + TRANSFER_YIELD_NS) =>
             {
                 receiving.step = Step::Remove;
-                self.push_receiving(context, );
+                self.catch_up.push_receiving(context, );
             }
             Some(_) => {}
         }
-    }
-
-    fn begin_receiving(
-        &mut self,
-        context: &mut Context,
-        from: NodeId,
-        shard: ShardId,
-        index: Index,
-        first: Piece,
-    ) {
-        let Piece { size, stamp, bytes: piece } = first;
-        self.catch_up.receiving = Some(Receiving {
-            shard,
-            from,
-            index,
-            size,
-            stamp,
-            offset: 0,
-            piece,
-            encryptor: FileEncryptor::new(&context.config.encryption.keyring),
-            step: Step::Create,
-            heard_ns: context.now.mono_ns,
-        });
-        self.push_receiving(context);
-    }
-
-    fn say_progress(&mut self, to: NodeId, shard: ShardId, index: Index, offset: u64) {
-        let mut message = index.0.to_le_bytes().to_vec();
-        message.extend_from_slice(&offset.to_le_bytes());
-        message.push(PROGRESS);
-        self.links.send(to, shard, &message);
-    }
-
-    /// Begins the operation of the present step.
-    fn push_receiving(&mut self, context: &mut Context) {
-        let Some(receiving) = &mut self.catch_up.receiving else { return };
-        let Receiving { shard, index, offset, .. } = *receiving;
-        let operation = match receiving.step {
-            Step::Between => return,
-            Step::Create => FileOperation::Create { name: temporary_name(shard, index) },
-            Step::Write => {
-                let ends = offset + receiving.piece.len() as u64 == receiving.size;
-                let (offset, buffer) = receiving.encryptor.write(&receiving.piece, ends);
-                FileOperation::Write { offset, buffer }
-            }
-            Step::Sync => FileOperation::Sync,
-            Step::Verify => return context.verify_checkpoint(shard, index, true),
-            Step::Rename => FileOperation::Rename {
-                from: temporary_name(shard, index),
-                to: file_name(shard, index),
-            },
-            Step::SyncDirectory => FileOperation::SyncDirectory,
-            Step::Remove => FileOperation::Remove { name: temporary_name(shard, index) },
-        };
-        context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
     }
 
     pub(crate) fn on_checkpoint_verified(
@@ -184,7 +108,13 @@ impl Replication {
                     (order.shard, order.index),
                     &result,
                 ) => {}
-            false => self.on_sent_verified(context, checkpoints, order.shard, order.index, result),
+            false => self.replicas.on_sent_verified(
+                context,
+                checkpoints,
+                order.shard,
+                order.index,
+                result,
+            ),
         }
     }
 
@@ -200,7 +130,7 @@ impl Replication {
         let Some(receiving) = &mut self.catch_up.receiving else { return };
         receiving.step = Step::Remove;
         let Receiving { shard, from, index, .. } = *receiving;
-        let retry_s = self.lose_received(context, checkpoints);
+        let retry_s = self.catch_up.lose_received(context, checkpoints);
         tracing::error!(
             core = context.id,
             shard = shard.0,
@@ -208,14 +138,8 @@ impl Replication {
             "a checkpoint that came from a node is damaged, there, on the way or on this disk: \
              {error}; it is taken again in {retry_s} s"
         );
-        self.push_receiving(context);
-        self.say_progress(from, shard, index, DAMAGED);
-    }
-
-    /// What came is of no use. Returns in how many seconds it is taken again.
-    fn lose_received(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
-        checkpoints.stats.failed += 1;
-        self.catch_up.patience.on_failed(context.now.mono_ns) / 1_000_000_000
+        self.catch_up.push_receiving(context);
+        say_progress(&mut self.links, from, shard, index, DAMAGED);
     }
 
     /// The operation on the file that is being received ended.
@@ -231,7 +155,7 @@ impl Replication {
         {
             receiving.step = Step::Remove;
             let (shard, node) = (receiving.shard.0, receiving.from.0);
-            let (core, retry_s) = (context.id, self.lose_received(context, checkpoints));
+            let (core, retry_s) = (context.id, self.catch_up.lose_received(context, checkpoints));
             tracing::error!(
                 core,
                 shard,
@@ -239,7 +163,7 @@ impl Replication {
                 "cannot write the checkpoint that a node sends: {error:?}; it is taken again in \
                  {retry_s} s"
             );
-            return self.push_receiving(context);
+            return self.catch_up.push_receiving(context);
         }
         let Receiving { shard, from, index, size, .. } = *receiving;
         receiving.step = match receiving.step {
@@ -261,7 +185,7 @@ impl Replication {
                 checkpoints.add_received(shard.0, index, receiving.encryptor.written_bytes());
                 self.catch_up.receiving = None;
                 self.catch_up.patience.on_received();
-                return self.say_progress(from, shard, index, NAMED);
+                return say_progress(&mut self.links, from, shard, index, NAMED);
             }
             Step::Remove => {
                 self.catch_up.receiving = None;
@@ -270,8 +194,94 @@ impl Replication {
         };
         let (step, offset) = (receiving.step, receiving.offset);
         if step == Step::Between {
-            return self.say_progress(from, shard, index, offset);
+            return say_progress(&mut self.links, from, shard, index, offset);
         }
+        self.catch_up.push_receiving(context);
+    }
+}
+
+impl CatchUp {
+    /// Once a tick: what leads nowhere is given up.
+    pub(crate) fn tend_receiving(
+        &mut self,
+        context: &mut Context,
+        shard: ShardId,
+        replica: &Replica,
+    ) {
+        let (leader, now_ns) = (replica.group.leader(), context.now.mono_ns);
+        if let Some(receiving) = &mut self.receiving
+            && receiving.step == Step::Between
+        {
+            // Who leads no more sends no more, and this node may be the one that others wait for.
+            let abandoned = receiving.shard == shard
+                && leader.is_some_and(|leader| leader != receiving.from)
+                && !is_planted(Fault::AbandonedAwaited);
+            let silent = now_ns > receiving.heard_ns + TRANSFER_SILENCE_NS;
+            if abandoned || silent || is_taken(Point::ReceivingGivenUp) {
+                receiving.step = Step::Remove;
+                self.push_receiving(context);
+            }
+        }
+    }
+
+    fn begin_receiving(
+        &mut self,
+        context: &mut Context,
+        from: NodeId,
+        shard: ShardId,
+        index: Index,
+        first: Piece,
+    ) {
+        let Piece { size, stamp, bytes: piece } = first;
+        self.receiving = Some(Receiving {
+            shard,
+            from,
+            index,
+            size,
+            stamp,
+            offset: 0,
+            piece,
+            encryptor: FileEncryptor::new(&context.config.encryption.keyring),
+            step: Step::Create,
+            heard_ns: context.now.mono_ns,
+        });
         self.push_receiving(context);
     }
+
+    /// Begins the operation of the present step.
+    fn push_receiving(&mut self, context: &mut Context) {
+        let Some(receiving) = &mut self.receiving else { return };
+        let Receiving { shard, index, offset, .. } = *receiving;
+        let operation = match receiving.step {
+            Step::Between => return,
+            Step::Create => FileOperation::Create { name: temporary_name(shard, index) },
+            Step::Write => {
+                let ends = offset + receiving.piece.len() as u64 == receiving.size;
+                let (offset, buffer) = receiving.encryptor.write(&receiving.piece, ends);
+                FileOperation::Write { offset, buffer }
+            }
+            Step::Sync => FileOperation::Sync,
+            Step::Verify => return context.verify_checkpoint(shard, index, true),
+            Step::Rename => FileOperation::Rename {
+                from: temporary_name(shard, index),
+                to: file_name(shard, index),
+            },
+            Step::SyncDirectory => FileOperation::SyncDirectory,
+            Step::Remove => FileOperation::Remove { name: temporary_name(shard, index) },
+        };
+        context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
+    }
+
+    /// What came is of no use. Returns in how many seconds it is taken again.
+    fn lose_received(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
+        checkpoints.stats.failed += 1;
+        self.patience.on_failed(context.now.mono_ns) / 1_000_000_000
+    }
+}
+
+fn say_progress(links: &mut Links, to: NodeId, shard: ShardId, index: Index, offset: u64) {
+    let mut message = index.0.to_le_bytes().to_vec();
+    message.extend_from_slice(&offset.to_le_bytes());
+    message.push(PROGRESS);
+    links.send(to, shard, &message);
 }

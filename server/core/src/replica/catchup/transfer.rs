@@ -9,6 +9,7 @@ use replication::group::fetch::CatchUpWay;
 use replication::group::{Base, NodeId, Role};
 use replication::ids::{Index, ShardId};
 
+use super::CatchUp;
 use super::Sending;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
@@ -18,6 +19,8 @@ use crate::mesh::kinds::{
     SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
+use crate::replica::alignment::on_floor_message;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::directory::orders::{Piece, PieceOrder};
@@ -48,10 +51,10 @@ impl Replication {
     ) {
         let Some((kind, body)) = message.split_last() else { return };
         if message == [REMOVED] {
-            return self.on_removed(context);
+            return self.membership.on_removed(context);
         }
         if matches!(*kind, FULL | FITNESS) {
-            return self.on_fitness(context, from, message);
+            return self.membership.on_fitness(context, from, message);
         }
         if *kind == ROSTER {
             return self.on_hearsay(context, body);
@@ -69,22 +72,28 @@ impl Replication {
             return self.on_announcement(context, from, body);
         }
         if *kind == FLOOR {
-            return self.on_floor_message(context, (from, shard), body);
+            return on_floor_message(
+                &mut self.links,
+                &mut self.replicas,
+                context,
+                (from, shard),
+                body,
+            );
         }
         if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
-            return self.on_system_message(context, from, *kind, body);
+            return self.system.on_system_message(&mut self.settings, context, from, *kind, body);
         }
         if (REPORTS..=CUT).contains(kind) {
             return self.on_spread_message(context, (from, shard), *kind, body);
         }
         if *kind == SPLIT {
-            return self.on_split_answer(from, body);
+            return self.membership.on_split_answer(from, body);
         }
         if *kind == TLS_PORT {
-            return self.on_tls_port(context, from, body);
+            return self.membership.on_tls_port(context, from, body);
         }
         if *kind == CORE_PORTS {
-            return self.on_core_ports(context, from, body);
+            return self.membership.on_core_ports(context, from, body);
         }
         if *kind == HAND_OVER {
             return self.on_hand_over_asked(context, (body == [1]).then_some(from));
@@ -100,49 +109,6 @@ impl Replication {
             }
             _ => context.stats.group_messages_unknown += 1,
         }
-    }
-
-    /// A checkpoint of a shard has its name.
-    pub(crate) fn note_checkpoint(&mut self, shard: u16, base: Base) {
-        if let Some(replica) = self.replicas.get_mut(shard) {
-            replica.group.offer(base.clone());
-            replica.offered = Some(base);
-        }
-    }
-
-    /// The group wants a checkpoint to go to a node, and then this message.
-    pub(crate) fn send_checkpoint(
-        &mut self,
-        context: &Context,
-        shard: ShardId,
-        replica: &mut Replica,
-        (to, index): (NodeId, Index),
-        envelope: Vec<u8>,
-    ) {
-        let now_ns = context.now.mono_ns;
-        replica.sending.retain(|sending| sending.to != to);
-        let sending =
-            Sending { to, index, envelope, offset: 0, asked_ns: now_ns, progressed_ns: now_ns };
-        self.read_piece(context, shard, &sending);
-        replica.sending.push(sending);
-        replica.pins.retain(|node| *node != to);
-        replica.pins.push(to);
-        self.catch_up.note_checkpoint_sent(to);
-        tracing::info!(
-            core = context.id,
-            shard = shard.0,
-            node = to.0,
-            "a checkpoint goes to a node"
-        );
-    }
-
-    /// Once it may be read.
-    fn read_piece(&mut self, context: &Context, shard: ShardId, sending: &Sending) {
-        let Sending { to, index, offset, .. } = *sending;
-        let (name, directory) = (file_name(shard, index), context.config.dir.clone());
-        let keyring = context.config.encryption.keyring.clone();
-        let order = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
-        self.catch_up.add_piece(order);
     }
 
     /// A piece was read.
@@ -221,9 +187,94 @@ impl Replication {
         }
         let mut sending = replica.sending.swap_remove(place);
         (sending.offset, sending.asked_ns, sending.progressed_ns) = (offset, now_ns, now_ns);
-        self.read_piece(context, shard, &sending);
+        self.catch_up.read_piece(context, shard, &sending);
         if let Some(replica) = self.replicas.get_mut(shard.0) {
             replica.sending.push(sending);
+        }
+    }
+
+    /// Once a tick: what was lost on the way is sent again, and what leads nowhere is given up.
+    pub(crate) fn tend_transfers(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        checkpoints: &Checkpoints,
+        shard: ShardId,
+        replica: &mut Replica,
+    ) {
+        let now_ns = context.now.mono_ns;
+        resign_if_stuck(context, store, checkpoints, shard, replica);
+        // A group that leads no more has forgotten whom it wanted to have one.
+        let unserved = is_planted(Fault::SendsOnlyServing) && !replica.executes();
+        if replica.group.role() != Role::Leader || unserved {
+            replica.sending.clear();
+        }
+        let mut kept = Vec::new();
+        for mut sending in std::mem::take(&mut replica.sending) {
+            let silent = now_ns > sending.progressed_ns + TRANSFER_SILENCE_NS;
+            if silent || is_taken(Point::SendingGivenUp) {
+                replica.group.on_checkpoint_sent(sending.to, false);
+                continue;
+            }
+            if now_ns > sending.asked_ns + TRANSFER_RETRY_NS {
+                sending.asked_ns = now_ns;
+                self.catch_up.read_piece(context, shard, &sending);
+            }
+            kept.push(sending);
+        }
+        replica.sending = kept;
+        let (group, links) = (&replica.group, &self.links);
+        replica.pins.retain(|node| {
+            let lacks_much = group.catch_up_way(*node) >= CatchUpWay::Log;
+            group.role() == Role::Leader && links.is_linked(*node) && lacks_much
+        });
+        self.catch_up.tend_receiving(context, shard, replica);
+    }
+}
+
+impl CatchUp {
+    /// The group wants a checkpoint to go to a node, and then this message.
+    pub(crate) fn send_checkpoint(
+        &mut self,
+        context: &Context,
+        shard: ShardId,
+        replica: &mut Replica,
+        (to, index): (NodeId, Index),
+        envelope: Vec<u8>,
+    ) {
+        let now_ns = context.now.mono_ns;
+        replica.sending.retain(|sending| sending.to != to);
+        let sending =
+            Sending { to, index, envelope, offset: 0, asked_ns: now_ns, progressed_ns: now_ns };
+        self.read_piece(context, shard, &sending);
+        replica.sending.push(sending);
+        replica.pins.retain(|node| *node != to);
+        replica.pins.push(to);
+        self.note_checkpoint_sent(to);
+        tracing::info!(
+            core = context.id,
+            shard = shard.0,
+            node = to.0,
+            "a checkpoint goes to a node"
+        );
+    }
+
+    /// Once it may be read.
+    fn read_piece(&mut self, context: &Context, shard: ShardId, sending: &Sending) {
+        let Sending { to, index, offset, .. } = *sending;
+        let (name, directory) = (file_name(shard, index), context.config.dir.clone());
+        let keyring = context.config.encryption.keyring.clone();
+        let order = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
+        self.add_piece(order);
+    }
+}
+
+impl Replicas {
+    /// A checkpoint of a shard has its name.
+    pub(crate) fn note_checkpoint(&mut self, shard: u16, base: Base) {
+        if let Some(replica) = self.get_mut(shard) {
+            replica.group.offer(base.clone());
+            replica.offered = Some(base);
         }
     }
 
@@ -255,7 +306,7 @@ impl Replication {
             shard = shard.0,
             "the checkpoint at entry {entry} is damaged: {error}; another one is made"
         );
-        if let Some(replica) = self.replicas.get_mut(shard.0) {
+        if let Some(replica) = self.get_mut(shard.0) {
             replica.group.withdraw(index);
             replica.offered.take_if(|base| base.index == entry);
             for sending in replica.sending.extract_if(.., |sending| sending.index == index) {
@@ -263,44 +314,6 @@ impl Replication {
             }
         }
         checkpoints.distrust(shard, index);
-    }
-
-    /// Once a tick: what was lost on the way is sent again, and what leads nowhere is given up.
-    pub(crate) fn tend_transfers(
-        &mut self,
-        context: &mut Context,
-        store: &Store,
-        checkpoints: &Checkpoints,
-        shard: ShardId,
-        replica: &mut Replica,
-    ) {
-        let now_ns = context.now.mono_ns;
-        resign_if_stuck(context, store, checkpoints, shard, replica);
-        // A group that leads no more has forgotten whom it wanted to have one.
-        let unserved = is_planted(Fault::SendsOnlyServing) && !replica.executes();
-        if replica.group.role() != Role::Leader || unserved {
-            replica.sending.clear();
-        }
-        let mut kept = Vec::new();
-        for mut sending in std::mem::take(&mut replica.sending) {
-            let silent = now_ns > sending.progressed_ns + TRANSFER_SILENCE_NS;
-            if silent || is_taken(Point::SendingGivenUp) {
-                replica.group.on_checkpoint_sent(sending.to, false);
-                continue;
-            }
-            if now_ns > sending.asked_ns + TRANSFER_RETRY_NS {
-                sending.asked_ns = now_ns;
-                self.read_piece(context, shard, &sending);
-            }
-            kept.push(sending);
-        }
-        replica.sending = kept;
-        let (group, links) = (&replica.group, &self.links);
-        replica.pins.retain(|node| {
-            let lacks_much = group.catch_up_way(*node) >= CatchUpWay::Log;
-            group.role() == Role::Leader && links.is_linked(*node) && lacks_much
-        });
-        self.tend_receiving(context, shard, replica);
     }
 }
 

@@ -30,7 +30,8 @@ impl Replication {
         if !held.effects.is_empty() || replica.group.term_of(last) != Some(term) {
             return false;
         }
-        let Some(mut shard) = self.take_memory(store, checkpoints, id, replica.applied) else {
+        let Some(mut shard) = self.replicas.take_memory(store, checkpoints, id, replica.applied)
+        else {
             return false;
         };
         shard.leave_clients(&context.settings.encoding);

@@ -8,43 +8,25 @@ use replication::group::roster::{Leaders, Split};
 use replication::ids::Index;
 use replication::release::takeover::{Log, find_cuts};
 
+use super::Handover;
 use crate::context::Context;
 use crate::mesh::lead::{Lead, Period, Stand, Word};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
+use crate::replica::leadership::Leadership;
+use crate::replica::replicas::Replicas;
 use crate::store::Store;
 
 impl Replication {
-    /// A core says how it stands.
-    pub(crate) fn on_stand(&mut self, stand: Stand) {
-        let place = usize::from(stand.from);
-        self.leadership.coordinator.stands[place] = Some(stand);
-    }
-
     /// The next step for all cores that is due. Returns whether there was one.
     pub(crate) fn coordinate(&mut self, context: &mut Context, store: &mut Store) -> bool {
         let worked = match self.leadership.coordinator.opening {
-            Some(period) => self.open_if_begun(context, period),
+            Some(period) => self.leadership.open_if_begun(context, period),
             None => self.settle_or_begin(context, store),
         };
-        self.tell_lease(context);
-        self.tell_lead(context);
+        self.leadership.tell_lease(&self.replicas, context);
+        self.leadership.tell_lead(&self.replicas, &self.handover, context);
         worked
-    }
-
-    fn open_if_begun(&mut self, context: &mut Context, period: Period) -> bool {
-        if self.leadership.period != period {
-            // Some core could not, or has lost what it had.
-            self.leadership.coordinator.opening = None;
-            return true;
-        }
-        let begun = self.leadership.coordinator.all(|stand| stand.period == period);
-        if begun {
-            self.leadership.coordinator.opening = None;
-            context.tell_others(&Word::Open { period });
-            self.on_open(context, period);
-        }
-        begun
     }
 
     fn settle_or_begin(&mut self, context: &mut Context, store: &mut Store) -> bool {
@@ -118,15 +100,45 @@ impl Replication {
         }
     }
 
+    fn tell_core(&mut self, context: &mut Context, store: &mut Store, core: u16, word: Word) {
+        match core == context.id {
+            true => self.on_word(context, store, word),
+            false => context.outbox.send(core, Message::Word(Box::new(word))),
+        }
+    }
+}
+
+impl Leadership {
+    /// A core says how it stands.
+    pub(crate) fn on_stand(&mut self, stand: Stand) {
+        let place = usize::from(stand.from);
+        self.coordinator.stands[place] = Some(stand);
+    }
+
+    fn open_if_begun(&mut self, context: &mut Context, period: Period) -> bool {
+        if self.period != period {
+            // Some core could not, or has lost what it had.
+            self.coordinator.opening = None;
+            return true;
+        }
+        let begun = self.coordinator.all(|stand| stand.period == period);
+        if begun {
+            self.coordinator.opening = None;
+            context.tell_others(&Word::Open { period });
+            self.on_open(context, period);
+        }
+        begun
+    }
+
     /// All cores answer clients only as long as the leases of all are known to hold.
-    fn tell_lease(&mut self, context: &mut Context) {
-        let period = self.leadership.period;
+    fn tell_lease(&mut self, replicas: &Replicas, context: &mut Context) {
+        let period = self.period;
         if !period.is_primary() || context.config.cores == 1 || is_taken(Point::LeaseToldLate) {
             return;
         }
-        let others = self.leadership.coordinator.others_leased_until_ns(period);
-        let until_ns = self.leased_until_ns().min(others);
-        let coordinator = &mut self.leadership.coordinator;
+        let others = self.coordinator.others_leased_until_ns(period);
+        let until_ns = replicas.leased_until_ns().min(others);
+        let coordinator = &mut self.coordinator;
         // Less is not worth a message.
         if until_ns > coordinator.told_until_ns.saturating_add(context.config.group_tick_ns()) {
             coordinator.told_until_ns = until_ns;
@@ -134,22 +146,15 @@ impl Replication {
         }
     }
 
-    fn tell_lead(&mut self, context: &mut Context) {
+    fn tell_lead(&mut self, replicas: &Replicas, handover: &Handover, context: &mut Context) {
         let lead = Lead {
-            is_apart: self.leadership.coordinator.all(|stand| !stand.period.is_primary()),
-            is_handing_over: self.handover.is_under_way(),
-            ..self.first_lead()
+            is_apart: self.coordinator.all(|stand| !stand.period.is_primary()),
+            is_handing_over: handover.is_under_way(),
+            ..replicas.first_lead()
         };
-        if lead != self.leadership.lead {
-            self.leadership.lead = lead;
+        if lead != self.lead {
+            self.lead = lead;
             context.tell_others(&Word::Lead(lead));
-        }
-    }
-
-    fn tell_core(&mut self, context: &mut Context, store: &mut Store, core: u16, word: Word) {
-        match core == context.id {
-            true => self.on_word(context, store, word),
-            false => context.outbox.send(core, Message::Word(Box::new(word))),
         }
     }
 }

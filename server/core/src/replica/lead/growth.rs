@@ -71,9 +71,7 @@ impl Growth {
     pub(crate) fn take_asker(&mut self) -> Option<Asker> {
         self.asker.take()
     }
-}
 
-impl Replication {
     /// NODES GROW. The first core answers once it is over.
     pub(crate) fn order_growth(
         &mut self,
@@ -84,7 +82,7 @@ impl Replication {
         if !context.is_coordinator() {
             return Answer::Done;
         }
-        if self.growth.asker.is_some() {
+        if self.asker.is_some() {
             return Answer::Members(Err("the server is growing; ask again in a moment".into()));
         }
         let config = &context.config;
@@ -93,7 +91,7 @@ impl Replication {
             Ok(port) => Some((config.bind.clone(), port)),
             Err(why) => return Answer::Members(Err(why)),
         };
-        self.growth.asker = Some(asker);
+        self.asker = Some(asker);
         let preparation = Box::new(Preparation { order: order.clone(), listen });
         context.outputs.push(Output::Log(StorageOperation::PrepareGrowth(preparation)));
         Answer::Later
@@ -119,10 +117,12 @@ impl Replication {
             return Err("this server was started with another --cluster-token: use that".into());
         }
         let (version, election_timeout_ms) = (config.applied.most, config.election_timeout_ms);
-        self.growth.founding = Some(Founding { key, address, version, election_timeout_ms });
-        Ok(Some(GrowthStep::Hold { attempt: self.growth.attempt + 1 }))
+        self.founding = Some(Founding { key, address, version, election_timeout_ms });
+        Ok(Some(GrowthStep::Hold { attempt: self.attempt + 1 }))
     }
+}
 
+impl Replication {
     pub(crate) fn on_growth_step(
         &mut self,
         context: &mut Context,
@@ -197,7 +197,7 @@ impl Replication {
         context.config.grow(cluster);
         context.settings = context.config.engine_settings();
         self.links.found_cluster(founding, context.host.link_credential() != Ok(None));
-        self.renew_watches(store);
+        self.holders.renew_watches(&self.replicas, store);
         self.begin_membership(context);
         listen_to_nodes(context);
         Ok(())

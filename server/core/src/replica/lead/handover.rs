@@ -20,6 +20,7 @@ use replication::fault::{Fault, is_planted};
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
+use super::Handover;
 use super::Stage;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::kinds::HAND_OVER;
@@ -27,6 +28,7 @@ use crate::mesh::lead::{Drained, FailoverOrder, Step, Word};
 use crate::mesh::message::Message;
 use crate::mesh::question::Question;
 use crate::replica::Replication;
+use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
@@ -43,22 +45,17 @@ impl Replication {
         context.host.note_stop_asked();
         let again = std::mem::replace(&mut self.handover.stops, true);
         if at_once || again || !self.replicas.is_grouped() {
-            self.drain(context);
+            self.handover.drain(context);
         } else if self.leadership.mode() == Mode::PerShard {
             self.begin_spread_stop(context);
         } else if !context.is_coordinator() {
             // The first core was told too, and says what comes of it.
-            self.stop_if_let(context);
-        } else if !self.leads_groups() || self.candidates(context).next().is_none() {
+            self.handover.stop_if_let(context);
+        } else if !self.leadership.is_open() || self.candidates(context).next().is_none() {
             self.step_all(context, &Step::Stop);
         } else if self.handover.is_idle() {
             self.handover.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
         }
-    }
-
-    /// This node is to lead nothing any more.
-    pub(crate) fn hand_over_all(&mut self, context: &Context) {
-        self.handover.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
     }
 
     /// Commands wait, and the period ends once nothing is in doubt.
@@ -66,14 +63,6 @@ impl Replication {
         self.handover.for_spread = true;
         self.handover.drained.clear();
         self.step_all(context, &Step::Hold { hold: self.handover.hold + 1 });
-    }
-
-    /// Leaders are spread, and this core has handed over what it could.
-    pub(crate) fn linger(&mut self, context: &mut Context) {
-        self.handover.enter(lingering(context));
-        if context.is_coordinator() {
-            context.tell_others(&Word::HandOver(Step::Stop));
-        }
     }
 
     /// What FAILOVER asks for.
@@ -107,7 +96,7 @@ impl Replication {
 
     pub(crate) fn on_hand_over_asked(&mut self, context: &mut Context, to: Option<NodeId>) {
         let is_wanted = |node| to.is_none_or(|to| to == node) && self.is_willing(context, node);
-        if self.leads_groups() && self.candidates(context).any(is_wanted) {
+        if self.leadership.is_open() && self.candidates(context).any(is_wanted) {
             self.obey_failover(context, FailoverOrder::Begin { to, sync_ns_max: None });
         }
     }
@@ -119,25 +108,18 @@ impl Replication {
                 self.handover.hold = hold;
                 self.handover.said = None;
                 self.handover.held_since_ns = context.now.mono_ns;
-                let until_ns =
-                    context.now.mono_ns + self.drain_ns_max(context, HANDOVER_DRAIN_NS_MAX);
+                let until_ns = context.now.mono_ns
+                    + self.membership.drain_ns_max(context, HANDOVER_DRAIN_NS_MAX);
                 self.handover.enter(Stage::Draining { until_ns });
             }
             Step::Resume { why } => self.end_handover(context, why),
-            Step::Transfer { to } => self.transfer(context, to),
+            Step::Transfer { to } => {
+                self.handover.transfer(&mut self.replicas, &mut self.leadership, context, to)
+            }
             Step::Stop => {
                 self.handover.lets_stop = true;
-                self.stop_if_let(context);
+                self.handover.stop_if_let(context);
             }
-        }
-    }
-
-    fn stop_if_let(&mut self, context: &mut Context) {
-        let lets = self.handover.lets_stop
-            && self.handover.is_idle()
-            && self.handover.stop_until_ns.is_none();
-        if self.handover.stops && lets {
-            self.drain(context);
         }
     }
 
@@ -146,18 +128,13 @@ impl Replication {
         self.on_handover_step(context, step.clone());
     }
 
-    /// Whether this node serves clients as leader of all groups.
-    fn leads_groups(&self) -> bool {
-        self.leadership.is_open
-    }
-
     /// Other nodes that are there and may lead. One that joins has no vote yet.
     pub(crate) fn candidates(&self, context: &Context) -> impl Iterator<Item = NodeId> {
         let votes = |node: &NodeId| {
             let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
             groups.all(|group| group.members().voters.contains(node))
         };
-        let others = self.other_nodes().map(|(node, _)| node);
+        let others = self.membership.other_nodes().map(|(node, _)| node);
         let there =
             others.filter(|node| self.links.is_linked(*node) && self.may_lead(context, *node));
         there.filter(votes)
@@ -167,16 +144,10 @@ impl Replication {
         self.handover.target.is_none_or(|target| target == node) && self.is_willing(context, node)
     }
 
-    /// How many entries a node lacks of that of this core's groups of which it lacks most.
-    fn lag_of(&self, node: NodeId) -> Option<u64> {
-        let of_groups = self.replicas.iter().map(|(_, replica)| replica.group.lag_of(node));
-        Some(of_groups.collect::<Option<Vec<u64>>>()?.into_iter().max().unwrap_or(0))
-    }
-
     /// How many entries the node lacks that can take over soonest.
     fn closest_follower(&self, context: &Context) -> Option<u64> {
         let wanted = self.candidates(context).filter(|node| self.is_wanted(context, *node));
-        wanted.filter_map(|node| self.lag_of(node)).min()
+        wanted.filter_map(|node| self.replicas.lag_of(node)).min()
     }
 
     /// Takes the next step that is due. `is_drained`: nothing is under way on this core.
@@ -210,17 +181,17 @@ impl Replication {
                 }
             }
             Stage::Transferring { to, until_ns } => {
-                if self.follows_other(context) {
-                    self.on_handed_over(context);
+                if follows_other(&self.replicas, &self.leadership, context) {
+                    self.handover.on_handed_over(context);
                 } else if now_ns >= until_ns || is_taken(Point::HandoverTakenBack) {
                     tracing::warn!(core = context.id, node = to.0, "it has not taken the lead");
                     self.take_back(context);
                 }
             }
             Stage::TakingBack { until_ns } => {
-                if self.follows_other(context) {
-                    self.on_handed_over(context);
-                } else if self.leads_groups() && self.holds_all_leases(context)
+                if follows_other(&self.replicas, &self.leadership, context) {
+                    self.handover.on_handed_over(context);
+                } else if self.leadership.is_open() && self.replicas.holds_all_leases(context)
                     || now_ns >= until_ns
                 {
                     self.end_handover(context, "the other node did not take the lead in time");
@@ -233,7 +204,7 @@ impl Replication {
                     self.handover.stage = Stage::Lingering { until_ns, quiet_ns, bytes_in: said };
                 } else if now_ns >= quiet_ns.min(until_ns) {
                     self.handover.stage = Stage::Idle;
-                    self.drain(context);
+                    self.handover.drain(context);
                 }
             }
         }
@@ -244,24 +215,18 @@ impl Replication {
         if !is_drained && !is_planted(Fault::HandoverUndrained) {
             return;
         }
-        let ready: Vec<NodeId> =
-            self.candidates(context).filter(|node| self.lag_of(*node) == Some(0)).collect();
+        let ready: Vec<NodeId> = self
+            .candidates(context)
+            .filter(|node| self.replicas.lag_of(*node) == Some(0))
+            .collect();
         if self.handover.said.as_ref() == Some(&ready) {
             return;
         }
         self.handover.said = Some(ready.clone());
         let drained = Drained { from: context.id, hold: self.handover.hold, ready };
         match context.is_coordinator() {
-            true => self.note_drained(drained),
+            true => self.handover.note_drained(drained),
             false => context.outbox.send(COORDINATOR, Message::Drained(Box::new(drained))),
-        }
-    }
-
-    /// A core has nothing under way, and begins nothing.
-    pub(crate) fn note_drained(&mut self, drained: Drained) {
-        if drained.hold == self.handover.hold {
-            self.handover.drained.retain(|other| other.from != drained.from);
-            self.handover.drained.push(drained);
         }
     }
 
@@ -286,16 +251,6 @@ impl Replication {
         true
     }
 
-    fn transfer(&mut self, context: &Context, to: NodeId) {
-        self.leadership.handed_over = !is_planted(Fault::LeasesToldKept);
-        let shards: Vec<u16> = self.replicas.iter().map(|(shard, _)| shard).collect();
-        self.handover.enter(self.replicas.transfer_leadership(context, &shards, to));
-
-        let waited_ns = context.now.mono_ns.saturating_sub(self.handover.held_since_ns);
-        let waited_us = waited_ns / 1000;
-        tracing::info!(core = context.id, node = to.0, waited_us, "the lead is handed over");
-    }
-
     /// This node is not the primary any more, in the middle of it.
     pub(crate) fn leave_handover(&mut self, context: &mut Context) {
         match self.handover.stage {
@@ -314,18 +269,6 @@ impl Replication {
         }
     }
 
-    /// Whether another node is known to lead each group.
-    fn follows_other(&self, context: &Context) -> bool {
-        let lead = match context.is_coordinator() {
-            true => self.first_lead(),
-            false => self.leadership.lead,
-        };
-        lead.leader.is_some_and(|leader| leader.0 != context.node.node)
-            && self.replicas.iter().all(|(_, replica)| {
-                replica.group.role() == Role::Follower && replica.group.leader().is_some()
-            })
-    }
-
     fn take_back(&mut self, context: &mut Context) {
         if self.handover.stops {
             return self.end_handover(context, "the other node did not take the lead in time");
@@ -340,21 +283,6 @@ impl Replication {
         self.handover.enter(Stage::TakingBack { until_ns });
     }
 
-    fn on_handed_over(&mut self, context: &mut Context) {
-        let waited_ns = context.now.mono_ns.saturating_sub(self.handover.held_since_ns);
-        let waited_us = waited_ns / 1000;
-        tracing::info!(core = context.id, waited_us, "another node leads");
-        self.handover.last = Some("done");
-        self.handover.done_count += 1;
-        self.handover.target = None;
-        self.handover.enter(if self.handover.stops { lingering(context) } else { Stage::Idle });
-        if self.handover.stops && context.is_coordinator() {
-            context.tell_others(&Word::HandOver(Step::Stop));
-        }
-        // Those whose commands have waited.
-        context.backpressure.note_stalled();
-    }
-
     /// It has failed, or was called off.
     fn end_handover(&mut self, context: &mut Context, why: &'static str) {
         if why != SPREADS {
@@ -367,9 +295,82 @@ impl Replication {
         context.backpressure.note_stalled();
         match self.handover.stops && context.is_coordinator() {
             true => self.step_all(context, &Step::Stop),
-            false => self.stop_if_let(context),
+            false => self.handover.stop_if_let(context),
         }
     }
+}
+
+impl Handover {
+    /// This node is to lead nothing any more.
+    pub(crate) fn hand_over_all(&mut self, context: &Context) {
+        self.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
+    }
+
+    /// Leaders are spread, and this core has handed over what it could.
+    pub(crate) fn linger(&mut self, context: &mut Context) {
+        self.enter(lingering(context));
+        if context.is_coordinator() {
+            context.tell_others(&Word::HandOver(Step::Stop));
+        }
+    }
+
+    fn stop_if_let(&mut self, context: &mut Context) {
+        let lets = self.lets_stop && self.is_idle() && self.stop_until_ns.is_none();
+        if self.stops && lets {
+            self.drain(context);
+        }
+    }
+
+    /// A core has nothing under way, and begins nothing.
+    pub(crate) fn note_drained(&mut self, drained: Drained) {
+        if drained.hold == self.hold {
+            self.drained.retain(|other| other.from != drained.from);
+            self.drained.push(drained);
+        }
+    }
+
+    fn transfer(
+        &mut self,
+        replicas: &mut Replicas,
+        leadership: &mut Leadership,
+        context: &Context,
+        to: NodeId,
+    ) {
+        leadership.handed_over = !is_planted(Fault::LeasesToldKept);
+        let shards: Vec<u16> = replicas.iter().map(|(shard, _)| shard).collect();
+        self.enter(replicas.transfer_leadership(context, &shards, to));
+
+        let waited_ns = context.now.mono_ns.saturating_sub(self.held_since_ns);
+        let waited_us = waited_ns / 1000;
+        tracing::info!(core = context.id, node = to.0, waited_us, "the lead is handed over");
+    }
+
+    fn on_handed_over(&mut self, context: &mut Context) {
+        let waited_ns = context.now.mono_ns.saturating_sub(self.held_since_ns);
+        let waited_us = waited_ns / 1000;
+        tracing::info!(core = context.id, waited_us, "another node leads");
+        self.last = Some("done");
+        self.done_count += 1;
+        self.target = None;
+        self.enter(if self.stops { lingering(context) } else { Stage::Idle });
+        if self.stops && context.is_coordinator() {
+            context.tell_others(&Word::HandOver(Step::Stop));
+        }
+        // Those whose commands have waited.
+        context.backpressure.note_stalled();
+    }
+}
+
+/// Whether another node is known to lead each group.
+fn follows_other(replicas: &Replicas, leadership: &Leadership, context: &Context) -> bool {
+    let lead = match context.is_coordinator() {
+        true => replicas.first_lead(),
+        false => leadership.lead,
+    };
+    lead.leader.is_some_and(|leader| leader.0 != context.node.node)
+        && replicas.iter().all(|(_, replica)| {
+            replica.group.role() == Role::Follower && replica.group.leader().is_some()
+        })
 }
 
 impl Replicas {
@@ -391,6 +392,12 @@ impl Replicas {
             to,
             until_ns: context.now.mono_ns + context.config.election_timeout_ns(),
         }
+    }
+
+    /// How many entries a node lacks of that of this core's groups of which it lacks most.
+    fn lag_of(&self, node: NodeId) -> Option<u64> {
+        let of_groups = self.iter().map(|(_, replica)| replica.group.lag_of(node));
+        Some(of_groups.collect::<Option<Vec<u64>>>()?.into_iter().max().unwrap_or(0))
     }
 }
 

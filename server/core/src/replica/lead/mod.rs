@@ -130,11 +130,11 @@ pub struct Handover {
     drained: Vec<Drained>,
     /// How the last one went, and how many went well.
     last: Option<&'static str>,
-    pub(crate) done_count: u64,
+    done_count: u64,
     /// The first core has nothing to hand over.
     lets_stop: bool,
     /// The stage has changed at the end of a turn: what follows from it wants one.
-    pub(crate) wants_turn: bool,
+    wants_turn: bool,
     stopping: Stopping,
     /// With a leader per shard: the shards that are handed over one by one.
     shards: BTreeMap<u16, ShardHandover>,
@@ -225,25 +225,25 @@ pub struct Stopping {
     /// The cores that have nothing to answer, as the first one has heard.
     quiet: Vec<u16>,
     /// What this core has said.
-    pub(crate) said: bool,
+    said: bool,
     /// No core has.
-    pub(crate) all_quiet: bool,
+    all_quiet: bool,
     /// Since when this core answers what it has and takes no more.
-    pub(crate) since_ns: u64,
+    pub(super) since_ns: u64,
 }
 
 /// The way of one core from a lone server to a node.
 #[derive(Default)]
 pub struct Growth {
     /// On the first core: the client of NODES GROW, and what is to be stored.
-    pub(crate) asker: Option<Asker>,
+    pub(super) asker: Option<Asker>,
     founding: Option<Founding>,
     /// Of this core's next report.
     attempt: u32,
     round: u32,
     was_busy: bool,
     /// Its last report may end the rounds, so it serves no blocked client either.
-    pub(crate) is_at_rest: bool,
+    is_at_rest: bool,
     /// Of all cores. One may come before the first core's word to hold.
     reports: Vec<IdleReport>,
     /// The entries of all own shards, counted behind the empty ones.

@@ -20,7 +20,9 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::{Period, Ready, Stand, Word};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
+use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
 use base::limits::GROUP_EARLY_REPORTS_MAX;
@@ -31,7 +33,7 @@ impl Replication {
         match word {
             Word::Settle { number, cuts } => self.settle_open(context, store, number, &cuts),
             Word::Begin { period, number } => self.begin_period(context, store, period, number),
-            Word::Open { period } => self.on_open(context, period),
+            Word::Open { period } => self.leadership.on_open(context, period),
             Word::Ended { period } => self.leadership.ended = self.leadership.ended.max(period),
             Word::Leased { period, until_ns } if period == self.leadership.period => {
                 self.leadership.others_leased_until_ns = until_ns;
@@ -39,21 +41,14 @@ impl Replication {
             Word::Leased { .. } => {}
             Word::Lead(lead) => self.leadership.lead = lead,
             Word::Around(around) => self.on_around(context, *around),
-            Word::Plan(plan) => self.on_plan(*plan),
+            Word::Plan(plan) => self.membership.on_plan(*plan),
             Word::Linked(node) => self.links.hurry(node),
-            Word::Removed => self.on_removed(context),
-            Word::Out(why) => self.on_out(why),
+            Word::Removed => self.membership.on_removed(context),
+            Word::Out(why) => self.membership.on_out(&mut self.links, why),
             Word::HandOver(step) => self.on_handover_step(context, step),
-            Word::AllQuiet => self.on_all_quiet(),
-            Word::HeardShards(count) => self.on_split_decided(context, count),
+            Word::AllQuiet => self.handover.on_all_quiet(),
+            Word::HeardShards(count) => self.membership.on_split_decided(context, count),
             Word::StopForSplit => self.stop_for_split(context),
-        }
-    }
-
-    pub(crate) fn on_open(&mut self, context: &Context, period: Period) {
-        if self.leadership.period == period {
-            self.leadership.is_open = true;
-            tracing::info!(core = context.id, node = context.node.node, "this node is the primary");
         }
     }
 
@@ -61,7 +56,7 @@ impl Replication {
     /// leases meanwhile, so that there is something to send.
     pub(crate) fn say_stand(&mut self, context: &mut Context, store: &Store) -> bool {
         let (seen, sought) = self.see_ready(context, store);
-        let leased_until_ns = self.leased_until_ns();
+        let leased_until_ns = self.replicas.leased_until_ns();
         let told = &mut self.leadership.told;
         let same_logs = match (&told.ready, &seen) {
             (None, None) => true,
@@ -83,14 +78,14 @@ impl Replication {
         let number = told.ready.as_ref().map(|(number, _)| *number);
         let ready = number.map(|number| Ready {
             number,
-            is_caught_up: self.is_caught_up(),
+            is_caught_up: self.replicas.is_caught_up(),
             is_everywhere: self.is_everywhere_for_split(),
-            logs: self.own_logs(store),
+            logs: self.replicas.own_logs(store),
         });
         let stand =
             Stand { from: context.id, period: self.leadership.period, ready, leased_until_ns };
         match context.is_coordinator() {
-            true => self.on_stand(stand),
+            true => self.leadership.on_stand(stand),
             false => context.outbox.send(COORDINATOR, Message::Stand(Box::new(stand))),
         }
         sought
@@ -103,14 +98,14 @@ impl Replication {
     fn see_ready(&mut self, context: &Context, store: &Store) -> (Option<Vec<LogSeen>>, bool) {
         if self.leadership.period.is_primary()
             || self.leadership.mode() == Mode::PerShard
-            || !self.leads_all(store)
+            || !self.replicas.leads_all(store)
         {
             return (None, false);
         }
         if is_planted(Fault::ServesAtOnce) {
             return (Some(Vec::new()), false);
         }
-        if !self.holds_all_leases(context) {
+        if !self.replicas.holds_all_leases(context) {
             return (None, self.seek_leases(context));
         }
         let is_everywhere = self.is_everywhere_for_split();
@@ -120,54 +115,6 @@ impl Replication {
             (shard, term, last, point, replica.applied, replica.pending.len(), is_everywhere)
         };
         (Some(self.replicas.iter().map(seen).collect()), false)
-    }
-
-    fn own_logs(&self, store: &Store) -> Vec<(u16, replication::release::takeover::Log)> {
-        if is_planted(Fault::ServesAtOnce) {
-            return Vec::new();
-        }
-        let replicas = self.replicas.iter();
-        replicas
-            .map(|(shard, replica)| {
-                (shard, store.release.log(ShardId(shard), replica.group.last()))
-            })
-            .collect()
-    }
-
-    fn is_caught_up(&self) -> bool {
-        is_planted(Fault::ServesAtOnce)
-            || self.replicas.iter().all(|(_, replica)| {
-                replica.pending.is_empty() && replica.applied == replica.group.last()
-            })
-    }
-
-    fn leads_all(&self, store: &Store) -> bool {
-        self.replicas.iter().all(|(shard, replica)| {
-            let all = replica.group.handed_out() == replica.group.last();
-            let leads = match replica.standing {
-                Standing::Elected { .. } => store.shards.holds(usize::from(shard)),
-                // What is open in its log is to be settled before its memory comes back.
-                Standing::Aside => replica.group.role() == Role::Leader,
-                _ => false,
-            };
-            let is_together = !replica.group.members().roster.layout.is_spread();
-            leads
-                && (all || is_planted(Fault::ServesAtOnce))
-                && replica.group.accepts()
-                && is_together
-        })
-    }
-
-    pub(crate) fn holds_all_leases(&self, context: &Context) -> bool {
-        context.lease_now_ns() < self.replicas.overall().leased_until_ns
-    }
-
-    /// When the first of this core's leases ends.
-    pub(crate) fn leased_until_ns(&self) -> u64 {
-        match is_planted(Fault::ServesAtOnce) {
-            true => u64::MAX,
-            false => self.replicas.overall().leased_until_ns,
-        }
     }
 
     fn seek_leases(&mut self, context: &Context) -> bool {
@@ -231,7 +178,7 @@ impl Replication {
     ) {
         let can = period > self.leadership.ended
             && (self.is_as_told(context, store, number) || is_planted(Fault::ServesAtOnce))
-            && self.is_caught_up();
+            && self.replicas.is_caught_up();
         if !can {
             self.leadership.period = period.next();
             context.tell_others(&Word::Ended { period });
@@ -317,7 +264,7 @@ impl Replication {
         let lead = self.leadership.lead;
         let own = NodeId(context.node.node);
         // Who is out of the first group already hears of no primary: any other node will do.
-        let out = self.is_out(context);
+        let out = self.membership.is_out(context);
         let any = || self.candidates(context).next().filter(|_| out);
         let Some(primary) = lead.leader.filter(|_| !out).or_else(any) else { return };
         let elsewhere = primary != own;
@@ -344,6 +291,65 @@ impl Replication {
                     tracing::warn!(core = context.id, shard, "standing for election: {error}");
                 }
             });
+        }
+    }
+}
+
+impl Leadership {
+    pub(crate) fn on_open(&mut self, context: &Context, period: Period) {
+        if self.period == period {
+            self.is_open = true;
+            tracing::info!(core = context.id, node = context.node.node, "this node is the primary");
+        }
+    }
+}
+
+impl Replicas {
+    fn own_logs(&self, store: &Store) -> Vec<(u16, replication::release::takeover::Log)> {
+        if is_planted(Fault::ServesAtOnce) {
+            return Vec::new();
+        }
+        let replicas = self.iter();
+        replicas
+            .map(|(shard, replica)| {
+                (shard, store.release.log(ShardId(shard), replica.group.last()))
+            })
+            .collect()
+    }
+
+    fn is_caught_up(&self) -> bool {
+        is_planted(Fault::ServesAtOnce)
+            || self.iter().all(|(_, replica)| {
+                replica.pending.is_empty() && replica.applied == replica.group.last()
+            })
+    }
+
+    fn leads_all(&self, store: &Store) -> bool {
+        self.iter().all(|(shard, replica)| {
+            let all = replica.group.handed_out() == replica.group.last();
+            let leads = match replica.standing {
+                Standing::Elected { .. } => store.shards.holds(usize::from(shard)),
+                // What is open in its log is to be settled before its memory comes back.
+                Standing::Aside => replica.group.role() == Role::Leader,
+                _ => false,
+            };
+            let is_together = !replica.group.members().roster.layout.is_spread();
+            leads
+                && (all || is_planted(Fault::ServesAtOnce))
+                && replica.group.accepts()
+                && is_together
+        })
+    }
+
+    pub(crate) fn holds_all_leases(&self, context: &Context) -> bool {
+        context.lease_now_ns() < self.overall().leased_until_ns
+    }
+
+    /// When the first of this core's leases ends.
+    pub(crate) fn leased_until_ns(&self) -> u64 {
+        match is_planted(Fault::ServesAtOnce) {
+            true => u64::MAX,
+            false => self.overall().leased_until_ns,
         }
     }
 }

@@ -17,7 +17,10 @@ use crate::mesh::members::Out;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::Here;
 use crate::replica::Replication;
+use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
+use crate::replica::members::Membership;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Standing;
 use crate::replica::spread::verdict::Verdict;
 use base::limits::UNCOMMITTED_BYTES_MAX;
@@ -37,7 +40,7 @@ impl Replication {
             return if holds { Serving::Everything } else { Serving::Waits };
         }
         let lead = match context.is_coordinator() {
-            true => self.first_lead(),
+            true => self.replicas.first_lead(),
             false => self.leadership.lead,
         };
         let first = self.shard_state(0);
@@ -50,30 +53,11 @@ impl Replication {
         }
     }
 
-    /// Of the first shard, whose core this is: whose lead of it is the lead of all, if not now then
-    /// soon.
-    pub(crate) fn first_lead(&self) -> Lead {
-        let Some((_, first)) = self.replicas.iter().next() else { return Lead::default() };
-        let elected = matches!(first.standing, Standing::Elected { .. });
-        Lead {
-            leader: first.group.leader(),
-            is_own: elected || first.group.role() == Role::Leader,
-            ..Lead::default()
-        }
-    }
-
-    /// Commands wait: whether this node may act as leader is not known now, or too much of what it
-    /// has done is not committed.
-    pub(crate) fn waits_for_group(&self) -> bool {
-        self.leadership.serving() == Serving::Waits && self.leadership.mode() != Mode::PerShard
-            || is_taken(Point::UncommittedFull)
-            || self.replicas.overall().uncommitted_bytes > UNCOMMITTED_BYTES_MAX
-    }
-
     /// Whether commands wait for the groups, or for a hand-over.
     #[inline]
     pub(crate) fn holds_commands(&self) -> bool {
-        self.replicas.is_grouped() && self.waits_for_group() || self.handover.holds_commands()
+        self.replicas.is_grouped() && self.leadership.waits_for_group(&self.replicas)
+            || self.handover.holds_commands()
     }
 
     /// Whether replies must stay: what they tell was true while the lease held, and that is known
@@ -134,15 +118,6 @@ impl Replication {
         }
     }
 
-    /// What this node has is not the cluster's any more, nor ever will be.
-    pub(crate) fn takes_no_part(&self) -> bool {
-        self.membership.removed
-    }
-
-    pub(crate) fn why_no_part(&self) -> &'static str {
-        self.membership.out.map_or("READONLY This node was removed from the cluster", Out::refusal)
-    }
-
     /// Why a command cannot run where another node leads and this one stops: its clients have to
     /// go elsewhere.
     pub(crate) fn refuse_as_replica(
@@ -153,8 +128,8 @@ impl Replication {
         let Serving::AsReplica(leader) = self.leadership.serving() else { return None };
         let acts = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
             || spec.needs_primary();
-        if self.takes_no_part() && acts {
-            return Some(self.why_no_part().into());
+        if self.membership.takes_no_part() && acts {
+            return Some(self.membership.why_no_part().into());
         }
         if spec.has(WRITE) {
             return Some(READ_ONLY.into());
@@ -218,8 +193,8 @@ impl Replication {
     pub(crate) fn voters_of(&self, context: &Context, shard: u16) -> Vec<NodeId> {
         match self.leadership.mode() {
             Mode::Standalone => Some(vec![NodeId(context.node.node)]),
-            Mode::Single => self.first_members().map(|members| members.voters.clone()),
-            Mode::PerShard => self.report_of(shard).map(|report| report.voters.clone()),
+            Mode::Single => self.replicas.first_members().map(|members| members.voters.clone()),
+            Mode::PerShard => self.spread.report_of(shard).map(|report| report.voters.clone()),
         }
         .unwrap_or_default()
     }
@@ -236,6 +211,41 @@ impl Replication {
     pub(crate) fn on_input(&mut self, context: &Context) {
         if self.leadership.mode() == Mode::PerShard {
             self.spread.checked_ns = context.now.mono_ns.max(context.host.monotonic_ns());
+        }
+    }
+}
+
+impl Membership {
+    /// What this node has is not the cluster's any more, nor ever will be.
+    pub(crate) fn takes_no_part(&self) -> bool {
+        self.removed
+    }
+
+    pub(crate) fn why_no_part(&self) -> &'static str {
+        self.out.map_or("READONLY This node was removed from the cluster", Out::refusal)
+    }
+}
+
+impl Leadership {
+    /// Commands wait: whether this node may act as leader is not known now, or too much of what it
+    /// has done is not committed.
+    pub(crate) fn waits_for_group(&self, replicas: &Replicas) -> bool {
+        self.serving() == Serving::Waits && self.mode() != Mode::PerShard
+            || is_taken(Point::UncommittedFull)
+            || replicas.overall().uncommitted_bytes > UNCOMMITTED_BYTES_MAX
+    }
+}
+
+impl Replicas {
+    /// Of the first shard, whose core this is: whose lead of it is the lead of all, if not now then
+    /// soon.
+    pub(crate) fn first_lead(&self) -> Lead {
+        let Some((_, first)) = self.iter().next() else { return Lead::default() };
+        let elected = matches!(first.standing, Standing::Elected { .. });
+        Lead {
+            leader: first.group.leader(),
+            is_own: elected || first.group.role() == Role::Leader,
+            ..Lead::default()
         }
     }
 }

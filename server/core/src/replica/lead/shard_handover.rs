@@ -12,7 +12,9 @@ use crate::context::Context;
 use crate::mesh::spread::Here;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
+use crate::replica::spread::Spread;
 use crate::replica::spread::limits::HOLD_NS_MIN;
 use crate::store::Store;
 
@@ -30,52 +32,31 @@ impl Handover {
     pub(crate) fn is_shedding(&self) -> bool {
         self.stop_until_ns.is_some()
     }
-}
-
-impl Replication {
-    /// Begins to drain a shard, if one of these nodes could take it over now.
-    pub(crate) fn begin_hold(
-        &mut self,
-        context: &Context,
-        store: &mut Store,
-        shard: u16,
-        to: &[NodeId],
-    ) {
-        let least_ns = self.drain_ns_max(context, 0);
-        let ready: Vec<NodeId> =
-            to.iter().copied().filter(|node| self.is_ready(context, shard, *node)).collect();
-        let Some(replica) = self.replicas.get(shard) else { return };
-        let (now_ns, own) = (context.now.mono_ns, self.handover.shards.entry(shard).or_default());
-        if ready.is_empty() || now_ns < own.not_before_ns || !replica.group.can_change() {
-            return;
-        }
-        // Different shards and different attempts choose different nodes.
-        own.target = Some(ready[(usize::from(shard) + own.failures as usize) % ready.len()]);
-        let most_ns = hold_ns(own.failures).max(least_ns);
-        own.stage = Stage::Draining { until_ns: now_ns + most_ns };
-        if most_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_out {
-            add_shard(&mut store.away.recalled, shard);
-        }
-        self.replicas.stir(shard);
-    }
 
     /// Returns whether the shard's group must be driven again.
-    pub(crate) fn advance_hold(&mut self, context: &Context, store: &Store, shard: u16) -> bool {
-        let Some(replica) = self.replicas.get(shard) else { return false };
-        let (now_ns, own) = (context.now.mono_ns, self.handover.shards.entry(shard).or_default());
+    pub(crate) fn advance_hold(
+        &mut self,
+        replicas: &mut Replicas,
+        spread: &Spread,
+        context: &Context,
+        store: &Store,
+        shard: u16,
+    ) -> bool {
+        let Some(replica) = replicas.get(shard) else { return false };
+        let (now_ns, own) = (context.now.mono_ns, self.shards.entry(shard).or_default());
         match (own.stage, own.target) {
-            (Stage::Idle, _) if !self.spread.is_wanted => {
+            (Stage::Idle, _) if !spread.is_wanted => {
                 (own.stage, own.target) =
                     (Stage::Draining { until_ns: now_ns + HANDOVER_DRAIN_NS_MAX }, None);
-                self.replicas.stir(shard);
+                replicas.stir(shard);
                 true
             }
             (Stage::Draining { until_ns }, Some(to)) => {
                 let is_ready =
                     is_drained(store, shard, replica) || is_planted(Fault::HandoverUndrained);
                 if is_ready && replica.group.lag_of(to) == Some(0) {
-                    own.stage = self.replicas.transfer_leadership(context, &[shard], to);
-                    self.handover.done_count += 1;
+                    own.stage = replicas.transfer_leadership(context, &[shard], to);
+                    self.done_count += 1;
                     tracing::info!(
                         core = context.id,
                         shard,
@@ -94,6 +75,45 @@ impl Replication {
         }
     }
 
+    /// Whether a deadline of a shard's lead is near, so that every tick has to look.
+    pub(crate) fn has_holds(&self, replicas: &Replicas, spread: &Spread) -> bool {
+        let holds = |(shard, _)| spread.here(shard) == Here::Holds;
+        self.is_shedding() || replicas.iter_awake().any(holds)
+    }
+}
+
+impl Replication {
+    /// Begins to drain a shard, if one of these nodes could take it over now.
+    pub(crate) fn begin_hold(
+        &mut self,
+        context: &Context,
+        store: &mut Store,
+        shard: u16,
+        to: &[NodeId],
+    ) {
+        let least_ns = self.membership.drain_ns_max(context, 0);
+        let ready: Vec<NodeId> = to
+            .iter()
+            .copied()
+            .filter(|node| {
+                self.spread.is_ready(&mut self.links, &self.replicas, context, shard, *node)
+            })
+            .collect();
+        let Some(replica) = self.replicas.get(shard) else { return };
+        let (now_ns, own) = (context.now.mono_ns, self.handover.shards.entry(shard).or_default());
+        if ready.is_empty() || now_ns < own.not_before_ns || !replica.group.can_change() {
+            return;
+        }
+        // Different shards and different attempts choose different nodes.
+        own.target = Some(ready[(usize::from(shard) + own.failures as usize) % ready.len()]);
+        let most_ns = hold_ns(own.failures).max(least_ns);
+        own.stage = Stage::Draining { until_ns: now_ns + most_ns };
+        if most_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_out {
+            add_shard(&mut store.away.recalled, shard);
+        }
+        self.replicas.stir(shard);
+    }
+
     /// Whether this node has lost the leadership of a shard that it serves, or gives it up.
     pub(crate) fn must_end(&self, context: &Context, store: &Store, shard: u16) -> bool {
         let Some(replica) = self.replicas.get(shard).filter(|_| self.replicas.executes(shard))
@@ -107,12 +127,6 @@ impl Replication {
             _ => false,
         };
         replica.has_lost() || gives_up
-    }
-
-    /// Whether a deadline of a shard's lead is near, so that every tick has to look.
-    pub(crate) fn has_holds(&self) -> bool {
-        let holds = |(shard, _)| self.spread.here(shard) == Here::Holds;
-        self.handover.is_shedding() || self.replicas.iter_awake().any(holds)
     }
 
     /// Each core hands over its own shards.
@@ -134,7 +148,7 @@ impl Replication {
             || !self.replicas.iter().any(may_go)
         {
             self.handover.stop_until_ns = None;
-            self.linger(context);
+            self.handover.linger(context);
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::members::versions::follow_version;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, Standing};
 use crate::replica::work::note_end;
 use crate::store::Store;
@@ -105,15 +106,9 @@ impl Replication {
         }) {
             return;
         }
-        self.throw_away(context, store, checkpoints, shard, point);
+        self.replicas.throw_away(context, store, checkpoints, shard, point);
         let after = store.log.as_ref().map_or(Lsn(0), |log| log.appended());
         replica.standing = Standing::Rebuilding { after, ordered: false };
-    }
-
-    /// Whether what an operation of another core did with a shard that it had in hand counts.
-    pub(crate) fn is_of_this_period(&self, shard: &Shard) -> bool {
-        let standing = self.replicas.get(shard.id()).map(|replica| replica.standing);
-        !matches!(standing, Some(Standing::Away | Standing::Aside | Standing::Rebuilding { .. }))
     }
 
     /// A shard is back for which that is not so.
@@ -157,9 +152,17 @@ impl Replication {
         if let Some(held) = replica.aside.take() {
             store.bury(context, held.into_shard());
         }
-        self.throw_away(context, store, checkpoints, shard, index);
+        self.replicas.throw_away(context, store, checkpoints, shard, index);
         replica.standing = Standing::Rebuilding { after, ordered: false };
         tracing::info!(core = context.id, shard = shard.0, index = base.index, "a checkpoint came");
+    }
+}
+
+impl Replicas {
+    /// Whether what an operation of another core did with a shard that it had in hand counts.
+    pub(crate) fn is_of_this_period(&self, shard: &Shard) -> bool {
+        let standing = self.get(shard.id()).map(|replica| replica.standing);
+        !matches!(standing, Some(Standing::Away | Standing::Aside | Standing::Rebuilding { .. }))
     }
 
     /// A shard's memory goes, in slices; what rests on it ends.
@@ -191,7 +194,7 @@ impl Replication {
         }
         let place = usize::from(shard.0);
         store.released[place] = point.0;
-        self.replicas.thrown_away.push(shard.0);
+        self.thrown_away.push(shard.0);
         store.shards.take(place)
     }
 
@@ -204,7 +207,7 @@ impl Replication {
         through: Index,
         result: Result<Rebuilt, String>,
     ) {
-        let Some(replica) = self.replicas.get_mut(shard) else { return };
+        let Some(replica) = self.get_mut(shard) else { return };
         let awaited = matches!(replica.standing, Standing::Rebuilding { ordered: true, .. });
         if !awaited || replica.applied != through {
             // A checkpoint came meanwhile, and what is in it is being read.

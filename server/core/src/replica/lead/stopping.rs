@@ -4,6 +4,7 @@
 
 use replication::fault::{Fault, is_planted};
 
+use super::Handover;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::lead::Word;
 use crate::mesh::message::Message;
@@ -11,39 +12,41 @@ use crate::replica::Replication;
 use crate::store::Store;
 
 impl Replication {
+    /// What a core proposed while the last ones said that they had answered stays as it is.
+    pub(crate) fn commits_no_more(&self, context: &Context, store: &Store) -> bool {
+        let writes = store.log.as_ref().is_some_and(|log| log.durable() < log.appended());
+        let awaits = is_planted(Fault::ExpiresStopping);
+        self.replicas.is_grouped() && self.handover.is_all_quiet(context) && !writes && !awaits
+    }
+}
+
+impl Handover {
     /// What is under way ends, and nothing begins.
     pub(crate) fn drain(&mut self, context: &mut Context) {
         if context.lifecycle.begin_draining() {
-            self.handover.stopping.since_ns = context.now.mono_ns;
+            self.stopping.since_ns = context.now.mono_ns;
         }
-        self.handover.wants_turn = true;
+        self.wants_turn = true;
     }
 
     pub(crate) fn on_quiet(&mut self, context: &mut Context, from: u16, quiet: bool) {
-        self.handover.stopping.quiet.retain(|core| *core != from);
+        self.stopping.quiet.retain(|core| *core != from);
         if quiet {
-            self.handover.stopping.quiet.push(from);
+            self.stopping.quiet.push(from);
         }
-        if self.handover.stopping.quiet.len() == context.config.cores {
+        if self.stopping.quiet.len() == context.config.cores {
             context.tell_others(&Word::AllQuiet);
             self.on_all_quiet();
         }
     }
 
     pub(crate) fn on_all_quiet(&mut self) {
-        self.handover.stopping.all_quiet = true;
+        self.stopping.all_quiet = true;
     }
 
     /// Every client has been answered: groups are not heard any more.
     pub(crate) fn is_all_quiet(&self, context: &Context) -> bool {
-        context.lifecycle.is_draining() && self.handover.stopping.all_quiet
-    }
-
-    /// What a core proposed while the last ones said that they had answered stays as it is.
-    pub(crate) fn commits_no_more(&self, context: &Context, store: &Store) -> bool {
-        let writes = store.log.as_ref().is_some_and(|log| log.durable() < log.appended());
-        let awaits = is_planted(Fault::ExpiresStopping);
-        self.replicas.is_grouped() && self.is_all_quiet(context) && !writes && !awaits
+        context.lifecycle.is_draining() && self.stopping.all_quiet
     }
 
     /// Tells the coordinator whether this core has answered all clients, if that has changed.
@@ -51,7 +54,7 @@ impl Replication {
         if quiet && is_planted(Fault::LeavesAlone) {
             self.on_all_quiet();
         }
-        if std::mem::replace(&mut self.handover.stopping.said, quiet) == quiet {
+        if std::mem::replace(&mut self.stopping.said, quiet) == quiet {
             return;
         }
         match context.is_coordinator() {

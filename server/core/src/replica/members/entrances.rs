@@ -7,35 +7,22 @@ use std::collections::BTreeSet;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
+use super::Membership;
 use super::topology::{own_announcement, own_tls_port};
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::{CORE_PORTS, TLS_PORT};
 use crate::mesh::members::Entrance;
 use crate::replica::Replication;
 
 impl Replication {
-    /// Said with what else the other nodes hear now and then.
-    pub(crate) fn say_entrance(&mut self, context: &Context, to: NodeId, first: u16) {
-        let name = context.config.advertised_name().map(str::to_owned);
-        let message = Entrance { name, port: context.config.client_port() }.encode();
-        self.links.send(to, ShardId(first), &message);
-        if let Some([low, high]) = own_tls_port(context).map(u16::to_le_bytes) {
-            self.links.send(to, ShardId(first), &[low, high, TLS_PORT]);
-        }
-        if let Some(ports) = context.config.core_ports() {
-            let numbers = [ports.cores, ports.step].map(u16::to_le_bytes);
-            self.links.send(to, ShardId(first), &[numbers.as_flattened(), &[CORE_PORTS]].concat());
-        }
-        self.links.send(to, ShardId(first), &own_announcement(context).encode());
-    }
-
     /// Who has just been linked hears it at once: clients may ask there who leads, and where.
     pub(crate) fn greet_linked(&mut self, context: &Context, first: u16) {
-        let linked = self.other_nodes().map(|(node, _)| node);
+        let linked = self.membership.other_nodes().map(|(node, _)| node);
         let linked: BTreeSet<NodeId> = linked.filter(|node| self.links.is_linked(*node)).collect();
         let greeted = std::mem::replace(&mut self.membership.greeted, linked);
         for node in self.membership.greeted.difference(&greeted).copied().collect::<Vec<_>>() {
-            self.say_entrance(context, node, first);
+            say_entrance(&mut self.links, context, node, first);
             self.say_status(context, Some(node));
         }
     }
@@ -50,7 +37,9 @@ impl Replication {
             self.tell_around(context);
         }
     }
+}
 
+impl Membership {
     /// Host and port for clients of another node; those for nodes where it has not said them.
     pub(crate) fn entrance_of(&self, node: NodeId) -> Option<(String, u16)> {
         let address = self.other_nodes().find(|(other, _)| *other == node)?.1;
@@ -78,4 +67,19 @@ impl Replication {
         };
         self.other_nodes().find(is_there).map(|(node, _)| node)
     }
+}
+
+/// Said with what else the other nodes hear now and then.
+pub(crate) fn say_entrance(links: &mut Links, context: &Context, to: NodeId, first: u16) {
+    let name = context.config.advertised_name().map(str::to_owned);
+    let message = Entrance { name, port: context.config.client_port() }.encode();
+    links.send(to, ShardId(first), &message);
+    if let Some([low, high]) = own_tls_port(context).map(u16::to_le_bytes) {
+        links.send(to, ShardId(first), &[low, high, TLS_PORT]);
+    }
+    if let Some(ports) = context.config.core_ports() {
+        let numbers = [ports.cores, ports.step].map(u16::to_le_bytes);
+        links.send(to, ShardId(first), &[numbers.as_flattened(), &[CORE_PORTS]].concat());
+    }
+    links.send(to, ShardId(first), &own_announcement(context).encode());
 }

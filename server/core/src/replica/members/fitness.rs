@@ -11,14 +11,17 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::log::Lack;
 
+use super::Membership;
 use super::limits::{FITNESS_NS_MAX, SLOW_DRAIN_NS_MAX};
 use super::slow_disk::is_far_slower;
 use crate::context::{COORDINATOR, Context};
+use crate::links::Links;
 use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
 use crate::mesh::kinds::{FITNESS, FULL};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
+use crate::replica::replicas::Replicas;
 use crate::store::Store;
 use base::limits::{DRAIN_RETRY_NS, FULL_NS_MIN, GOSSIP_NS};
 
@@ -34,17 +37,6 @@ impl Replication {
         self.membership.fitness.is_isolated = is_isolated;
     }
 
-    /// The gravest reason why a node is unfit to lead.
-    pub(crate) fn unfitness(&self, node: NodeId) -> Option<Unfit> {
-        self.membership.around.ranking.unfit.get(&node).copied()
-    }
-
-    /// The same, if a fitter node can lead.
-    pub(crate) fn why_passed_over(&self, node: NodeId) -> Option<Unfit> {
-        let best = self.membership.around.ranking.best;
-        self.unfitness(node).filter(|it| Some(*it) > best && !is_planted(Fault::FullKeepsLead))
-    }
-
     /// Whether a node is neither drained nor shunned.
     pub(crate) fn is_eligible(&self, context: &Context, node: NodeId) -> bool {
         self.may_lead(context, node) && !self.membership.around.outlook.shunned.contains(&node)
@@ -52,15 +44,7 @@ impl Replication {
 
     /// Whether a node should keep its leads, and get others.
     pub(crate) fn is_willing(&self, context: &Context, node: NodeId) -> bool {
-        self.is_eligible(context, node) && self.why_passed_over(node).is_none()
-    }
-
-    /// How long a hand-over waits for the writes under way. They need this node's disk.
-    pub(crate) fn drain_ns_max(&self, context: &Context, usual_ns: u64) -> u64 {
-        match self.unfitness(NodeId(context.node.node)) {
-            Some(Unfit::SlowDisk) => SLOW_DRAIN_NS_MAX,
-            _ => usual_ns,
-        }
+        self.is_eligible(context, node) && self.membership.why_passed_over(node).is_none()
     }
 
     /// With each housekeeping: tells the first core about this core's log.
@@ -76,7 +60,7 @@ impl Replication {
         let report = DiskReport { is_full, latency_us: fitness.meter.latency_us(now_ns) };
         if report != std::mem::replace(&mut fitness.reported, report) {
             match context.is_coordinator() {
-                true => self.on_disk_report(COORDINATOR, report),
+                true => self.membership.on_disk_report(COORDINATOR, report),
                 false => {
                     context.outbox.send(COORDINATOR, Message::Disk { from: context.id, report })
                 }
@@ -84,13 +68,90 @@ impl Replication {
         }
     }
 
+    /// Once a tick on the first core.
+    pub(crate) fn drive_fitness(&mut self, context: &mut Context) {
+        let (now_ns, own) = (context.now.mono_ns, NodeId(context.node.node));
+        let is_due = now_ns >= self.membership.fitness.next_gossip_ns;
+        if is_due {
+            self.membership.fitness.next_gossip_ns = now_ns + GOSSIP_NS;
+            self.membership.compare_disks(&self.links, &self.replicas, now_ns);
+        }
+        let reason = self.membership.own_unfitness(now_ns, 0);
+        let is_news = reason != std::mem::replace(&mut self.membership.fitness.announced, reason);
+        match reason {
+            _ if !is_news => {}
+            Some(why) => tracing::warn!("this node leads only if no fitter node can: {why}"),
+            None => tracing::info!("this node is fit to lead again"),
+        }
+        if is_due || is_news {
+            self.membership.announce_fitness(&mut self.links, reason);
+        }
+        self.membership.fitness.others.retain(|_, (_, until_ns)| now_ns < *until_ns);
+        self.membership.fitness.ranking = self.rank(context);
+        if self.membership.fitness.ranking != self.membership.around.ranking {
+            self.tell_around(context);
+        }
+        // Spread leads leave shard by shard, as those of any node that is not willing.
+        if let Some(why) = self.membership.why_passed_over(own)
+            && self.leadership.is_open
+            && self.handover.is_idle()
+            && now_ns >= self.membership.fitness.next_try_ns
+        {
+            self.membership.fitness.next_try_ns = now_ns + DRAIN_RETRY_NS;
+            tracing::warn!("this node hands the lead to a fitter one: {why}");
+            self.handover.hand_over_all(context);
+        }
+    }
+
+    fn rank(&self, context: &Context) -> Ranking {
+        let (own, others) = (NodeId(context.node.node), &self.membership.fitness.others);
+        let mut unfit: BTreeMap<_, _> = others.iter().map(|(node, it)| (*node, it.0)).collect();
+        // A store that is away for all nodes moves no lead: the others get time to say so too.
+        unfit.extend(
+            self.membership.own_unfitness(context.now.mono_ns, FITNESS_NS_MAX).map(|it| (own, it)),
+        );
+        if unfit.is_empty() {
+            return Ranking::default();
+        }
+        let can_lead = |node: &&NodeId| {
+            self.is_eligible(context, **node)
+                && if **node == own { !self.handover.stops() } else { self.links.is_heard(**node) }
+        };
+        let voters = self.replicas.voters();
+        let best = voters.iter().filter(can_lead).map(|node| unfit.get(node).copied()).min();
+        let full = voters.iter().filter(|node| unfit.get(node) == Some(&Unfit::DiskFull)).count();
+        let lacks_space = full > 0 && 2 * full >= voters.len();
+        Ranking { unfit, best: best.unwrap_or(Some(Unfit::DiskFull)), lacks_space }
+    }
+}
+
+impl Membership {
+    /// The gravest reason why a node is unfit to lead.
+    pub(crate) fn unfitness(&self, node: NodeId) -> Option<Unfit> {
+        self.around.ranking.unfit.get(&node).copied()
+    }
+
+    /// The same, if a fitter node can lead.
+    pub(crate) fn why_passed_over(&self, node: NodeId) -> Option<Unfit> {
+        let best = self.around.ranking.best;
+        self.unfitness(node).filter(|it| Some(*it) > best && !is_planted(Fault::FullKeepsLead))
+    }
+
+    /// How long a hand-over waits for the writes under way. They need this node's disk.
+    pub(crate) fn drain_ns_max(&self, context: &Context, usual_ns: u64) -> u64 {
+        match self.unfitness(NodeId(context.node.node)) {
+            Some(Unfit::SlowDisk) => SLOW_DRAIN_NS_MAX,
+            _ => usual_ns,
+        }
+    }
+
     pub(crate) fn on_disk_report(&mut self, core: u16, report: DiskReport) {
-        self.membership.fitness.cores.insert(core, report);
+        self.fitness.cores.insert(core, report);
     }
 
     /// Another node's verdict on itself. A reason ends by not being repeated.
     pub(crate) fn on_fitness(&mut self, context: &Context, node: NodeId, message: &[u8]) {
-        let fitness = &mut self.membership.fitness;
+        let fitness = &mut self.fitness;
         let reason = match *message {
             [reason, a, b, c, d, .., FITNESS] => {
                 fitness.latencies_us.insert(node, u32::from_le_bytes([a, b, c, d]));
@@ -102,62 +163,24 @@ impl Replication {
         fitness.others.extend(reason.map(|it| (node, (it, context.now.mono_ns + FITNESS_NS_MAX))));
     }
 
-    /// Once a tick on the first core.
-    pub(crate) fn drive_fitness(&mut self, context: &mut Context) {
-        let (now_ns, own) = (context.now.mono_ns, NodeId(context.node.node));
-        let is_due = now_ns >= self.membership.fitness.next_gossip_ns;
-        if is_due {
-            self.membership.fitness.next_gossip_ns = now_ns + GOSSIP_NS;
-            self.compare_disks(now_ns);
-        }
-        let reason = self.own_unfitness(now_ns, 0);
-        let is_news = reason != std::mem::replace(&mut self.membership.fitness.announced, reason);
-        match reason {
-            _ if !is_news => {}
-            Some(why) => tracing::warn!("this node leads only if no fitter node can: {why}"),
-            None => tracing::info!("this node is fit to lead again"),
-        }
-        if is_due || is_news {
-            self.announce_fitness(reason);
-        }
-        self.membership.fitness.others.retain(|_, (_, until_ns)| now_ns < *until_ns);
-        self.membership.fitness.ranking = self.rank(context);
-        if self.membership.fitness.ranking != self.membership.around.ranking {
-            self.tell_around(context);
-        }
-        // Spread leads leave shard by shard, as those of any node that is not willing.
-        if let Some(why) = self.why_passed_over(own)
-            && self.leadership.is_open
-            && self.handover.is_idle()
-            && now_ns >= self.membership.fitness.next_try_ns
-        {
-            self.membership.fitness.next_try_ns = now_ns + DRAIN_RETRY_NS;
-            tracing::warn!("this node hands the lead to a fitter one: {why}");
-            self.hand_over_all(context);
-        }
-    }
-
-    fn voters(&self) -> &[NodeId] {
-        self.replicas.iter().next().map_or(&[], |(_, first)| &first.group.members().voters)
-    }
-
     /// A disk is slow only beside a majority of fast ones. Otherwise no other leader would help.
-    fn compare_disks(&mut self, now_ns: u64) {
-        let fitness = &self.membership.fitness;
+    fn compare_disks(&mut self, links: &Links, replicas: &Replicas, now_ns: u64) {
+        let fitness = &self.fitness;
         let Some(own_us) = fitness.cores.values().filter_map(|it| it.latency_us).max() else {
             return;
         };
         let is_fast = |node: &&NodeId| {
-            self.links.is_heard(**node)
+            links.is_heard(**node)
                 && fitness.latencies_us.get(node).is_some_and(|us| is_far_slower(own_us, *us))
         };
-        let is_slower = self.voters().iter().filter(is_fast).count() > self.voters().len() / 2;
-        self.membership.fitness.latency_us = own_us;
-        self.membership.fitness.slowness.note(now_ns, is_slower);
+        let is_slower =
+            replicas.voters().iter().filter(is_fast).count() > replicas.voters().len() / 2;
+        self.fitness.latency_us = own_us;
+        self.fitness.slowness.note(now_ns, is_slower);
     }
 
     fn own_unfitness(&self, now_ns: u64, setting_ns_min: u64) -> Option<Unfit> {
-        let fitness = &self.membership.fitness;
+        let fitness = &self.fitness;
         if fitness.cores.values().any(|report| report.is_full) {
             Some(Unfit::DiskFull)
         } else if fitness.is_isolated {
@@ -169,45 +192,26 @@ impl Replication {
         }
     }
 
-    fn announce_fitness(&mut self, reason: Option<Unfit>) {
-        let [a, b, c, d] = self.membership.fitness.latency_us.to_le_bytes();
-        self.send_to_all(&[reason.map_or(0, |it| it as u8), a, b, c, d, FITNESS]);
+    fn announce_fitness(&mut self, links: &mut Links, reason: Option<Unfit>) {
+        let [a, b, c, d] = self.fitness.latency_us.to_le_bytes();
+        self.send_to_all(links, &[reason.map_or(0, |it| it as u8), a, b, c, d, FITNESS]);
         if reason == Some(Unfit::DiskFull) {
             // Older programs know only this message.
-            self.send_to_all(&[FULL]);
+            self.send_to_all(links, &[FULL]);
         }
     }
 
-    pub(crate) fn send_to_all(&mut self, message: &[u8]) {
-        for node in self.membership.peers.keys() {
-            if self.links.is_linked(*node) {
-                self.links.send(*node, ShardId(0), message);
+    pub(crate) fn send_to_all(&mut self, links: &mut Links, message: &[u8]) {
+        for node in self.peers.keys() {
+            if links.is_linked(*node) {
+                links.send(*node, ShardId(0), message);
             }
         }
     }
 
-    fn rank(&self, context: &Context) -> Ranking {
-        let (own, others) = (NodeId(context.node.node), &self.membership.fitness.others);
-        let mut unfit: BTreeMap<_, _> = others.iter().map(|(node, it)| (*node, it.0)).collect();
-        // A store that is away for all nodes moves no lead: the others get time to say so too.
-        unfit.extend(self.own_unfitness(context.now.mono_ns, FITNESS_NS_MAX).map(|it| (own, it)));
-        if unfit.is_empty() {
-            return Ranking::default();
-        }
-        let can_lead = |node: &&NodeId| {
-            self.is_eligible(context, **node)
-                && if **node == own { !self.handover.stops() } else { self.links.is_heard(**node) }
-        };
-        let voters = self.voters();
-        let best = voters.iter().filter(can_lead).map(|node| unfit.get(node).copied()).min();
-        let full = voters.iter().filter(|node| unfit.get(node) == Some(&Unfit::DiskFull)).count();
-        let lacks_space = full > 0 && 2 * full >= voters.len();
-        Ranking { unfit, best: best.unwrap_or(Some(Unfit::DiskFull)), lacks_space }
-    }
-
     /// What there is too little of, here or on most nodes, to write what may grow.
     pub(crate) fn lack_of_log(&self, store: &Store) -> Option<Lack> {
-        let others = self.membership.around.ranking.lacks_space.then_some(Lack::Space);
+        let others = self.around.ranking.lacks_space.then_some(Lack::Space);
         store.log.as_ref()?.full_for().or(others)
     }
 
@@ -217,7 +221,7 @@ impl Replication {
         if let Some(lack) = store.log.as_ref().and_then(|log| log.full_for()) {
             return CommandError::new(store.say_lack(lack));
         }
-        let unfit = self.membership.around.ranking.unfit.iter();
+        let unfit = self.around.ranking.unfit.iter();
         let full = unfit.filter(|(_, why)| **why == Unfit::DiskFull);
         let nodes: Vec<String> = full.map(|(node, _)| format!("node {}", node.0)).collect();
         CommandError::from_text(format!(
@@ -225,5 +229,11 @@ impl Replication {
              a majority has space again; reads and deletions go on.",
             nodes.join(" and ")
         ))
+    }
+}
+
+impl Replicas {
+    fn voters(&self) -> &[NodeId] {
+        self.iter().next().map_or(&[], |(_, first)| &first.group.members().voters)
     }
 }

@@ -6,17 +6,13 @@ use replication::group::Role;
 use replication::log::LogWriter;
 
 use super::Hanging;
+use super::Membership;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
 use base::limits::DISK_LOOKS_MAX;
 
 impl Replication {
-    /// Whether what was written before has been for long on its way to the disk.
-    pub(crate) fn is_disk_hanging(&self) -> bool {
-        self.membership.hanging.looks > DISK_LOOKS_MAX
-    }
-
     /// Now and then, while something is on its way there.
     pub(crate) fn look_for_answers(&mut self, context: &Context, store: &Store) {
         let Some(log) = &store.log else { return };
@@ -47,6 +43,13 @@ impl Replication {
                 replica.group.resign();
             }
         });
+    }
+}
+
+impl Membership {
+    /// Whether what was written before has been for long on its way to the disk.
+    pub(crate) fn is_disk_hanging(&self) -> bool {
+        self.hanging.looks > DISK_LOOKS_MAX
     }
 }
 

@@ -33,7 +33,7 @@ use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Outlook
 #[derive(Default)]
 pub struct Membership {
     /// The first core's word.
-    pub(crate) around: Around,
+    pub(super) around: Around,
     /// The other cores have heard it since the start: those without a shard know nobody but whom
     /// the operator has named.
     around_told: bool,
@@ -42,30 +42,30 @@ pub struct Membership {
     /// The other nodes that any group has.
     peers: BTreeMap<NodeId, SocketAddr>,
     /// Members of a group have changed since that was looked at.
-    pub(crate) changed: bool,
+    pub(super) changed: bool,
     /// Links with who has gone are to end, once what was said last is out.
     peers_changed: bool,
     /// What this core's groups were told last: this node leaves elections to others.
     is_reluctant: bool,
     /// This node is none of them any more.
-    pub(crate) removed: bool,
+    pub(super) removed: bool,
     /// It takes no part for this reason.
-    pub(crate) out: Option<Out>,
+    pub(super) out: Option<Out>,
     /// What is to become of all groups' members, and how far each core is with it.
-    pub(crate) plan: Option<Plan>,
-    pub(crate) followed: Vec<Option<Followed>>,
-    pub(crate) next_drain_ns: u64,
+    plan: Option<Plan>,
+    followed: Vec<Option<Followed>>,
+    next_drain_ns: u64,
     /// What others have said: nodes that came while this one was away may lead by now.
     heard: Roster,
-    pub(crate) found: BTreeMap<NodeId, Found>,
-    pub(crate) entrances: Entrances,
+    found: BTreeMap<NodeId, Found>,
+    entrances: Entrances,
     /// On the first core.
     outlook: Outlook,
     /// During an election, the leader before it.
     last_leader: Option<NodeId>,
     /// Nodes that are linked, and have heard where clients reach this one.
-    pub(crate) greeted: BTreeSet<NodeId>,
-    pub(crate) names: Names,
+    greeted: BTreeSet<NodeId>,
+    names: Names,
     /// When others hear from this node, and when it asks why it hears of no leader.
     next_gossip_ns: u64,
     leaderless_ns: u64,
@@ -74,9 +74,9 @@ pub struct Membership {
     has_named_unmet: bool,
     /// Since it was started.
     has_had_leader: bool,
-    pub(crate) fitness: Fitness,
-    pub(crate) hanging: Hanging,
-    pub(crate) split: Splitting,
+    fitness: Fitness,
+    hanging: Hanging,
+    pub(super) split: Splitting,
 }
 
 /// A split of the shards; on the first core.
@@ -93,7 +93,7 @@ pub struct Splitting {
     /// The plan is kept as decided. The node stops then.
     stops_ns: Option<u64>,
     /// Why this node gave up the last one.
-    pub(crate) failure: Option<String>,
+    failure: Option<String>,
 }
 
 #[derive(Default)]
@@ -111,7 +111,7 @@ pub struct Names {
     is_looking: bool,
     next_ns: u64,
     /// Where they lead.
-    pub(crate) found: Vec<SocketAddr>,
+    found: Vec<SocketAddr>,
     /// Those that had no address.
     unknown: Vec<String>,
 }
@@ -129,7 +129,7 @@ pub struct Found {
 /// A core's knowledge of its own log. The first core also knows its node, and the others.
 #[derive(Default)]
 pub struct Fitness {
-    pub(crate) meter: slow_disk::LatencyMeter,
+    meter: slow_disk::LatencyMeter,
     full_since_ns: Option<u64>,
     reported: DiskReport,
 

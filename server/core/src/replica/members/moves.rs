@@ -9,7 +9,9 @@ use replication::group::roster::{Known, Roster, decode_address, encode_address, 
 use replication::ids::ShardId;
 
 use super::Found;
+use super::Membership;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::MOVED;
 use crate::mesh::lead::Word;
 use crate::mesh::members::MembersOrder;
@@ -18,35 +20,6 @@ use crate::replica::lead::Serving;
 use crate::store::Store;
 
 impl Replication {
-    /// What an operator has said at this start counts before what is known.
-    pub(crate) fn take_told_addresses(&mut self, context: &Context, roster: &Roster) {
-        let Some(cluster) = &context.config.cluster else { return };
-        let told = |known: &Known| {
-            let address = cluster.told_address(known.node)?;
-            Some((known.node, Found { address, instead_of: known.address, reached: false }))
-        };
-        let found: BTreeMap<NodeId, Found> = roster.nodes.iter().filter_map(told).collect();
-        self.membership.found = found;
-        // The roster may say something else soon, which is older than that; and a node may come to
-        // where it was said to be after it was found elsewhere.
-        let others = cluster.nodes.iter().filter(|(node, _)| node.0 != context.node.node);
-        let others = others.map(|(_, address)| *address).collect();
-        self.links.set_named(others);
-    }
-
-    /// Where nodes are.
-    pub(crate) fn reached<'a>(
-        &self,
-        nodes: impl IntoIterator<Item = &'a Known>,
-    ) -> BTreeMap<NodeId, SocketAddr> {
-        let found = |known: &Known| {
-            let found = self.membership.found.get(&known.node);
-            found.filter(|found| found.instead_of == known.address).map(|found| found.address)
-        };
-        let reached = |known: &Known| (known.node, found(known).unwrap_or(known.address));
-        nodes.into_iter().map(reached).collect()
-    }
-
     /// Whether others may look for this node elsewhere: the cluster has had it at another address
     /// than this directory knew of at its start.
     pub(crate) fn has_moved(&self, context: &Context) -> bool {
@@ -120,5 +93,41 @@ impl Replication {
         if let (Some(node), Some(address)) = (node, decode_address(&mut rest)) {
             let _ = self.obey_members(context, store, MembersOrder::Move(node, address));
         }
+    }
+}
+
+impl Membership {
+    /// What an operator has said at this start counts before what is known.
+    pub(crate) fn take_told_addresses(
+        &mut self,
+        links: &mut Links,
+        context: &Context,
+        roster: &Roster,
+    ) {
+        let Some(cluster) = &context.config.cluster else { return };
+        let told = |known: &Known| {
+            let address = cluster.told_address(known.node)?;
+            Some((known.node, Found { address, instead_of: known.address, reached: false }))
+        };
+        let found: BTreeMap<NodeId, Found> = roster.nodes.iter().filter_map(told).collect();
+        self.found = found;
+        // The roster may say something else soon, which is older than that; and a node may come to
+        // where it was said to be after it was found elsewhere.
+        let others = cluster.nodes.iter().filter(|(node, _)| node.0 != context.node.node);
+        let others = others.map(|(_, address)| *address).collect();
+        links.set_named(others);
+    }
+
+    /// Where nodes are.
+    pub(crate) fn reached<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = &'a Known>,
+    ) -> BTreeMap<NodeId, SocketAddr> {
+        let found = |known: &Known| {
+            let found = self.found.get(&known.node);
+            found.filter(|found| found.instead_of == known.address).map(|found| found.address)
+        };
+        let reached = |known: &Known| (known.node, found(known).unwrap_or(known.address));
+        nodes.into_iter().map(reached).collect()
     }
 }

@@ -7,39 +7,13 @@ use replication::fault::{Fault, is_planted};
 
 use super::Membership;
 use crate::context::Context;
+use crate::links::Links;
 use crate::replica::Replication;
 use base::directory::orders::{LookUpOrder, StorageOperation};
 use base::limits::LOOK_UP_NS;
 use base::machine::io::Output;
 
 impl Replication {
-    /// The first core does so once a tick.
-    pub(crate) fn look_up_names(&mut self, context: &mut Context) {
-        let Membership { names, removed, .. } = &self.membership;
-        let is_due = !names.is_looking && !removed && names.next_ns <= context.now.mono_ns;
-        if !is_due
-            || is_planted(Fault::NamesForgotten)
-            || self.other_nodes().all(|(node, _)| self.links.is_linked(node))
-        {
-            return;
-        }
-        let mut names: Vec<String> = context.config.names_of_nodes().cloned().collect();
-        names.extend(self.other_nodes().filter_map(|(node, address)| {
-            let host = self.entrances().get(&node)?.name()?;
-            Some(format!("{host}:{}", address.port()))
-        }));
-        names.sort_unstable();
-        names.dedup();
-        if names.is_empty() {
-            return;
-        }
-        self.membership.names.is_looking = true;
-        let port = context.config.peer_port;
-        let own = context.config.bind.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
-        let order = LookUpOrder { names, own };
-        context.outputs.push(Output::Log(StorageOperation::LookUp(Box::new(order))));
-    }
-
     pub(crate) fn on_looked_up(
         &mut self,
         context: &mut Context,
@@ -57,5 +31,34 @@ impl Replication {
             names.found = found;
             self.tell_around(context);
         }
+    }
+}
+
+impl Membership {
+    /// The first core does so once a tick.
+    pub(crate) fn look_up_names(&mut self, links: &Links, context: &mut Context) {
+        let Membership { names, removed, .. } = self;
+        let is_due = !names.is_looking && !*removed && names.next_ns <= context.now.mono_ns;
+        if !is_due
+            || is_planted(Fault::NamesForgotten)
+            || self.other_nodes().all(|(node, _)| links.is_linked(node))
+        {
+            return;
+        }
+        let mut names: Vec<String> = context.config.names_of_nodes().cloned().collect();
+        names.extend(self.other_nodes().filter_map(|(node, address)| {
+            let host = self.entrances().get(&node)?.name()?;
+            Some(format!("{host}:{}", address.port()))
+        }));
+        names.sort_unstable();
+        names.dedup();
+        if names.is_empty() {
+            return;
+        }
+        self.names.is_looking = true;
+        let port = context.config.peer_port;
+        let own = context.config.bind.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
+        let order = LookUpOrder { names, own };
+        context.outputs.push(Output::Log(StorageOperation::LookUp(Box::new(order))));
     }
 }

@@ -13,11 +13,16 @@ use replication::version::Version;
 
 use super::plan::{FIRST, is_growing, without};
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::JOIN;
 use crate::mesh::members::MembersOrder;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
+use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
+use crate::replica::members::plan::members_of_first;
+use crate::replica::members::split::check_split;
+use crate::replica::members::versions::check_raise;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 use base::config::cluster::{Cluster, NODES_MAX};
@@ -34,7 +39,8 @@ impl Replication {
             return Err("a lone server splits at a start with a larger --shards".into());
         }
         self.check_primary()?;
-        let members = self.members_of_first(context).ok_or("this node has no cluster")?;
+        let members = members_of_first(&self.links, &self.replicas, context)
+            .ok_or("this node has no cluster")?;
         if let MembersOrder::MoveShard { shard, from, to } = order {
             return self.order_move(context, shard, from, to).map(|()| to);
         }
@@ -50,7 +56,7 @@ impl Replication {
         {
             return Err(format!("node {} is being removed; one at a time", known.node.0));
         }
-        if !self.is_followed() || !self.change_first(store, &goal) {
+        if !self.is_followed() || !self.replicas.change_first(store, &goal) {
             return Err("another change is under way; ask again in a moment".into());
         }
         self.membership.split.failure = None;
@@ -101,19 +107,19 @@ impl Replication {
                 node
             }
             MembersOrder::Raise(asked) => {
-                goal.roster.version = self.check_raise(context, &members.roster, asked)?;
+                goal.roster.version = check_raise(&self.links, context, &members.roster, asked)?;
                 own
             }
             MembersOrder::Spread(replicas) => {
-                goal.roster.layout = self.check_spread(context, members, replicas)?;
+                goal.roster.layout = self.membership.check_spread(context, members, replicas)?;
                 own
             }
             MembersOrder::Together => {
-                goal.roster.layout = self.check_together(members)?;
+                goal.roster.layout = self.spread.check_together(members)?;
                 own
             }
             MembersOrder::Split(count) => {
-                goal.roster.layout = self.check_split(context, members, count)?;
+                goal.roster.layout = check_split(&self.links, context, members, count)?;
                 own
             }
             MembersOrder::Balance(_) if self.leadership.mode() != Mode::PerShard => {
@@ -126,16 +132,6 @@ impl Replication {
             MembersOrder::MoveShard { to, .. } => to,
         };
         Ok((goal, node))
-    }
-
-    /// A node that wants to join has asked here, and another one leads: that one hears of it.
-    pub(crate) fn pass_on_join(&mut self, address: SocketAddr, directory: DirectoryId) {
-        if let Serving::AsReplica(Some(leader)) = self.leadership.serving() {
-            let mut message = directory.0.to_vec();
-            encode_address(&address, &mut message);
-            message.push(JOIN);
-            self.links.send(leader, FIRST, &message);
-        }
     }
 
     /// Another node was asked.
@@ -314,17 +310,32 @@ impl Replication {
         match self.obey_members(context, store, MembersOrder::Add { address, directory }) {
             Ok(NodeId(node)) => meeting::Answer::Wait(format!("it becomes node {node}")),
             Err(why) => {
-                self.pass_on_join(address, directory);
+                pass_on_join(&mut self.links, &self.leadership, address, directory);
                 let is_new = |members: &Members| {
                     members.roster.nodes.iter().all(|known| known.directory != directory)
                 };
-                let members = self.members_of_first(context).filter(is_new);
+                let members = members_of_first(&self.links, &self.replicas, context).filter(is_new);
                 let why = members
                     .and_then(|members| self.check_join(context, &members, address).err())
                     .unwrap_or(why);
                 meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
             }
         }
+    }
+}
+
+/// A node that wants to join has asked here, and another one leads: that one hears of it.
+pub(crate) fn pass_on_join(
+    links: &mut Links,
+    leadership: &Leadership,
+    address: SocketAddr,
+    directory: DirectoryId,
+) {
+    if let Serving::AsReplica(Some(leader)) = leadership.serving() {
+        let mut message = directory.0.to_vec();
+        encode_address(&address, &mut message);
+        message.push(JOIN);
+        links.send(leader, FIRST, &message);
     }
 }
 

@@ -12,8 +12,10 @@ use replication::group::{Loss, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 
+use super::Membership;
 use super::limits::ROSTERS_PER_GOSSIP_MAX;
 use crate::context::{COORDINATOR, Context};
+use crate::links::Links;
 use crate::mesh::kinds::{REMOVED, ROSTER};
 use crate::mesh::lead::Word;
 use crate::mesh::members::{Around, Entrances, GroupsHave, Out};
@@ -21,41 +23,24 @@ use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
+use crate::replica::members::entrances::say_entrance;
+use crate::replica::members::versions::begin_versions;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
 use base::machine::founding::FOUNDER_CALL_NS;
 
 impl Replication {
-    /// The other nodes, and where they are.
-    pub(crate) fn other_nodes(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
-        self.membership.peers.iter().map(|(node, address)| (*node, *address))
-    }
-
-    pub(crate) fn entrances(&self) -> &Entrances {
-        &self.membership.around.entrances
-    }
-
-    /// Gossip goes to the first core, so only that one can tell silence.
-    pub(crate) fn is_heard_by_first(&self, node: NodeId) -> bool {
-        self.membership.around.outlook.heard.contains(&node)
-    }
-
     pub fn roster(&self) -> &Roster {
         &self.membership.around.roster
     }
 
     /// Whether a node may lead: it votes, and nobody wants otherwise.
     pub(crate) fn may_lead(&self, context: &Context, node: NodeId) -> bool {
-        if node.0 == context.node.node && self.is_out(context) {
+        if node.0 == context.node.node && self.membership.is_out(context) {
             return false;
         }
         self.roster().get(node).is_none_or(|known| known.duty == Duty::Full)
-    }
-
-    /// Others say that this node was removed. What its own groups have comes later, or never.
-    pub(crate) fn is_out(&self, context: &Context) -> bool {
-        self.membership.around.heard.has_removed(NodeId(context.node.node))
     }
 
     /// A core begins: it knows what its own groups have, and what it was told.
@@ -65,11 +50,11 @@ impl Replication {
         self.membership.followed = vec![None; context.config.cores];
         let first = self.replicas.iter().next().map(|(_, replica)| roster_of(context, replica));
         if let Some(roster) = first.or_else(|| told_roster(context)) {
-            self.take_told_addresses(context, &roster);
-            self.membership.around.peers = self.reached(&roster.nodes);
+            self.membership.take_told_addresses(&mut self.links, context, &roster);
+            self.membership.around.peers = self.membership.reached(&roster.nodes);
             self.membership.around.roster = roster;
         }
-        self.begin_versions();
+        begin_versions(&mut self.links, &self.replicas);
         self.links.set_pins(&self.membership.around.roster);
         self.note_members(context);
         self.refresh_peers(context);
@@ -135,7 +120,7 @@ impl Replication {
         let later = told.iter().chain(&self.membership.heard.nodes);
         let later = later.filter(|known| known.node.0 > first.last_node);
         let nodes: Vec<Known> = known.chain(&first.nodes).chain(later).copied().collect();
-        let (peers, heard) = (self.reached(&nodes), self.membership.heard.clone());
+        let (peers, heard) = (self.membership.reached(&nodes), self.membership.heard.clone());
         let entrances = self.membership.entrances.clone();
         let named = self.membership.names.found.clone();
         let outlook = self.membership.outlook.clone();
@@ -168,7 +153,7 @@ impl Replication {
             self.for_each_replica(|_, _, replica| replica.group.set_reluctant(reluctant));
         }
         if self.membership.around.removed {
-            self.on_removed(context);
+            self.membership.on_removed(context);
         }
     }
 
@@ -176,7 +161,7 @@ impl Replication {
     fn refresh_peers(&mut self, context: &Context) {
         let own = NodeId(context.node.node);
         let have = self.membership.of_cores.iter().flatten().flat_map(|have| &have.nodes);
-        let mut peers = self.reached(have);
+        let mut peers = self.membership.reached(have);
         peers.extend(self.membership.around.peers.iter().map(|(node, at)| (*node, *at)));
         peers.remove(&own);
         if peers == self.membership.peers {
@@ -195,66 +180,6 @@ impl Replication {
         }
     }
 
-    /// This node takes no part any more.
-    pub(crate) fn on_removed(&mut self, context: &mut Context) {
-        if !std::mem::replace(&mut self.membership.removed, true) {
-            context.tell_others(&Word::Removed);
-            tracing::error!(
-                core = context.id,
-                node = context.node.node,
-                "this node was removed from the cluster: it takes no part and answers nobody. \
-                 Stop it. To use the machine again, start it with an empty directory and --join"
-            );
-        }
-    }
-
-    /// A leader has had more confirmed by this node than its directory has: that is an old one.
-    pub(crate) fn on_loss(&mut self, context: &mut Context, shard: ShardId, loss: Loss) {
-        if self.membership.out.is_some() {
-            return;
-        }
-        let Loss { confirmed, has, leader } = loss;
-        tracing::error!(
-            core = context.id,
-            node = context.node.node,
-            shard = shard.0,
-            confirmed = confirmed.0,
-            has = has.0,
-            "this node's data directory is older than what the node had confirmed to node {}, \
-             which leads: it was put back from a copy. It takes no part in the cluster; the others \
-             go on. Stop it, take the node out (quoring-ctl remove-node {}), and start it with an \
-             empty directory and --join",
-            leader.0,
-            context.node.node
-        );
-        self.leave(context, Out::Outdated);
-    }
-
-    /// This node takes no part any more; with an old directory neither does a later start.
-    fn leave(&mut self, context: &mut Context, why: Out) {
-        if self.membership.out.is_some() {
-            return;
-        }
-        if why == Out::Outdated
-            && let Err(error) = self.links.note_outdated()
-        {
-            tracing::error!(core = context.id, "node.toml: {error}");
-        }
-        context.tell_others(&Word::Out(why));
-        self.on_out(why);
-    }
-
-    /// A node with an old directory connects anew, so that the others hear why. One that is a
-    /// second process does not: it would take the place of the first one when that restarts.
-    pub(crate) fn on_out(&mut self, why: Out) {
-        (self.membership.out, self.membership.removed) = (Some(why), true);
-        match why {
-            Out::Outdated => self.links.break_all(),
-            Out::Twin => self.links.forget_all(),
-            Out::LeftBehind | Out::Wiped => {}
-        }
-    }
-
     /// Once a tick.
     pub(crate) fn drive_peers(&mut self, context: &mut Context, store: &mut Store) {
         if self.membership.changed {
@@ -263,45 +188,23 @@ impl Replication {
             self.use_peers();
         }
         if self.links.told_removed {
-            self.on_removed(context);
+            self.membership.on_removed(context);
         }
         if let Some(why) = self.links.told_out {
             // One node, with a copy that went on alone perhaps, must not end a cluster that works.
             let by_one = matches!(why, Out::LeftBehind | Out::Wiped);
             match by_one && (self.membership.has_had_leader || !context.is_coordinator()) {
                 true => self.links.told_out = None,
-                false => self.leave(context, why),
+                false => self.membership.leave(&mut self.links, context, why),
             }
         }
         if context.is_coordinator() {
             self.note_moves(context);
-            self.look_up_names(context);
+            self.membership.look_up_names(&self.links, context);
             self.gossip(context, store);
-            self.call_founders(context);
+            self.membership.call_founders(&mut self.links, context);
             self.drive_fitness(context);
             self.refresh_outlook(context);
-        }
-    }
-
-    /// A founder that has to accept this node's directory before the replica takes part in its
-    /// first election. It may know the node by another directory (`docs/adr/0012`).
-    pub(crate) fn unmet_founder(&self, context: &Context, replica: &Replica) -> Option<NodeId> {
-        let voters = &replica.group.members().voters;
-        let is_new = replica.group.term().0 == 0
-&& voters.contains(&NodeId(context.node.node))
-// A machine that joins gets no number that another directory had.
-&& context.config.join.is_none()
-&& !is_planted(Fault::VotesUnmet);
-        voters.iter().copied().find(|node| is_new && !self.links.has_met(*node))
-    }
-
-    /// The flags of a founder do not name the nodes that have joined, so these call it.
-    fn call_founders(&mut self, context: &Context) {
-        let Some(cluster) = &context.config.cluster else { return };
-        let has_joined = !cluster.founders.contains(&cluster.node) && !self.membership.removed;
-        if has_joined && context.now.mono_ns >= self.membership.next_call_ns {
-            self.membership.next_call_ns = context.now.mono_ns + FOUNDER_CALL_NS;
-            cluster.founders.iter().for_each(|node| self.links.ask(*node));
         }
     }
 
@@ -309,7 +212,7 @@ impl Replication {
         if self.membership.out == Some(Out::Twin) {
             return;
         }
-        let peers: Vec<_> = self.other_nodes().collect();
+        let peers: Vec<_> = self.membership.other_nodes().collect();
         self.links.set_peers(&peers);
         self.links.set_last_node(self.roster().last_node);
     }
@@ -337,7 +240,7 @@ impl Replication {
                 self.links.ask_around();
             }
         } else if now_ns > self.membership.leaderless_ns + LEADERLESS_NS_MAX {
-            if let Some(NodeId(node)) = self.unmet_founder(context, replica)
+            if let Some(NodeId(node)) = unmet_founder(&self.links, context, replica)
                 && !std::mem::replace(&mut self.membership.has_named_unmet, true)
             {
                 tracing::warn!(
@@ -364,7 +267,7 @@ impl Replication {
         }
         roster.encode(&mut message);
         message.push(ROSTER);
-        let others: Vec<NodeId> = self.other_nodes().map(|(node, _)| node).collect();
+        let others: Vec<NodeId> = self.membership.other_nodes().map(|(node, _)| node).collect();
         // The roster grows with the nodes. Of many, some get it from each node, in turns.
         let turns = others.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
         let turn = now_ns / GOSSIP_NS + context.node.node;
@@ -373,7 +276,7 @@ impl Replication {
                 if (place + turn).is_multiple_of(turns) {
                     self.links.send(node, ShardId(first), &message);
                 }
-                self.say_entrance(context, node, first);
+                say_entrance(&mut self.links, context, node, first);
             }
         }
         self.say_status(context, None);
@@ -391,6 +294,115 @@ impl Replication {
             self.tell_around(context);
         }
     }
+}
+
+impl Membership {
+    /// The other nodes, and where they are.
+    pub(crate) fn other_nodes(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
+        self.peers.iter().map(|(node, address)| (*node, *address))
+    }
+
+    pub(crate) fn entrances(&self) -> &Entrances {
+        &self.around.entrances
+    }
+
+    /// Gossip goes to the first core, so only that one can tell silence.
+    pub(crate) fn is_heard_by_first(&self, node: NodeId) -> bool {
+        self.around.outlook.heard.contains(&node)
+    }
+
+    /// Others say that this node was removed. What its own groups have comes later, or never.
+    pub(crate) fn is_out(&self, context: &Context) -> bool {
+        self.around.heard.has_removed(NodeId(context.node.node))
+    }
+
+    /// This node takes no part any more.
+    pub(crate) fn on_removed(&mut self, context: &mut Context) {
+        if !std::mem::replace(&mut self.removed, true) {
+            context.tell_others(&Word::Removed);
+            tracing::error!(
+                core = context.id,
+                node = context.node.node,
+                "this node was removed from the cluster: it takes no part and answers nobody. \
+                 Stop it. To use the machine again, start it with an empty directory and --join"
+            );
+        }
+    }
+
+    /// A leader has had more confirmed by this node than its directory has: that is an old one.
+    pub(crate) fn on_loss(
+        &mut self,
+        links: &mut Links,
+        context: &mut Context,
+        shard: ShardId,
+        loss: Loss,
+    ) {
+        if self.out.is_some() {
+            return;
+        }
+        let Loss { confirmed, has, leader } = loss;
+        tracing::error!(
+            core = context.id,
+            node = context.node.node,
+            shard = shard.0,
+            confirmed = confirmed.0,
+            has = has.0,
+            "this node's data directory is older than what the node had confirmed to node {}, \
+             which leads: it was put back from a copy. It takes no part in the cluster; the others \
+             go on. Stop it, take the node out (quoring-ctl remove-node {}), and start it with an \
+             empty directory and --join",
+            leader.0,
+            context.node.node
+        );
+        self.leave(links, context, Out::Outdated);
+    }
+
+    /// This node takes no part any more; with an old directory neither does a later start.
+    fn leave(&mut self, links: &mut Links, context: &mut Context, why: Out) {
+        if self.out.is_some() {
+            return;
+        }
+        if why == Out::Outdated
+            && let Err(error) = links.note_outdated()
+        {
+            tracing::error!(core = context.id, "node.toml: {error}");
+        }
+        context.tell_others(&Word::Out(why));
+        self.on_out(links, why);
+    }
+
+    /// A node with an old directory connects anew, so that the others hear why. One that is a
+    /// second process does not: it would take the place of the first one when that restarts.
+    pub(crate) fn on_out(&mut self, links: &mut Links, why: Out) {
+        (self.out, self.removed) = (Some(why), true);
+        match why {
+            Out::Outdated => links.break_all(),
+            Out::Twin => links.forget_all(),
+            Out::LeftBehind | Out::Wiped => {}
+        }
+    }
+
+    /// The flags of a founder do not name the nodes that have joined, so these call it.
+    fn call_founders(&mut self, links: &mut Links, context: &Context) {
+        let Some(cluster) = &context.config.cluster else { return };
+        let has_joined = !cluster.founders.contains(&cluster.node) && !self.removed;
+        if has_joined && context.now.mono_ns >= self.next_call_ns {
+            self.next_call_ns = context.now.mono_ns + FOUNDER_CALL_NS;
+            cluster.founders.iter().for_each(|node| links.ask(*node));
+        }
+    }
+}
+
+/// A founder that has to accept this node's directory before the replica takes part in its
+/// first election. It may know the node by another directory (`docs/adr/0012`).
+pub(crate) fn unmet_founder(links: &Links, context: &Context, replica: &Replica) -> Option<NodeId> {
+    let voters = &replica.group.members().voters;
+    let is_new = replica.group.term().0 == 0
+&& voters.contains(&NodeId(context.node.node))
+// A machine that joins gets no number that another directory had.
+&& context.config.join.is_none()
+&& !is_planted(Fault::VotesUnmet);
+    voters.iter().copied().find(|node| is_new && !links.has_met(*node))
 }
 
 /// A node without replicas has nodes to talk to all the same: in tests.

@@ -17,15 +17,20 @@ use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
+use super::Membership;
 use super::peers::roster_of;
 use crate::context::{COORDINATOR, Context};
+use crate::links::Links;
 use crate::mesh::lead::Word;
 use crate::mesh::members::{Followed, Plan, with_voter};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
+use crate::replica::drive::is_group_silent;
 use crate::replica::lead::Serving;
 use crate::replica::lead::standing::follow_index;
+use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
@@ -37,8 +42,8 @@ impl Replication {
     pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         self.drive_peers(context, store);
         self.drive_split(context);
-        let acts =
-            self.leadership.serving() == Serving::Everything && !self.is_group_silent(context);
+        let acts = self.leadership.serving() == Serving::Everything
+            && !is_group_silent(&self.membership, &self.handover, context);
         if !acts || !self.handover.is_idle() {
             return;
         }
@@ -49,36 +54,16 @@ impl Replication {
             }
             return;
         }
-        if self.is_as_planned(context) && !looks {
+        if self.membership.is_as_planned(&self.leadership, context) && !looks {
             return;
         }
         if context.is_coordinator() {
-            self.make_plan(context, None);
+            self.membership.make_plan(&self.replicas, &self.leadership, context, None);
         }
         self.follow_plan(context, store);
         if context.is_coordinator() && self.is_followed() {
             self.take_next_step(context, store);
         }
-    }
-
-    /// The first core's word on what is to be, if it is another than before.
-    fn make_plan(&mut self, context: &mut Context, voting: Option<NodeId>) {
-        let Some(members) = self.first_members().cloned() else { return };
-        let (period, before) = (self.leadership.period, self.membership.plan.as_ref());
-        let of_period = before.filter(|plan| plan.period == period);
-        let voting = voting.or(of_period.and_then(|plan| plan.voting));
-        let voting = voting.filter(|node| members.learners.contains(node));
-        if of_period.is_some_and(|plan| plan.members == members && plan.voting == voting) {
-            return;
-        }
-        let number = before.map_or(0, |plan| plan.number) + 1;
-        let plan = Plan { period, number, members, voting };
-        context.tell_others(&Word::Plan(Box::new(plan.clone())));
-        self.membership.plan = Some(plan);
-    }
-
-    pub(crate) fn on_plan(&mut self, plan: Plan) {
-        self.membership.plan = Some(plan);
     }
 
     /// Brings this core's groups a step nearer to what is planned, and tells how far they are.
@@ -98,7 +83,10 @@ impl Replication {
                 }
             }
             let nodes = plan.members.voters.iter().chain(&plan.members.learners);
-            let near = nodes.copied().filter(|node| self.is_near_here(context, *node)).collect();
+            let near = nodes
+                .copied()
+                .filter(|node| is_near_here(&self.links, &self.replicas, context, *node))
+                .collect();
             let place = usize::from(context.id);
             let before = self.membership.followed[place].as_ref().map_or(0, |own| own.number);
             let number = if along { plan.number } else { before };
@@ -114,34 +102,21 @@ impl Replication {
         self.membership.plan = Some(plan);
     }
 
-    pub(crate) fn on_followed(&mut self, followed: Followed) {
-        let place = usize::from(followed.from);
-        self.membership.followed[place] = Some(followed);
-    }
-
-    /// Whether this core has nothing to do until a plan changes, as far as it knows: it looks only
-    /// now and then.
-    fn is_as_planned(&self, context: &Context) -> bool {
-        let own = self.membership.followed[usize::from(context.id)].as_ref();
-        let plan = self.membership.plan.as_ref().filter(|plan| plan.voting.is_none());
-        plan.is_some_and(|plan| {
-            plan.period == self.leadership.period
-                && own.is_some_and(|own| (own.period, own.number) == (plan.period, plan.number))
-        })
-    }
-
     /// Whether all groups of all cores are as the first one, and as it is now.
     pub(super) fn is_followed(&self) -> bool {
         if self.leadership.mode() == Mode::PerShard {
             // Each leader follows by itself.
-            return self.first_members().is_some_and(|first| first.roster == *self.roster());
+            return self
+                .replicas
+                .first_members()
+                .is_some_and(|first| first.roster == *self.roster());
         }
         let Some(plan) = &self.membership.plan else { return false };
         let follows =
             |own: &Followed| own.period == self.leadership.period && own.number == plan.number;
         let all = self.membership.followed.iter();
         plan.period == self.leadership.period
-            && self.first_members() == Some(&plan.members)
+            && self.replicas.first_members() == Some(&plan.members)
             && all.into_iter().all(|own| own.as_ref().is_some_and(follows))
     }
 
@@ -159,13 +134,6 @@ impl Replication {
         self.membership.followed.iter().all(|own| own.as_ref().is_some_and(near))
     }
 
-    fn is_near_here(&self, context: &Context, node: NodeId) -> bool {
-        let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
-        node.0 == context.node.node
-            || self.links.is_linked(node)
-                && groups.all(|group| group.is_close(node, HANDOVER_CLOSE_ENTRIES))
-    }
-
     /// Makes the next membership change that is due in shard 0's group, under a single leader.
     fn take_next_step(&mut self, context: &mut Context, store: &mut Store) {
         let Some(members) = self.members_to_change(context, store) else { return };
@@ -176,19 +144,21 @@ impl Replication {
         if must_yield && context.now.mono_ns >= self.membership.next_drain_ns {
             self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
             if self.candidates(context).next().is_some() {
-                self.hand_over_all(context);
+                self.handover.hand_over_all(context);
             }
             return;
         }
-        if self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal)) {
+        if with_pins(&self.links, context, &members)
+            .is_some_and(|goal| self.replicas.change_first(store, &goal))
+        {
             return;
         }
         if let Some(node) = self.membership.plan.as_ref().and_then(|plan| plan.voting) {
             if self.is_near(node) {
-                self.change_first(store, &with_voter(&members, node));
+                self.replicas.change_first(store, &with_voter(&members, node));
             }
         } else if let Some(node) = self.promotable_learner(context, &members) {
-            self.make_plan(context, Some(node));
+            self.membership.make_plan(&self.replicas, &self.leadership, context, Some(node));
         }
     }
 
@@ -202,21 +172,23 @@ impl Replication {
         {
             self.remove_if_safe(store, &members, node);
         }
-        if !self.with_pins(context, &members).is_some_and(|goal| self.change_first(store, &goal))
+        if !with_pins(&self.links, context, &members)
+            .is_some_and(|goal| self.replicas.change_first(store, &goal))
             && let Some(node) = self.promotable_learner(context, &members)
         {
-            self.change_first(store, &with_voter(&members, node));
+            self.replicas.change_first(store, &with_voter(&members, node));
         }
     }
 
     /// `None` while the mode or the number of shards changes. That change is driven instead.
     fn members_to_change(&mut self, context: &mut Context, store: &mut Store) -> Option<Members> {
-        let members = self.members_of_first(context)?;
+        let members = members_of_first(&self.links, &self.replicas, context)?;
         let Layout { leaders, split, .. } = members.roster.layout;
         if leaders != Leaders::Spreading && split == Split::None {
             return Some(members);
         }
-        let is_due = split == Split::None || self.has_split_votes(context, store);
+        let is_due = split == Split::None
+            || self.membership.has_split_votes(&self.links, &mut self.replicas, context, store);
         if is_due && context.now.mono_ns >= self.membership.next_drain_ns {
             self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
             self.drain_for_spread(context);
@@ -227,57 +199,13 @@ impl Replication {
     fn remove_if_safe(&mut self, store: &mut Store, members: &Members, node: NodeId) {
         let remaining = without(members, node);
         if self.has_majority(&remaining) {
-            self.change_first(store, &remaining);
+            self.replicas.change_first(store, &remaining);
         }
     }
 
     fn promotable_learner(&self, context: &Context, members: &Members) -> Option<NodeId> {
         let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
         near.next().filter(|_| near.next().is_some() || !is_growing(context, members))
-    }
-
-    /// The members with the keys of linked nodes pinned, if that is news (`docs/adr/0048`).
-    fn with_pins(&self, context: &Context, members: &Members) -> Option<Members> {
-        if members.roster.version < Version::CLOSED {
-            return None;
-        }
-        let mut goal = members.clone();
-        for known in &mut goal.roster.nodes {
-            known.key = match known.node.0 == context.node.node {
-                // A survivor that went on alone may have lost its key.
-                true => context.host.link_credential().ok()??.key().or(known.key),
-                false => known.key.or_else(|| self.links.credential_of(known.node)?.key()),
-            };
-        }
-        (goal != *members).then_some(goal)
-    }
-
-    pub(crate) fn first_members(&self) -> Option<&Members> {
-        self.replicas.get(FIRST.0).map(|first| first.group.members())
-    }
-
-    /// The members of the first group, with the roster that holds and all that is known of it: what
-    /// a change begins with.
-    pub(super) fn members_of_first(&self, context: &Context) -> Option<Members> {
-        let first = self.replicas.get(FIRST.0)?;
-        let mut members = first.group.members().clone();
-        members.roster = roster_of(context, first);
-        for known in &mut members.roster.nodes {
-            if known.directory == DirectoryId::default() {
-                known.directory = self.links.directory_of(known.node).unwrap_or_default();
-            }
-        }
-        Some(members)
-    }
-
-    pub(super) fn change_first(&mut self, store: &mut Store, goal: &Members) -> bool {
-        let Some(mut replica) = self.replicas.take(FIRST.0) else { return false };
-        let mut goal = goal.clone();
-        let layout = &mut goal.roster.layout;
-        layout.revision += u64::from(*layout != Layout::default());
-        let changed = change_members(store, FIRST, &mut replica, &goal);
-        self.replicas.put(FIRST.0, replica);
-        changed
     }
 
     /// Whether those of these voters that lack little are a majority of them. One that would have
@@ -287,6 +215,106 @@ impl Replication {
         let near = members.voters.iter().filter(|node| self.is_near(**node)).count();
         near * 2 > members.voters.len() || is_planted(Fault::RemovesAnyway)
     }
+}
+
+impl Membership {
+    /// The first core's word on what is to be, if it is another than before.
+    fn make_plan(
+        &mut self,
+        replicas: &Replicas,
+        leadership: &Leadership,
+        context: &mut Context,
+        voting: Option<NodeId>,
+    ) {
+        let Some(members) = replicas.first_members().cloned() else { return };
+        let (period, before) = (leadership.period, self.plan.as_ref());
+        let of_period = before.filter(|plan| plan.period == period);
+        let voting = voting.or(of_period.and_then(|plan| plan.voting));
+        let voting = voting.filter(|node| members.learners.contains(node));
+        if of_period.is_some_and(|plan| plan.members == members && plan.voting == voting) {
+            return;
+        }
+        let number = before.map_or(0, |plan| plan.number) + 1;
+        let plan = Plan { period, number, members, voting };
+        context.tell_others(&Word::Plan(Box::new(plan.clone())));
+        self.plan = Some(plan);
+    }
+
+    pub(crate) fn on_plan(&mut self, plan: Plan) {
+        self.plan = Some(plan);
+    }
+
+    pub(crate) fn on_followed(&mut self, followed: Followed) {
+        let place = usize::from(followed.from);
+        self.followed[place] = Some(followed);
+    }
+
+    /// Whether this core has nothing to do until a plan changes, as far as it knows: it looks only
+    /// now and then.
+    fn is_as_planned(&self, leadership: &Leadership, context: &Context) -> bool {
+        let own = self.followed[usize::from(context.id)].as_ref();
+        let plan = self.plan.as_ref().filter(|plan| plan.voting.is_none());
+        plan.is_some_and(|plan| {
+            plan.period == leadership.period
+                && own.is_some_and(|own| (own.period, own.number) == (plan.period, plan.number))
+        })
+    }
+}
+
+impl Replicas {
+    pub(crate) fn first_members(&self) -> Option<&Members> {
+        self.get(FIRST.0).map(|first| first.group.members())
+    }
+
+    pub(super) fn change_first(&mut self, store: &mut Store, goal: &Members) -> bool {
+        let Some(mut replica) = self.take(FIRST.0) else { return false };
+        let mut goal = goal.clone();
+        let layout = &mut goal.roster.layout;
+        layout.revision += u64::from(*layout != Layout::default());
+        let changed = change_members(store, FIRST, &mut replica, &goal);
+        self.put(FIRST.0, replica);
+        changed
+    }
+}
+
+fn is_near_here(links: &Links, replicas: &Replicas, context: &Context, node: NodeId) -> bool {
+    let mut groups = replicas.iter().map(|(_, replica)| &replica.group);
+    node.0 == context.node.node
+        || links.is_linked(node) && groups.all(|group| group.is_close(node, HANDOVER_CLOSE_ENTRIES))
+}
+
+/// The members with the keys of linked nodes pinned, if that is news (`docs/adr/0048`).
+fn with_pins(links: &Links, context: &Context, members: &Members) -> Option<Members> {
+    if members.roster.version < Version::CLOSED {
+        return None;
+    }
+    let mut goal = members.clone();
+    for known in &mut goal.roster.nodes {
+        known.key = match known.node.0 == context.node.node {
+            // A survivor that went on alone may have lost its key.
+            true => context.host.link_credential().ok()??.key().or(known.key),
+            false => known.key.or_else(|| links.credential_of(known.node)?.key()),
+        };
+    }
+    (goal != *members).then_some(goal)
+}
+
+/// The members of the first group, with the roster that holds and all that is known of it: what
+/// a change begins with.
+pub(super) fn members_of_first(
+    links: &Links,
+    replicas: &Replicas,
+    context: &Context,
+) -> Option<Members> {
+    let first = replicas.get(FIRST.0)?;
+    let mut members = first.group.members().clone();
+    members.roster = roster_of(context, first);
+    for known in &mut members.roster.nodes {
+        if known.directory == DirectoryId::default() {
+            known.directory = links.directory_of(known.node).unwrap_or_default();
+        }
+    }
+    Some(members)
 }
 
 /// The node that is being removed, unless it is this one.

@@ -14,13 +14,17 @@ use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::version::Version;
 
+use super::Membership;
 use super::Splitting;
 use super::limits::{SPLIT_ASKED_NS_MAX, SPLIT_HELD_NS_MAX};
 use super::plan::FIRST;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::SPLIT;
 use crate::mesh::lead::Word;
 use crate::replica::Replication;
+use crate::replica::members::plan::members_of_first;
+use crate::replica::replicas::Replicas;
 use crate::store::Store;
 use base::limits::{GROUP_HEARTBEAT_TICKS, SHARDS_MAX};
 use base::machine::split::{SplitPlan, check_memory};
@@ -29,45 +33,15 @@ const HAS_ARCHIVE: &str = "a split begins a new archive. Restart the nodes one b
                            --archive, and after the split with a new prefix";
 
 impl Replication {
-    /// The layout that `NODES SPLIT` asks for.
-    pub(super) fn check_split(
-        &self,
-        context: &Context,
-        members: &Members,
-        count: u16,
-    ) -> Result<Layout, String> {
-        let (roster, has) = (&members.roster, context.shard_count());
-        let is_down = |node: &NodeId| node.0 != context.node.node && !self.links.is_heard(*node);
-        Err(match roster.nodes.iter().map(|known| known.node).find(is_down) {
-            _ if usize::from(count) <= has || i64::from(count) > SHARDS_MAX => {
-                format!("the cluster has {has} shards. A split makes more, {SHARDS_MAX} at most")
-            }
-            _ if !context.config.is_member() => "a detached directory does not split".into(),
-            _ if roster.version < Version::WIDE => "this needs version 7 of the cluster. Upgrade \
-                                                    all nodes, then run quoring-ctl raise-version"
-                .into(),
-            _ if roster.layout.leaders != Leaders::Together => {
-                "every node has to hold every shard. Run quoring-ctl leaders together first".into()
-            }
-            _ if context.config.archive.is_on() => HAS_ARCHIVE.into(),
-            _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
-            _ if roster.nodes.iter().any(|known| known.duty == Duty::Leaving) => {
-                "a node is being removed; ask again in a moment".into()
-            }
-            Some(node) => format!("node {} is down, and a split needs every node", node.0),
-            None => return Ok(Layout { split: Split::Asked(count), ..roster.layout }),
-        })
-    }
-
     /// With each tick, on every core. A node with more shards is the proof of a decision.
     pub(super) fn drive_split(&mut self, context: &mut Context) {
         if let Some(count) = self.links.heard_shards.take() {
             match context.is_coordinator() {
-                true => self.on_split_decided(context, count),
+                true => self.membership.on_split_decided(context, count),
                 false => context.tell_others(&Word::HeardShards(count)),
             }
         }
-        if !context.is_coordinator() || self.takes_no_part() {
+        if !context.is_coordinator() || self.membership.takes_no_part() {
             return;
         }
         if let Some(at_ns) = self.membership.split.stops_ns {
@@ -77,7 +51,9 @@ impl Replication {
             }
             return;
         }
-        let Some(layout) = self.first_members().map(|first| first.roster.layout) else { return };
+        let Some(layout) = self.replicas.first_members().map(|first| first.roster.layout) else {
+            return;
+        };
         if self.membership.split.revision != layout.revision {
             let failure = self.membership.split.failure.take();
             let failure = failure.filter(|_| layout.split == Split::None);
@@ -87,66 +63,11 @@ impl Replication {
         }
         match layout.split {
             Split::None => {}
-            Split::Asked(count) => self.answer_split(context, count),
-            Split::Decided(count) => self.on_split_decided(context, count),
-        }
-    }
-
-    /// Keeps the plan, and tells the leader now and then.
-    fn answer_split(&mut self, context: &Context, count: u16) {
-        let (own, now_ns) = (NodeId(context.node.node), context.now.mono_ns);
-        let Some(first) = self.replicas.get(FIRST.0) else { return };
-        let split = &mut self.membership.split;
-        let Some(probed) = context.host.probe_start(split.revision) else { return };
-        let answer = split.answers.entry(own).or_insert_with(|| {
-            let mut members = first.group.members().clone();
-            members.roster.layout.split = Split::None;
-            members.voters.sort_unstable();
-            let plan = SplitPlan { shards: count, members, is_decided: false };
-            agree(context, plan, probed).err().unwrap_or_default()
-        });
-        let leader = first.group.leader().filter(|leader| *leader != own);
-        if let Some(leader) = leader.filter(|_| now_ns >= split.next_answer_ns) {
-            split.next_answer_ns = now_ns + heartbeat_ns(context);
-            let message = [&split.revision.to_le_bytes(), answer.as_bytes(), &[SPLIT]].concat();
-            self.links.send(leader, FIRST, &message);
-        }
-    }
-
-    pub(crate) fn on_split_answer(&mut self, from: NodeId, body: &[u8]) {
-        let split = &mut self.membership.split;
-        if let Some(why) = body.strip_prefix(&split.revision.to_le_bytes()) {
-            split.answers.insert(from, String::from_utf8_lossy(why).into_owned());
-        }
-    }
-
-    /// The first node that has not agreed, with its reason if it has answered.
-    fn split_objector(&self) -> Option<(NodeId, Option<&str>)> {
-        let (first, split) = (self.first_members()?, &self.membership.split);
-        let is_current = split.revision == first.roster.layout.revision;
-        let answer = |node| split.answers.get(node).filter(|_| is_current).map(String::as_str);
-        let all = first.voters.iter().map(|node| (*node, answer(node)));
-        all.filter(|(_, answer)| *answer != Some("")).max_by_key(|(_, answer)| answer.is_some())
-    }
-
-    /// The leader serves, and a split is asked for. Returns whether all nodes have agreed.
-    pub(super) fn has_split_votes(&mut self, context: &Context, store: &mut Store) -> bool {
-        let now_ns = context.now.mono_ns;
-        let is_late =
-            now_ns > *self.membership.split.asked_ns.get_or_insert(now_ns) + SPLIT_ASKED_NS_MAX;
-        let why = match self.split_objector() {
-            Some((node, Some(why))) => format!("node {}: {why}", node.0),
-            Some((node, None)) if is_late => format!("node {} has not answered", node.0),
-            None if is_late => "writes under way did not end in time".into(),
-            objector => return objector.is_none(),
-        };
-        if let Some(mut goal) = self.members_of_first(context) {
-            goal.roster.layout.split = Split::None;
-            if self.change_first(store, &goal) {
-                self.note_split_failure(why);
+            Split::Asked(count) => {
+                self.membership.answer_split(&mut self.links, &self.replicas, context, count)
             }
+            Split::Decided(count) => self.membership.on_split_decided(context, count),
         }
-        false
     }
 
     /// Whether every node has all entries of this core's shards on its disk.
@@ -161,7 +82,8 @@ impl Replication {
     /// This node leads all shards, executes nothing, and has settled all transactions. It decides,
     /// gives up, or waits. Returns whether it has proposed an entry.
     pub(crate) fn conclude_split(&mut self, context: &Context, is_everywhere: bool) -> bool {
-        let Some(Members { voters, learners, mut roster, .. }) = self.first_members().cloned()
+        let Some(Members { voters, learners, mut roster, .. }) =
+            self.replicas.first_members().cloned()
         else {
             return false;
         };
@@ -169,8 +91,8 @@ impl Replication {
             return false;
         };
         let held_ns = *self.membership.split.held_ns.get_or_insert(now_ns);
-        let is_agreed =
-            self.split_objector().is_none() && (is_everywhere || is_planted(Fault::SplitUnawaited));
+        let is_agreed = self.membership.split_objector(&self.replicas).is_none()
+            && (is_everywhere || is_planted(Fault::SplitUnawaited));
         match is_agreed {
             true => roster.layout.split = Split::Decided(count),
             false if now_ns < held_ns + SPLIT_HELD_NS_MAX => return false,
@@ -191,19 +113,95 @@ impl Replication {
             };
             let late = voters.iter().find(is_late).map(|node| format!("node {}", node.0));
             let late = late.unwrap_or("a node".into());
-            self.note_split_failure(format!("{late} did not get all entries in time"));
+            self.membership.note_split_failure(format!("{late} did not get all entries in time"));
         }
         is_proposed
     }
 
+    /// A leader that does not serve would keep its replies, and its stop would wait for them.
+    pub(crate) fn stop_for_split(&mut self, context: &mut Context) {
+        self.for_each_replica(|_, _, replica| replica.group.resign());
+        self.handover.drain(context);
+    }
+}
+
+impl Membership {
+    /// Keeps the plan, and tells the leader now and then.
+    fn answer_split(
+        &mut self,
+        links: &mut Links,
+        replicas: &Replicas,
+        context: &Context,
+        count: u16,
+    ) {
+        let (own, now_ns) = (NodeId(context.node.node), context.now.mono_ns);
+        let Some(first) = replicas.get(FIRST.0) else { return };
+        let split = &mut self.split;
+        let Some(probed) = context.host.probe_start(split.revision) else { return };
+        let answer = split.answers.entry(own).or_insert_with(|| {
+            let mut members = first.group.members().clone();
+            members.roster.layout.split = Split::None;
+            members.voters.sort_unstable();
+            let plan = SplitPlan { shards: count, members, is_decided: false };
+            agree(context, plan, probed).err().unwrap_or_default()
+        });
+        let leader = first.group.leader().filter(|leader| *leader != own);
+        if let Some(leader) = leader.filter(|_| now_ns >= split.next_answer_ns) {
+            split.next_answer_ns = now_ns + heartbeat_ns(context);
+            let message = [&split.revision.to_le_bytes(), answer.as_bytes(), &[SPLIT]].concat();
+            links.send(leader, FIRST, &message);
+        }
+    }
+
+    pub(crate) fn on_split_answer(&mut self, from: NodeId, body: &[u8]) {
+        let split = &mut self.split;
+        if let Some(why) = body.strip_prefix(&split.revision.to_le_bytes()) {
+            split.answers.insert(from, String::from_utf8_lossy(why).into_owned());
+        }
+    }
+
+    /// The first node that has not agreed, with its reason if it has answered.
+    fn split_objector(&self, replicas: &Replicas) -> Option<(NodeId, Option<&str>)> {
+        let (first, split) = (replicas.first_members()?, &self.split);
+        let is_current = split.revision == first.roster.layout.revision;
+        let answer = |node| split.answers.get(node).filter(|_| is_current).map(String::as_str);
+        let all = first.voters.iter().map(|node| (*node, answer(node)));
+        all.filter(|(_, answer)| *answer != Some("")).max_by_key(|(_, answer)| answer.is_some())
+    }
+
+    /// The leader serves, and a split is asked for. Returns whether all nodes have agreed.
+    pub(super) fn has_split_votes(
+        &mut self,
+        links: &Links,
+        replicas: &mut Replicas,
+        context: &Context,
+        store: &mut Store,
+    ) -> bool {
+        let now_ns = context.now.mono_ns;
+        let is_late = now_ns > *self.split.asked_ns.get_or_insert(now_ns) + SPLIT_ASKED_NS_MAX;
+        let why = match self.split_objector(replicas) {
+            Some((node, Some(why))) => format!("node {}: {why}", node.0),
+            Some((node, None)) if is_late => format!("node {} has not answered", node.0),
+            None if is_late => "writes under way did not end in time".into(),
+            objector => return objector.is_none(),
+        };
+        if let Some(mut goal) = members_of_first(links, replicas, context) {
+            goal.roster.layout.split = Split::None;
+            if replicas.change_first(store, &goal) {
+                self.note_split_failure(why);
+            }
+        }
+        false
+    }
+
     fn note_split_failure(&mut self, why: String) {
         tracing::warn!("the split of the shards is given up: {why}");
-        self.membership.split.failure = Some(why);
+        self.split.failure = Some(why);
     }
 
     /// The stop waits for a heartbeat, by which the followers hear of the decision.
     pub(crate) fn on_split_decided(&mut self, context: &mut Context, count: u16) {
-        let (kept, split) = (context.host.acquaintances(), &mut self.membership.split);
+        let (kept, split) = (context.host.acquaintances(), &mut self.split);
         let is_due = context.is_coordinator() && split.stops_ns.is_none();
         let Some(plan) = kept.split().filter(|plan| is_due && plan.shards == count) else { return };
         match kept.note_split(Some(SplitPlan { is_decided: true, ..plan })) {
@@ -214,12 +212,36 @@ impl Replication {
             Err(error) => context.fail_replica(FIRST, &format!("node.toml: {error}")),
         }
     }
+}
 
-    /// A leader that does not serve would keep its replies, and its stop would wait for them.
-    pub(crate) fn stop_for_split(&mut self, context: &mut Context) {
-        self.for_each_replica(|_, _, replica| replica.group.resign());
-        self.drain(context);
-    }
+/// The layout that `NODES SPLIT` asks for.
+pub(super) fn check_split(
+    links: &Links,
+    context: &Context,
+    members: &Members,
+    count: u16,
+) -> Result<Layout, String> {
+    let (roster, has) = (&members.roster, context.shard_count());
+    let is_down = |node: &NodeId| node.0 != context.node.node && !links.is_heard(*node);
+    Err(match roster.nodes.iter().map(|known| known.node).find(is_down) {
+        _ if usize::from(count) <= has || i64::from(count) > SHARDS_MAX => {
+            format!("the cluster has {has} shards. A split makes more, {SHARDS_MAX} at most")
+        }
+        _ if !context.config.is_member() => "a detached directory does not split".into(),
+        _ if roster.version < Version::WIDE => "this needs version 7 of the cluster. Upgrade \
+                                                    all nodes, then run quoring-ctl raise-version"
+            .into(),
+        _ if roster.layout.leaders != Leaders::Together => {
+            "every node has to hold every shard. Run quoring-ctl leaders together first".into()
+        }
+        _ if context.config.archive.is_on() => HAS_ARCHIVE.into(),
+        _ if !members.learners.is_empty() => "a node is joining; ask again in a moment".into(),
+        _ if roster.nodes.iter().any(|known| known.duty == Duty::Leaving) => {
+            "a node is being removed; ask again in a moment".into()
+        }
+        Some(node) => format!("node {} is down, and a split needs every node", node.0),
+        None => return Ok(Layout { split: Split::Asked(count), ..roster.layout }),
+    })
 }
 
 /// Keeps the plan, unless this node could not carry it out.

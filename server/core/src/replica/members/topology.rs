@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use engine::slot::{SLOT_COUNT, first_slot_of, shard_of_slot};
 use replication::group::NodeId;
 
+use super::Membership;
 use crate::context::Context;
 use crate::mesh::members::{Announcement, Entrance};
 use crate::replica::Replication;
@@ -119,7 +120,7 @@ impl Replication {
     /// `local` is the address at which the client has reached this node.
     pub(crate) fn topology(&self, context: &Context, local: SocketAddr) -> Topology {
         let (node, is_alone) = (NodeId(context.node.node), !self.replicas.is_grouped());
-        let mut own = self.endpoint(context, node).unwrap_or_else(|| {
+        let mut own = self.membership.endpoint(context, node).unwrap_or_else(|| {
             let address = SocketAddr::new(local.ip(), context.config.peer_port);
             own_endpoint(context, address)
         });
@@ -127,13 +128,16 @@ impl Replication {
             own.plain_port = Some(local.port());
         }
         let own = own.seen_from(context, local);
-        let others = self.other_nodes().filter_map(|(node, _)| self.endpoint(context, node));
+        let others = self
+            .membership
+            .other_nodes()
+            .filter_map(|(node, _)| self.membership.endpoint(context, node));
         let others = others.map(|other| other.seen_from(context, local));
         let mut endpoints: Vec<Endpoint> = others.chain([own.clone()]).collect();
         endpoints.sort_by_key(|endpoint| endpoint.node);
         let leader = if is_alone { Some(node) } else { self.membership.last_leader };
         let outlook = &self.membership.around.outlook;
-        let has_majority = !self.takes_no_part()
+        let has_majority = !self.membership.takes_no_part()
             && (outlook.has_majority || self.leadership.leader(context).is_some());
         let slots_of = |shard: u16| {
             let [first, end] =
@@ -142,7 +146,9 @@ impl Replication {
         };
         Topology {
             slots_down: match () {
-                () if self.leadership.mode() == Mode::PerShard && !self.takes_no_part() => {
+                () if self.leadership.mode() == Mode::PerShard
+                    && !self.membership.takes_no_part() =>
+                {
                     self.shards_down().map(slots_of).sum()
                 }
                 () if has_majority => 0,
@@ -164,21 +170,6 @@ impl Replication {
         }
     }
 
-    /// `None` for a node that has not announced itself, and for a server without peers.
-    pub(crate) fn endpoint(&self, context: &Context, node: NodeId) -> Option<Endpoint> {
-        let around = &self.membership.around;
-        let address = *around.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
-        if node.0 == context.node.node {
-            return Some(own_endpoint(context, address));
-        }
-        let said = around.outlook.announcements.get(&node)?.clone();
-        let tls_port = around.outlook.tls_ports.get(&node).copied().filter(|_| said.has_tls);
-        let core_ports = around.outlook.core_ports.get(&node).filter(|_| said.has_core_ports);
-        let is_up = around.outlook.heard.contains(&node);
-        let core_ports = core_ports.copied();
-        Some(Endpoint { core_ports, ..endpoint_of(node, said, tls_port, address, is_up) })
-    }
-
     /// Returns the former leader and the new one, if the lead has moved since the last call.
     pub(crate) fn note_leader(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
         let new = self
@@ -194,28 +185,9 @@ impl Replication {
         if let Some(said) = Announcement::decode(body).filter(|_| is_wanted) {
             let before = self.membership.outlook.announcements.insert(from, said.clone());
             // The next tick would do for a node that is known and heard.
-            if before != Some(said) || !self.is_heard_by_first(from) {
+            if before != Some(said) || !self.membership.is_heard_by_first(from) {
                 self.refresh_outlook(context);
             }
-        }
-    }
-
-    /// It counts with the announcement that follows.
-    pub(crate) fn on_tls_port(&mut self, context: &Context, from: NodeId, body: &[u8]) {
-        if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
-            self.membership.outlook.tls_ports.insert(from, u16::from_le_bytes(*port));
-        }
-    }
-
-    /// As [`Replication::on_tls_port`].
-    pub(crate) fn on_core_ports(&mut self, context: &Context, from: NodeId, body: &[u8]) {
-        let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| keeps_outlook(context)) else {
-            return;
-        };
-        let ports =
-            CorePorts { cores: u16::from_le_bytes([a, b]), step: u16::from_le_bytes([c, d]) };
-        if (1..=CORES_MAX).contains(&ports.cores.into()) {
-            self.membership.outlook.core_ports.insert(from, ports);
         }
     }
 
@@ -223,7 +195,7 @@ impl Replication {
     pub(super) fn refresh_outlook(&mut self, context: &mut Context) {
         let first = self.replicas.iter().next().filter(|_| keeps_outlook(context));
         let Some((_, first)) = first else { return };
-        let others = self.other_nodes().map(|(node, _)| node);
+        let others = self.membership.other_nodes().map(|(node, _)| node);
         let heard: BTreeSet<NodeId> = others.filter(|node| self.links.is_heard(*node)).collect();
         let voters = &first.group.members().voters;
         let is_there = |node: &&NodeId| node.0 == context.node.node || heard.contains(node);
@@ -238,6 +210,42 @@ impl Replication {
         outlook.core_ports.retain(|node, _| self.membership.peers.contains_key(node));
         if *outlook != self.membership.around.outlook {
             self.tell_around(context);
+        }
+    }
+}
+
+impl Membership {
+    /// `None` for a node that has not announced itself, and for a server without peers.
+    pub(crate) fn endpoint(&self, context: &Context, node: NodeId) -> Option<Endpoint> {
+        let around = &self.around;
+        let address = *around.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
+        if node.0 == context.node.node {
+            return Some(own_endpoint(context, address));
+        }
+        let said = around.outlook.announcements.get(&node)?.clone();
+        let tls_port = around.outlook.tls_ports.get(&node).copied().filter(|_| said.has_tls);
+        let core_ports = around.outlook.core_ports.get(&node).filter(|_| said.has_core_ports);
+        let is_up = around.outlook.heard.contains(&node);
+        let core_ports = core_ports.copied();
+        Some(Endpoint { core_ports, ..endpoint_of(node, said, tls_port, address, is_up) })
+    }
+
+    /// It counts with the announcement that follows.
+    pub(crate) fn on_tls_port(&mut self, context: &Context, from: NodeId, body: &[u8]) {
+        if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
+            self.outlook.tls_ports.insert(from, u16::from_le_bytes(*port));
+        }
+    }
+
+    /// As [`Replication::on_tls_port`].
+    pub(crate) fn on_core_ports(&mut self, context: &Context, from: NodeId, body: &[u8]) {
+        let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| keeps_outlook(context)) else {
+            return;
+        };
+        let ports =
+            CorePorts { cores: u16::from_le_bytes([a, b]), step: u16::from_le_bytes([c, d]) };
+        if (1..=CORES_MAX).contains(&ports.cores.into()) {
+            self.outlook.core_ports.insert(from, ports);
         }
     }
 }

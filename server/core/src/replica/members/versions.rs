@@ -14,72 +14,71 @@ use replication::ids::ShardId;
 use replication::version::{NotApplied, Version};
 
 use crate::context::Context;
-use crate::replica::Replication;
+use crate::links::Links;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 
-impl Replication {
-    /// Whether this program applies all that a group wants taken: else the node stops before it has
-    /// any of it. From now on links require what was said.
-    pub(crate) fn takes_versions(
-        &mut self,
-        context: &mut Context,
-        shard: ShardId,
-        replica: &Replica,
-        work: &Work,
-    ) -> bool {
-        let installed = work.install.as_ref().map(|base| (base.index, base.members.roster.version));
-        let entries = work.entries.iter().map(|entry| (entry.index.0, needed_version(entry)));
-        for (index, version) in installed.into_iter().chain(entries) {
-            if let Err(error) = NotApplied::check(context.config.applied, version) {
-                context.fail_replica(shard, &format!("entry {index} is of {error}"));
-                return false;
-            }
+/// Whether this program applies all that a group wants taken: else the node stops before it has
+/// any of it. From now on links require what was said.
+pub(crate) fn takes_versions(
+    links: &mut Links,
+    context: &mut Context,
+    shard: ShardId,
+    replica: &Replica,
+    work: &Work,
+) -> bool {
+    let installed = work.install.as_ref().map(|base| (base.index, base.members.roster.version));
+    let entries = work.entries.iter().map(|entry| (entry.index.0, needed_version(entry)));
+    for (index, version) in installed.into_iter().chain(entries) {
+        if let Err(error) = NotApplied::check(context.config.applied, version) {
+            context.fail_replica(shard, &format!("entry {index} is of {error}"));
+            return false;
         }
-        self.links.require(replica.group.said_version());
-        true
     }
+    links.require(replica.group.said_version());
+    true
+}
 
-    /// A core begins with what its groups have said.
-    pub(crate) fn begin_versions(&mut self) {
-        let said = self.replicas.iter().map(|(_, replica)| replica.group.said_version());
-        let said = said.max().unwrap_or_default();
-        self.links.require(said);
+/// A core begins with what its groups have said.
+pub(crate) fn begin_versions(links: &mut Links, replicas: &Replicas) {
+    let said = replicas.iter().map(|(_, replica)| replica.group.said_version());
+    let said = said.max().unwrap_or_default();
+    links.require(said);
+}
+
+/// The version that the cluster is to be raised to, if all its nodes are known to apply it.
+pub(crate) fn check_raise(
+    links: &Links,
+    context: &Context,
+    roster: &Roster,
+    asked: Option<Version>,
+) -> Result<Version, String> {
+    let (now, applied) = (roster.version, context.config.applied);
+    let version = asked.unwrap_or(applied.most);
+    if version < now {
+        return Err(format!("the cluster has version {now}, and none is ever lowered"));
     }
-
-    /// The version that the cluster is to be raised to, if all its nodes are known to apply it.
-    pub(crate) fn check_raise(
-        &self,
-        context: &Context,
-        roster: &Roster,
-        asked: Option<Version>,
-    ) -> Result<Version, String> {
-        let (now, applied) = (roster.version, context.config.applied);
-        let version = asked.unwrap_or(applied.most);
-        if version < now {
-            return Err(format!("the cluster has version {now}, and none is ever lowered"));
-        }
-        for node in roster.nodes.iter().map(|known| known.node) {
-            match self.links.applied_by(node) {
-                Some(applied) if applied.contains(version) => {}
-                Some(applied) => {
-                    return Err(format!(
-                        "the program of node {} applies versions {applied}, not {version}. Start \
+    for node in roster.nodes.iter().map(|known| known.node) {
+        match links.applied_by(node) {
+            Some(applied) if applied.contains(version) => {}
+            Some(applied) => {
+                return Err(format!(
+                    "the program of node {} applies versions {applied}, not {version}. Start \
                          it with one that does first",
-                        node.0
-                    ));
-                }
-                None => {
-                    return Err(format!(
-                        "node {} is not linked: what its program applies is not known. Start it \
+                    node.0
+                ));
+            }
+            None => {
+                return Err(format!(
+                    "node {} is not linked: what its program applies is not known. Start it \
                          first, or take it out (remove-node)",
-                        node.0
-                    ));
-                }
+                    node.0
+                ));
             }
         }
-        Ok(version)
     }
+    Ok(version)
 }
 
 /// What the next entry of a shard's group may be made of.

@@ -6,9 +6,11 @@ use replication::group::roster::{Duty, Known};
 use replication::ids::ShardId;
 
 use super::Move;
+use super::Spread;
 use super::balancer::{Balancer, Node};
 use super::limits::{BALANCE_PERIOD_NS, LEAD_MOVE_NS_MAX, MOVES_MAX};
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::spread::{Goal, Report, SpreadNews};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
@@ -42,17 +44,12 @@ impl Replication {
         self.spread.moves = moves;
     }
 
-    /// Another node leads the first shard.
-    pub(crate) fn forget_moves(&mut self) {
-        self.spread.moves.clear();
-    }
-
     /// `None` until every shard has reported, and every node that is there has named its zone.
     fn balancer(&self, context: &Context) -> Option<Balancer> {
         let reports: Option<Vec<&Report>> = self.spread.known.iter().map(Option::as_ref).collect();
         let voters = &self.replicas.get(0)?.group.members().voters;
         let node = |known: &Known| {
-            let (id, is_up) = (known.node, self.is_up(context, known.node));
+            let (id, is_up) = (known.node, is_up(&self.links, context, known.node));
             let zone = self.zone_of(context, id).or((!is_up).then_some(""))?.into();
             let takes_replicas =
                 voters.contains(&id) && !self.membership.around.outlook.shunned.contains(&id);
@@ -62,10 +59,6 @@ impl Replication {
         };
         let nodes = self.roster().nodes.iter().map(node).collect::<Option<_>>()?;
         Some(Balancer::new(nodes, &reports?, self.roster().layout.replicas.into()))
-    }
-
-    fn is_up(&self, context: &Context, node: NodeId) -> bool {
-        node.0 == context.node.node || self.links.is_heard(node)
     }
 
     pub(crate) fn zone_of<'a>(&'a self, context: &'a Context, node: NodeId) -> Option<&'a str> {
@@ -82,15 +75,18 @@ impl Replication {
         Move { goal, began_ns, .. }: &Move,
         replicas: usize,
     ) -> bool {
-        let Some(report) = self.report_of(goal.shard) else { return false };
+        let Some(report) = self.spread.report_of(goal.shard) else { return false };
         let is_placed = report.voters == goal.voters && report.learners.is_empty();
         let may_come = |node: &NodeId| {
             let stays = self.roster().get(*node).is_some_and(|it| it.duty != Duty::Leaving);
             let is_full = self.membership.around.outlook.shunned.contains(node);
-            stays && (report.voters.contains(node) || self.is_up(context, *node) && !is_full)
+            stays
+                && (report.voters.contains(node) || is_up(&self.links, context, *node) && !is_full)
         };
         let awaits_leader = goal.leader.is_some_and(|node| {
-            node != report.claim.node && self.is_up(context, node) && self.is_willing(context, node)
+            node != report.claim.node
+                && is_up(&self.links, context, node)
+                && self.is_willing(context, node)
         });
         let copies = goal.voters.iter().any(|node| !report.voters.contains(node));
         let is_in_time = copies || context.now.mono_ns < began_ns + LEAD_MOVE_NS_MAX;
@@ -103,7 +99,7 @@ impl Replication {
 
     fn tell_goal(&mut self, context: &mut Context, it: &mut Move) {
         let (now_ns, revision) = (context.now.mono_ns, self.roster().layout.revision);
-        let Some(report) = self.report_of(it.goal.shard) else { return };
+        let Some(report) = self.spread.report_of(it.goal.shard) else { return };
         if it.goal.voters.iter().any(|node| !report.voters.contains(node)) {
             // The time for the hand-over counts from the end of the copy.
             it.began_ns = now_ns;
@@ -122,14 +118,6 @@ impl Replication {
         } else {
             self.links.send(claim.node, ShardId(it.goal.shard), &it.goal.encode());
         }
-    }
-
-    pub(crate) fn report_of(&self, shard: u16) -> Option<&Report> {
-        self.spread.known.get(usize::from(shard))?.as_ref()
-    }
-
-    pub(crate) fn goal_of(&self, shard: u16) -> Option<&Goal> {
-        self.spread.moves.get(&shard).map(|it| &it.goal)
     }
 
     /// The moves that the balancer would begin next, were it on.
@@ -156,14 +144,14 @@ impl Replication {
         to: NodeId,
     ) -> Result<(), String> {
         let count = self.spread.known.len();
-        let report = match self.report_of(shard) {
+        let report = match self.spread.report_of(shard) {
             _ if self.leadership.mode() != Mode::PerShard => {
                 return Err("leaders are together: every node has every shard".into());
             }
             _ if usize::from(shard) >= count => {
                 return Err(format!("the shards are 0 to {}", count - 1));
             }
-            _ if self.goal_of(shard).is_some() => {
+            _ if self.spread.goal_of(shard).is_some() => {
                 return Err(format!("shard {shard} is moving; ask again in a moment"));
             }
             Some(report) => report,
@@ -172,7 +160,7 @@ impl Replication {
         let known = self.roster().get(to).ok_or(format!("there is no node {}", to.0))?;
         let has = |node: NodeId| report.voters.contains(&node);
         let refusal = match from {
-            _ if !self.is_up(context, to) => format!("node {} is down", to.0),
+            _ if !is_up(&self.links, context, to) => format!("node {} is down", to.0),
             _ if known.duty == Duty::Leaving => format!("node {} is being removed", to.0),
             _ if self.membership.around.outlook.shunned.contains(&to) => {
                 format!("node {} stops, or its disk is full", to.0)
@@ -183,6 +171,7 @@ impl Replication {
             None if !has(to) => format!("node {} has no replica of shard {shard}", to.0),
             None if !self.may_lead(context, to) => format!("node {} is drained", to.0),
             None => self
+                .membership
                 .why_passed_over(to)
                 .map_or(String::new(), |why| format!("node {} is unfit to lead: {why}", to.0)),
             _ => String::new(),
@@ -202,6 +191,25 @@ impl Replication {
         self.spread.next_round_ns = 0;
         Ok(())
     }
+}
+
+impl Spread {
+    /// Another node leads the first shard.
+    pub(crate) fn forget_moves(&mut self) {
+        self.moves.clear();
+    }
+
+    pub(crate) fn report_of(&self, shard: u16) -> Option<&Report> {
+        self.known.get(usize::from(shard))?.as_ref()
+    }
+
+    pub(crate) fn goal_of(&self, shard: u16) -> Option<&Goal> {
+        self.moves.get(&shard).map(|it| &it.goal)
+    }
+}
+
+fn is_up(links: &Links, context: &Context, node: NodeId) -> bool {
+    node.0 == context.node.node || links.is_heard(node)
 }
 
 /// The numbers of nodes, with commas.

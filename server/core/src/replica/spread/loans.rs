@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 
 use replication::group::NodeId;
 
+use super::Spread;
 use crate::context::Context;
 use crate::mesh::spread::{Report, SpreadNews};
-use crate::replica::Replication;
 use base::limits::GOSSIP_NS;
 
-impl Replication {
+impl Spread {
     /// With each tick.
     pub(crate) fn lend_memory(&mut self, context: &mut Context) {
         let (now_ns, limit_bytes) = (context.now.mono_ns, context.config.maxmemory_bytes);
-        if limit_bytes == 0 || !context.is_coordinator() || now_ns < self.spread.next_loans_ns {
+        if limit_bytes == 0 || !context.is_coordinator() || now_ns < self.next_loans_ns {
             return;
         }
-        self.spread.next_loans_ns = now_ns + GOSSIP_NS / 2;
-        let reports: Vec<Option<&Report>> = self.spread.known.iter().map(Option::as_ref).collect();
+        self.next_loans_ns = now_ns + GOSSIP_NS / 2;
+        let reports: Vec<Option<&Report>> = self.known.iter().map(Option::as_ref).collect();
         let bytes = allowances(&reports, limit_bytes / 4 * 3);
         for core in 0..context.config.cores as u16 {
             context.send_news(core, SpreadNews::Allowances(bytes.clone()));

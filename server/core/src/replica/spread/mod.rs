@@ -26,30 +26,30 @@ use crate::mesh::spread::{Claim, Goal, Here, Report, Status};
 #[derive(Default)]
 pub struct Spread {
     /// The first core's roster says so. The core follows once it can.
-    pub(crate) is_wanted: bool,
+    pub(super) is_wanted: bool,
     /// Read behind the last input. A lease that holds then covers all commands that have come.
-    pub(crate) checked_ns: u64,
+    pub(super) checked_ns: u64,
     /// By shard, of all cores.
-    pub(crate) leads: Vec<ShardLead>,
+    pub(super) leads: Vec<ShardLead>,
     /// By shard; those of other cores stay unused.
     tenures: Vec<Tenure>,
     /// The groups have had a tick since the flows looked, or a move can go on at once.
-    pub(crate) has_ticked: bool,
+    pub(super) has_ticked: bool,
     /// Shards whose lead has gone, and when their subscribers hear of it. Clients then ask once for
     /// the slots, which have to name the next leader.
-    pub(crate) left: Vec<(u16, u64)>,
+    left: Vec<(u16, u64)>,
     /// The shard whose wait for a leader is looked at next.
     next_timed: usize,
     /// Own reports of this turn.
     reports: Vec<Report>,
     /// Claims have changed since the flows looked.
-    pub(crate) has_news: bool,
+    pub(super) has_news: bool,
     /// What other nodes' clients have published, as it came.
-    pub(crate) published: Vec<Vec<u8>>,
+    published: Vec<Vec<u8>>,
     /// For a cut: clients hear of no further entry of this core's shards.
-    pub(crate) holds_replies: bool,
+    pub(super) holds_replies: bool,
     /// Nodes that have not got all that this core's clients have published, and do not know.
-    pub(crate) have_missed: BTreeSet<NodeId>,
+    have_missed: BTreeSet<NodeId>,
 
     // On the first core.
     /// The newest report of each shard.
@@ -60,7 +60,7 @@ pub struct Spread {
     next_loans_ns: u64,
     /// How many shards each node holds, and the most of these.
     held: BTreeMap<NodeId, u16>,
-    pub(crate) held_max: u16,
+    pub(super) held_max: u16,
     /// How many shards the log has as down.
     logged_down: usize,
 }

@@ -16,6 +16,7 @@ use super::limits::{GOAL_NS_MAX, MOVE_WAITS_MAX, REPAIR_WAITS_MAX};
 use crate::checkpoint::Checkpoints;
 use crate::checkpoint::archiving::Archiving;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::members::with_voter;
 use crate::mesh::spread::{Goal, Here, Report};
 use crate::replica::Replication;
@@ -69,8 +70,13 @@ impl Replication {
                     change_members(store, ShardId(shard), replica, &members);
                 }),
                 Some(Step::Promote(node))
-                    if self.is_ready(context, shard, node)
-                        && self.is_archived(context, archiving, shard, node) =>
+                    if self.spread.is_ready(
+                        &mut self.links,
+                        &self.replicas,
+                        context,
+                        shard,
+                        node,
+                    ) && self.is_archived(context, archiving, shard, node) =>
                 {
                     self.with_replica(shard, |_, replica| {
                         let members = with_voter(replica.group.members(), node);
@@ -98,7 +104,8 @@ impl Replication {
         let arrival = &mut self.spread.tenures[usize::from(shard)].arrival;
         arrival.take_if(|(learner, ..)| *learner != node);
         let (_, index, since_ns) = *arrival.get_or_insert((node, replica.group.last().0, now_ns));
-        let is_there = |it: &NodeId| it.0 == context.node.node || self.is_heard_by_first(*it);
+        let is_there =
+            |it: &NodeId| it.0 == context.node.node || self.membership.is_heard_by_first(*it);
         let is_repair = !replica.group.members().voters.iter().all(is_there);
         let periods = if is_repair { REPAIR_WAITS_MAX } else { MOVE_WAITS_MAX };
         let is_archived = archiving.archived(ShardId(shard)).0 >= index;
@@ -121,7 +128,7 @@ impl Replication {
             return None;
         }
         if shard != 0 && !goal.is_placed(members, own) {
-            return self.next_change(replica, goal, own);
+            return next_change(&self.links, replica, goal, own);
         }
         let mut to = self.successors(context, replica);
         to.retain(|node| goal.voters.contains(node));
@@ -130,30 +137,6 @@ impl Replication {
             Some(leader) if to.contains(&leader) => Some(Step::HandOver(vec![leader])),
             _ => (!stays).then_some(Step::HandOver(to)),
         }
-    }
-
-    /// The step that brings the members one node nearer to the goal.
-    fn next_change(&self, replica: &Replica, goal: &Goal, own: NodeId) -> Option<Step> {
-        let mut next = replica.group.members().clone();
-        if let Some(place) = next.learners.iter().position(|node| !goal.voters.contains(node)) {
-            next.learners.remove(place);
-        } else if let Some(&learner) = next.learners.first() {
-            return Some(Step::Promote(learner));
-        } else if let Some(&new) = goal.voters.iter().find(|node| !next.contains(**node)) {
-            next.roster.get(new).filter(|known| known.duty != Duty::Leaving)?;
-            next.learners.push(new);
-        } else {
-            // One that is away goes first: the rest is a majority sooner.
-            let extra = next.voters.iter().filter(|it| **it != own && !goal.voters.contains(it));
-            let gone = *extra.min_by_key(|node| self.links.is_linked(**node))?;
-            // Leaders may come together again at any time while every node is to hold every shard.
-            let is_everywhere = usize::from(next.roster.layout.replicas) >= next.roster.nodes.len();
-            if is_everywhere && next.roster.get(gone).is_some_and(|it| it.duty != Duty::Leaving) {
-                return None;
-            }
-            next.voters.retain(|node| *node != gone);
-        }
-        Some(Step::Change(Box::new(next)))
     }
 
     /// A leader says that its group lacks this node. The replica's memory goes, and two checkpoints
@@ -198,7 +181,7 @@ impl Replication {
             replica.writes.clear();
             (replica.applied, replica.offered) = (at.1, None);
             store.release.reset(ShardId(shard), at.1);
-            this.throw_away(context, store, checkpoints, ShardId(shard), at.1);
+            this.replicas.throw_away(context, store, checkpoints, ShardId(shard), at.1);
         });
         let mut empty = Box::new(Shard::new(shard, store.shards.hasher()));
         empty.resume_after(at.1.0);
@@ -209,6 +192,30 @@ impl Replication {
             tracing::info!(core = context.id, shard, "the shard has moved away: its data go");
         }
     }
+}
+
+/// The step that brings the members one node nearer to the goal.
+fn next_change(links: &Links, replica: &Replica, goal: &Goal, own: NodeId) -> Option<Step> {
+    let mut next = replica.group.members().clone();
+    if let Some(place) = next.learners.iter().position(|node| !goal.voters.contains(node)) {
+        next.learners.remove(place);
+    } else if let Some(&learner) = next.learners.first() {
+        return Some(Step::Promote(learner));
+    } else if let Some(&new) = goal.voters.iter().find(|node| !next.contains(**node)) {
+        next.roster.get(new).filter(|known| known.duty != Duty::Leaving)?;
+        next.learners.push(new);
+    } else {
+        // One that is away goes first: the rest is a majority sooner.
+        let extra = next.voters.iter().filter(|it| **it != own && !goal.voters.contains(it));
+        let gone = *extra.min_by_key(|node| links.is_linked(**node))?;
+        // Leaders may come together again at any time while every node is to hold every shard.
+        let is_everywhere = usize::from(next.roster.layout.replicas) >= next.roster.nodes.len();
+        if is_everywhere && next.roster.get(gone).is_some_and(|it| it.duty != Duty::Leaving) {
+            return None;
+        }
+        next.voters.retain(|node| *node != gone);
+    }
+    Some(Step::Change(Box::new(next)))
 }
 
 impl Goal {

@@ -8,47 +8,23 @@ use engine::limits::DATABASE_COUNT;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
+use super::Spread;
 use super::limits::LINK_PUBLISHED_BYTES_MAX;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::cuts::CutMessage;
 use crate::mesh::fitness::Unfit;
 use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY};
-use crate::mesh::message::Message;
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
 use crate::replica::Replication;
+use crate::replica::lead::Handover;
 use crate::replica::lead::primary::propose_marker;
 use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 use base::limits::GOSSIP_NS;
-use base::placement::shards_of;
 
 impl Replication {
-    /// Notes the members of a shard that is served, if they are news.
-    pub(super) fn keep_members(&mut self, shard: u16, context: &Context, replica: &Replica) {
-        let (members, tenure) =
-            (replica.group.members(), &mut self.spread.tenures[usize::from(shard)]);
-        if !tenure.report.as_ref().is_some_and(|report| is_of(report, replica)) {
-            let (node, term) = (NodeId(context.node.node), replica.group.term().0);
-            let [keys, bytes, load] =
-                tenure.report.as_ref().map_or([0; 3], |it| [it.keys, it.bytes, it.load]);
-            tenure.report = Some(Report {
-                shard,
-                claim: Claim { node, term, is_over: false },
-                index: tenure.report.as_ref().map_or(0, |before| before.index),
-                revision: members.roster.layout.revision,
-                keys,
-                bytes,
-                load,
-                voters: members.voters.clone(),
-                learners: members.learners.clone(),
-            });
-            // A node that has left may have all entries so far, and drops its log only behind them.
-            (tenure.since, tenure.due_ns) = (replica.group.last().0, 0);
-        }
-    }
-
     /// Makes the report of a shard that is served, if one is due. Returns whether an entry was
     /// proposed for it.
     pub(super) fn keep_report(&mut self, context: &Context, store: &mut Store, shard: u16) -> bool {
@@ -57,7 +33,9 @@ impl Replication {
             self.spread.tenures[place].report.as_ref().is_some_and(|it| is_of(it, replica))
         };
         if !self.replicas.get(shard).is_some_and(is_known) {
-            self.with_replica(shard, |this, replica| this.keep_members(shard, context, replica));
+            self.with_replica(shard, |this, replica| {
+                this.spread.keep_members(shard, context, replica)
+            });
         }
         let (tenure, held) = (&mut self.spread.tenures[place], store.shards.get(place));
         let (Some(replica), Some(report)) = (self.replicas.get(shard), &mut tenure.report) else {
@@ -83,27 +61,22 @@ impl Replication {
         false
     }
 
-    /// Ends the turn of this core's reports.
-    pub(crate) fn send_reports(&mut self, context: &mut Context) {
-        if !self.spread.reports.is_empty() {
-            let reports = std::mem::take(&mut self.spread.reports);
-            context.send_news(COORDINATOR, SpreadNews::Reports(reports));
-        }
-    }
-
     /// A core of this node has reported. Mere figures wait for the next gossip.
     pub(crate) fn on_own_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
         let is_news = |new: &&Report| {
-            !self.report_of(new.shard).is_some_and(|known| {
+            !self.spread.report_of(new.shard).is_some_and(|known| {
                 (known.claim, known.revision, &known.voters, &known.learners)
                     == (new.claim, new.revision, &new.voters, &new.learners)
             })
         };
         let news: Vec<&Report> = reports.iter().filter(is_news).collect();
         if !news.is_empty() {
-            self.send_to_all(&self.own_status(context).encode(news.into_iter()));
+            self.membership.send_to_all(
+                &mut self.links,
+                &self.handover.own_status(context).encode(news.into_iter()),
+            );
         }
-        self.take_reports(context, reports);
+        self.spread.take_reports(context, reports);
     }
 
     /// The node's status with all its reports: to one that was just linked, or else to all.
@@ -111,16 +84,12 @@ impl Replication {
         if self.leadership.mode() == Mode::PerShard {
             let is_own = |report: &&Report| report.claim.node.0 == context.node.node;
             let reports = self.spread.known.iter().flatten().filter(is_own);
-            let message = self.own_status(context).encode(reports);
+            let message = self.handover.own_status(context).encode(reports);
             match to {
                 Some(node) => _ = self.links.send(node, ShardId(0), &message),
-                None => self.send_to_all(&message),
+                None => self.membership.send_to_all(&mut self.links, &message),
             }
         }
-    }
-
-    pub(super) fn own_status(&self, context: &Context) -> Status {
-        Status { is_stopping: self.handover.stops(), zone: context.config.discovery.zone.clone() }
     }
 
     /// Reports, a goal, a step of a cut or publications of another node.
@@ -141,54 +110,18 @@ impl Replication {
             _ => Status::decode(from, body).filter(|_| context.is_coordinator()).map(
                 |(status, reports)| {
                     self.spread.statuses.insert(from, status);
-                    self.take_reports(context, reports);
+                    self.spread.take_reports(context, reports);
                 },
             ),
         };
         context.stats.group_messages_unknown += u64::from(is_read.is_none() && kind != PUBLISHED);
     }
 
-    fn take_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
-        let (mut claims, mut outside) = (Vec::new(), BTreeMap::<u16, Vec<Report>>::new());
-        let mut has_moved = false;
-        for report in reports {
-            let place = usize::from(report.shard);
-            let Some(known) = self.spread.known.get_mut(place) else { continue };
-            if known.as_ref().is_some_and(|known| known.order() > report.order()) {
-                continue;
-            }
-            if known.as_ref().is_none_or(|known| known.claim != report.claim) {
-                claims.push((report.shard, report.claim));
-            }
-            if !report.has(NodeId(context.node.node)) && !report.claim.is_over && place != 0 {
-                outside.entry(context.homes()[place]).or_default().push(report.clone());
-            }
-            if known.as_ref().is_none_or(|known| !known.members().eq(report.members())) {
-                let held = &mut self.spread.held;
-                report.members().for_each(|node| *held.entry(node).or_default() += 1);
-                let before = known.iter().flat_map(Report::members);
-                before.for_each(|node| *held.entry(node).or_default() -= 1);
-                has_moved = true;
-            }
-            *known = Some(report);
-        }
-        if has_moved {
-            self.spread.held.retain(|_, count| *count > 0);
-            self.spread.held_max = self.spread.held.values().copied().max().unwrap_or(0);
-        }
-        for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
-            context.send_news(core, SpreadNews::Claims(claims.clone()));
-        }
-        for (home, reports) in outside {
-            context.send_news(home, SpreadNews::Outside(reports));
-        }
-    }
-
     /// On the first core: the nodes that stop, or lack space.
     pub(crate) fn shunned(&self, context: &Context) -> BTreeSet<NodeId> {
         let stops = |node| self.spread.statuses.get(&node).is_some_and(|it| it.is_stopping);
-        let is_full = |node| self.unfitness(node) == Some(Unfit::DiskFull);
-        let others = self.other_nodes().map(|(node, _)| node);
+        let is_full = |node| self.membership.unfitness(node) == Some(Unfit::DiskFull);
+        let others = self.membership.other_nodes().map(|(node, _)| node);
         let others = others.filter(|node| stops(*node) || is_full(*node));
         let is_own = self.handover.stops() || is_full(NodeId(context.node.node));
         let all = others.chain(is_own.then_some(NodeId(context.node.node)));
@@ -206,8 +139,8 @@ impl Replication {
         let shard = ShardId(if own.is_empty() { 0 } else { own.start });
         message.push(PUBLISHED);
         let (had_missed, mut are_busy) = (std::mem::take(&mut self.spread.have_missed), false);
-        for (node, _) in self.other_nodes().collect::<Vec<_>>() {
-            let (is_heard, links) = (self.is_heard_by_first(node), &mut self.links);
+        for (node, _) in self.membership.other_nodes().collect::<Vec<_>>() {
+            let (is_heard, links) = (self.membership.is_heard_by_first(node), &mut self.links);
             let is_busy =
                 |links: &mut Links| links.queued_bytes(node, shard) > LINK_PUBLISHED_BYTES_MAX;
             // A silent node holds up no publisher. It gets what its link takes.
@@ -220,6 +153,81 @@ impl Replication {
             are_busy |= is_heard && is_busy(&mut self.links);
         }
         are_busy
+    }
+}
+
+impl Handover {
+    pub(super) fn own_status(&self, context: &Context) -> Status {
+        Status { is_stopping: self.stops(), zone: context.config.discovery.zone.clone() }
+    }
+}
+
+impl Spread {
+    /// Notes the members of a shard that is served, if they are news.
+    pub(super) fn keep_members(&mut self, shard: u16, context: &Context, replica: &Replica) {
+        let (members, tenure) = (replica.group.members(), &mut self.tenures[usize::from(shard)]);
+        if !tenure.report.as_ref().is_some_and(|report| is_of(report, replica)) {
+            let (node, term) = (NodeId(context.node.node), replica.group.term().0);
+            let [keys, bytes, load] =
+                tenure.report.as_ref().map_or([0; 3], |it| [it.keys, it.bytes, it.load]);
+            tenure.report = Some(Report {
+                shard,
+                claim: Claim { node, term, is_over: false },
+                index: tenure.report.as_ref().map_or(0, |before| before.index),
+                revision: members.roster.layout.revision,
+                keys,
+                bytes,
+                load,
+                voters: members.voters.clone(),
+                learners: members.learners.clone(),
+            });
+            // A node that has left may have all entries so far, and drops its log only behind them.
+            (tenure.since, tenure.due_ns) = (replica.group.last().0, 0);
+        }
+    }
+
+    /// Ends the turn of this core's reports.
+    pub(crate) fn send_reports(&mut self, context: &mut Context) {
+        if !self.reports.is_empty() {
+            let reports = std::mem::take(&mut self.reports);
+            context.send_news(COORDINATOR, SpreadNews::Reports(reports));
+        }
+    }
+
+    fn take_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
+        let (mut claims, mut outside) = (Vec::new(), BTreeMap::<u16, Vec<Report>>::new());
+        let mut has_moved = false;
+        for report in reports {
+            let place = usize::from(report.shard);
+            let Some(known) = self.known.get_mut(place) else { continue };
+            if known.as_ref().is_some_and(|known| known.order() > report.order()) {
+                continue;
+            }
+            if known.as_ref().is_none_or(|known| known.claim != report.claim) {
+                claims.push((report.shard, report.claim));
+            }
+            if !report.has(NodeId(context.node.node)) && !report.claim.is_over && place != 0 {
+                outside.entry(context.homes()[place]).or_default().push(report.clone());
+            }
+            if known.as_ref().is_none_or(|known| !known.members().eq(report.members())) {
+                let held = &mut self.held;
+                report.members().for_each(|node| *held.entry(node).or_default() += 1);
+                let before = known.iter().flat_map(Report::members);
+                before.for_each(|node| *held.entry(node).or_default() -= 1);
+                has_moved = true;
+            }
+            *known = Some(report);
+        }
+        if has_moved {
+            self.held.retain(|_, count| *count > 0);
+            self.held_max = self.held.values().copied().max().unwrap_or(0);
+        }
+        for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
+            context.send_news(core, SpreadNews::Claims(claims.clone()));
+        }
+        for (home, reports) in outside {
+            context.send_news(home, SpreadNews::Outside(reports));
+        }
     }
 }
 

@@ -8,24 +8,24 @@
 //!
 //! Invariant: a shard is served alone only behind a roster in its own log that says so.
 
-use replication::fault::{Fault, is_planted};
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
+use super::Spread;
 use super::Tenure;
-use super::limits::{HOLD_NS_MIN, READY_NS_MAX, READY_PENDING_BYTES_MAX};
+use super::limits::{READY_NS_MAX, READY_PENDING_BYTES_MAX};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
+use crate::links::Links;
 use crate::mesh::kinds::READY;
 use crate::mesh::spread::Here;
 use crate::replica::Replication;
-use crate::replica::lead::handover::is_settled;
 use crate::replica::lead::primary::propose_marker;
 use crate::replica::leadership::Mode;
+use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
-use base::limits::{HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX};
-use base::placement::add_shard;
+use base::limits::HANDOVER_CLOSE_ENTRIES;
 
 impl Replication {
     /// The replica follows from here on. Its clients have been told.
@@ -58,7 +58,8 @@ impl Replication {
     ) -> bool {
         match self.replicas.get(shard) {
             Some(replica) if replica.executes() => {
-                self.advance_hold(context, store, shard) | self.keep_report(context, store, shard)
+                self.handover.advance_hold(&mut self.replicas, &self.spread, context, store, shard)
+                    | self.keep_report(context, store, shard)
             }
             Some(replica) if replica.group.role() == Role::Leader && self.spread.is_wanted => {
                 self.advance_elected(context, store, shard)
@@ -112,7 +113,7 @@ impl Replication {
             self.handover.forget_shard(shard);
             self.with_replica(shard, |this, replica| {
                 this.begin_serving(context, store, id, replica);
-                this.keep_members(shard, context, replica);
+                this.spread.keep_members(shard, context, replica);
                 replica.refused = !propose_marker(store, id, replica);
                 store.release.note_served(id);
                 replica.group.seek_lease(context.lease_now_ns());
@@ -126,22 +127,6 @@ impl Replication {
     pub(crate) fn renew_roster(&self, replica: &mut Replica) -> bool {
         let members = replica.group.members().clone();
         replica.group.step_to(&members.voters, &members.learners, self.roster()).is_ok()
-    }
-
-    /// Whether a member lacks little of the log, and has the shard in memory. A checkpoint that has
-    /// just come may take seconds to be read. Unless that is known, the member is asked.
-    pub(crate) fn is_ready(&mut self, context: &Context, shard: u16, node: NodeId) -> bool {
-        let is_close = |replica: &Replica| replica.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
-        if !self.replicas.get(shard).is_some_and(is_close) {
-            return false;
-        }
-        let ready = &mut self.spread.tenures[usize::from(shard)].ready;
-        ready.retain(|(_, until_ns)| context.now.mono_ns < *until_ns);
-        let is_ready = ready.iter().any(|(ready, _)| *ready == node);
-        if !is_ready {
-            self.links.send(node, ShardId(shard), &[0, READY]);
-        }
-        is_ready
     }
 
     /// The question of a leader, or the answer of a follower.
@@ -176,5 +161,30 @@ impl Replication {
             .partition(|node| self.is_willing(context, *node));
         let must_leave = !self.is_eligible(context, NodeId(context.node.node));
         if willing.is_empty() && must_leave { unfit } else { willing }
+    }
+}
+
+impl Spread {
+    /// Whether a member lacks little of the log, and has the shard in memory. A checkpoint that has
+    /// just come may take seconds to be read. Unless that is known, the member is asked.
+    pub(crate) fn is_ready(
+        &mut self,
+        links: &mut Links,
+        replicas: &Replicas,
+        context: &Context,
+        shard: u16,
+        node: NodeId,
+    ) -> bool {
+        let is_close = |replica: &Replica| replica.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
+        if !replicas.get(shard).is_some_and(is_close) {
+            return false;
+        }
+        let ready = &mut self.tenures[usize::from(shard)].ready;
+        ready.retain(|(_, until_ns)| context.now.mono_ns < *until_ns);
+        let is_ready = ready.iter().any(|(ready, _)| *ready == node);
+        if !is_ready {
+            links.send(node, ShardId(shard), &[0, READY]);
+        }
+        is_ready
     }
 }

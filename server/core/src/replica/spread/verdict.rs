@@ -3,12 +3,13 @@
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
+use super::Spread;
 use super::limits::{CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LOGGED_SHARDS_MAX, TIMED_PER_TICK_MAX};
 use crate::context::Context;
-use crate::mesh::lead::Period;
 use crate::mesh::spread::{Claim, Here};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
+use crate::replica::members::Membership;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -30,7 +31,9 @@ impl Replication {
             {
                 Verdict::Run
             }
-            (Here::No, Some(Claim { node, is_over: false, .. })) if self.can_name(node) => {
+            (Here::No, Some(Claim { node, is_over: false, .. }))
+                if self.membership.can_name(node) =>
+            {
                 Verdict::Moved(node)
             }
             _ if lead.is_down => Verdict::Down,
@@ -88,24 +91,6 @@ impl Replication {
         }
     }
 
-    /// Whether clients can be sent to a node. One that was removed hears nobody, and its clients
-    /// find the way by any other node.
-    fn can_name(&self, node: NodeId) -> bool {
-        (self.is_heard_by_first(node) || self.takes_no_part())
-            && self.membership.around.outlook.announcements.contains_key(&node)
-    }
-
-    /// A node that has just started knows no leaders yet.
-    pub(crate) fn awaits_claims(&self) -> bool {
-        self.spread.leads.iter().any(|lead| lead.claim.is_none() && !lead.is_down)
-    }
-
-    /// The shards whose subscribers are told now that the lead has gone.
-    pub(crate) fn take_left_shards(&mut self, now_ns: u64) -> Vec<u16> {
-        let due = self.spread.left.extract_if(.., |(_, at_ns)| now_ns >= *at_ns);
-        due.map(|(shard, _)| shard).collect()
-    }
-
     fn log_shards_down(&mut self) {
         let count = self.shards_down().count();
         match (std::mem::replace(&mut self.spread.logged_down, count), count) {
@@ -117,10 +102,23 @@ impl Replication {
             _ => {}
         }
     }
+}
+
+impl Spread {
+    /// A node that has just started knows no leaders yet.
+    pub(crate) fn awaits_claims(&self) -> bool {
+        self.leads.iter().any(|lead| lead.claim.is_none() && !lead.is_down)
+    }
+
+    /// The shards whose subscribers are told now that the lead has gone.
+    pub(crate) fn take_left_shards(&mut self, now_ns: u64) -> Vec<u16> {
+        let due = self.left.extract_if(.., |(_, at_ns)| now_ns >= *at_ns);
+        due.map(|(shard, _)| shard).collect()
+    }
 
     /// Returns what it was.
     pub(crate) fn set_here(&mut self, shard: u16, here: Here) -> Here {
-        let lead = &mut self.spread.leads[usize::from(shard)];
+        let lead = &mut self.leads[usize::from(shard)];
         if here == Here::Serves {
             (lead.waits_since_ns, lead.is_down) = (None, false);
         }
@@ -129,28 +127,34 @@ impl Replication {
 
     pub(crate) fn on_claims(&mut self, claims: &[(u16, Claim)], now_ns: u64) {
         for (shard, claim) in claims {
-            let lead = &mut self.spread.leads[usize::from(*shard)];
+            let lead = &mut self.leads[usize::from(*shard)];
             (lead.claim, lead.waits_since_ns, lead.is_down) = (Some(*claim), None, false);
-            for left in self.spread.left.iter_mut().filter(|it| it.0 == *shard && !claim.is_over) {
+            for left in self.left.iter_mut().filter(|it| it.0 == *shard && !claim.is_over) {
                 left.1 = left.1.min(now_ns + CLAIM_SPREADS_NS);
             }
         }
-        self.spread.has_news = true;
+        self.has_news = true;
     }
 
     /// Subscribers of a shard that has left are notified once its next leader is known.
     pub(crate) fn schedule_unsubscribe(&mut self, context: &Context, shard: u16) {
-        let is_known = self
-            .spread
-            .lead(shard)
-            .claim
-            .is_some_and(|it| it.node.0 != context.node.node && !it.is_over);
+        let is_known =
+            self.lead(shard).claim.is_some_and(|it| it.node.0 != context.node.node && !it.is_over);
         let wait_ns = if is_known { CLAIM_SPREADS_NS } else { LEADER_WAIT_NS_MAX };
-        self.spread.left.push((shard, context.now.mono_ns + wait_ns));
+        self.left.push((shard, context.now.mono_ns + wait_ns));
     }
 
     /// Returns whether a notification was scheduled.
     pub(crate) fn cancel_unsubscribe(&mut self, shard: u16) -> bool {
-        self.spread.left.extract_if(.., |it| it.0 == shard).count() > 0
+        self.left.extract_if(.., |it| it.0 == shard).count() > 0
+    }
+}
+
+impl Membership {
+    /// Whether clients can be sent to a node. One that was removed hears nobody, and its clients
+    /// find the way by any other node.
+    fn can_name(&self, node: NodeId) -> bool {
+        (self.is_heard_by_first(node) || self.takes_no_part())
+            && self.around.outlook.announcements.contains_key(&node)
     }
 }
