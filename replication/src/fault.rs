@@ -1,5 +1,5 @@
 //! Deliberate breakages, to see that the tests find such things. Compiled in with the feature
-//! `planted-faults`, which nothing but the crate `tests` asks for, and in this crate's own tests;
+//! `planted-faults`, which only tests and simulators ask for, and in this crate's own tests;
 //! otherwise every question is answered with a constant.
 
 /// A rule that can be switched off.

@@ -74,11 +74,13 @@ fn wait_for_service(client: &mut Client) -> Duration {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_small_volume_serves_little_data_for_ever() {
     serve_little_data(Kind::Ext4, 100, "1");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_small_volume_in_memory_serves_little_data_for_ever() {
     serve_little_data(Kind::Tmpfs, 170, "2");
 }
@@ -86,7 +88,7 @@ fn a_small_volume_in_memory_serves_little_data_for_ever() {
 /// With `QUORING_FILL_ROUNDS` volume and data are three times as large.
 fn serve_little_data(kind: Kind, mebibytes: u64, cores: &str) {
     let scale = if fill_rounds().is_some() { 3 } else { 1 };
-    let Some(volume) = Volume::mount(kind, scale * mebibytes) else { return };
+    let volume = Volume::mount(kind, scale * mebibytes).unwrap();
     let more = [&CHOSEN[..], &["--cores", cores]].concat();
     let server = Server::start(&volume.mounted.join("data"), &more).unwrap();
     let mut client = server.client().unwrap();
@@ -132,8 +134,9 @@ fn delete(client: &mut Client, n: u64) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn deletions_lead_out_of_a_full_volume() {
-    let Some(volume) = Volume::mount(Kind::Ext4, 100) else { return };
+    let volume = Volume::mount(Kind::Ext4, 100).unwrap();
     let more = [&CHOSEN[..], &["--cores", "1"]].concat();
     let directory = volume.mounted.join("data");
     let mut server = Server::start(&directory, &more).unwrap();
@@ -171,9 +174,10 @@ fn status(server: &Server) -> (bool, String) {
 
 /// Each write takes new blocks: an ordinary one can find none.
 #[test]
+#[ignore = "needs root"]
 fn a_full_volume_of_copies_refuses_writes_and_says_so() {
     for kind in [Kind::Btrfs, Kind::Ext4] {
-        let Some(volume) = Volume::mount(kind, 200) else { continue };
+        let volume = Volume::mount(kind, 200).unwrap();
         let directory = volume.mounted.join("data");
         let server = Server::start(&directory, &["--cores", "1"]).unwrap();
         let mut client = server.client().unwrap();
@@ -218,9 +222,10 @@ fn a_full_volume_of_copies_refuses_writes_and_says_so() {
 
 /// Others have filled the volume, so that deletions bring no space for the log.
 #[test]
+#[ignore = "needs root"]
 fn a_full_volume_takes_deletions_for_a_while_and_then_what_empties_all() {
     for cores in ["1", "2"] {
-        let Some(volume) = Volume::mount(Kind::Ext4, 200) else { return };
+        let volume = Volume::mount(Kind::Ext4, 200).unwrap();
         let directory = volume.mounted.join("data");
         let server = Server::start(&directory, &["--cores", cores]).unwrap();
         let mut client = server.client().unwrap();
@@ -256,13 +261,11 @@ fn leads(client: &mut Client) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     let mut cluster = Cluster::prepare(3, &["--election-timeout-ms", STEADY_MS]).unwrap();
     let volumes: Vec<Volume> =
-        (0..3).filter_map(|place| Volume::over(cluster.directory(place), 100)).collect();
-    if volumes.len() < 3 {
-        return;
-    }
+        (0..3).map(|place| Volume::over(cluster.directory(place), 100).unwrap()).collect();
     let program = binary().unwrap();
     (0..3).for_each(|place| cluster.launch_node(place, Command::new(&program)).unwrap());
     cluster.await_ready().unwrap();
@@ -395,7 +398,7 @@ fn check_versions(client: &mut Client, versions: &[Vec<u64>]) {
 }
 
 fn fill_and_free(kind: Kind, rounds: u64) {
-    let Some(volume) = Volume::mount(kind, 200) else { return };
+    let volume = Volume::mount(kind, 200).unwrap();
     let directory = volume.mounted.join("data");
     let more = [&CHOSEN[..], &["--cores", "2"]].concat();
     let mut server = Server::start(&directory, &more).unwrap();
@@ -433,6 +436,7 @@ fn fill_and_free(kind: Kind, rounds: u64) {
 /// `QUORING_FILL_ROUNDS` says how often. With it btrfs is among the file systems: that gives space
 /// back when it commits, which may take half a minute.
 #[test]
+#[ignore = "needs root"]
 fn a_disk_filled_and_freed_under_load_loses_nothing() {
     let rounds = fill_rounds();
     fill_and_free(Kind::Ext4, rounds.unwrap_or(2));

@@ -327,3 +327,11 @@ fn who_does_not_lead_refuses_and_says_who_does() {
     let group = world.nodes.get_mut(&follower).unwrap().group.as_mut().unwrap();
     assert_eq!(group.propose(Bytes::new()), Err(Refusal::NotLeader(Some(NodeId(leader)))));
 }
+
+/// RUSTSEC-2024-0437 is about recursion in unknown groups. `deny.toml` relies on this test.
+#[test]
+fn deeply_nested_protobuf_groups_are_refused_without_recursion() {
+    // The tag of field 1000 with wire type 3, which starts a group.
+    let nested = [0xc3, 0x3e].repeat(1_000_000);
+    assert!(<raft::eraftpb::Message as protobuf::Message>::parse_from_bytes(&nested).is_err());
+}

@@ -1,9 +1,9 @@
 //! The runtime with real sockets, threads and files, and small machines of its own: each test once
-//! with io_uring and once without.
+//! with the backend that a server would choose, and once with epoll.
 //! No sleeps: clients block on sockets with a time limit, machines report through channels.
 
 #[path = "tests"]
-mod uring {
+mod chosen {
     mod files;
     mod links;
     mod machines;
@@ -11,15 +11,14 @@ mod uring {
     mod network;
     mod side;
 
-    const IO: super::Io = super::Io::Uring;
     use super::{Config, PATIENCE, Sizes, check_echo, connect, pattern};
 
     fn config(cores: usize) -> Config {
-        super::config(IO, cores)
+        super::config(*super::CHOSEN, cores)
     }
 
     fn config_with(cores: usize, change: impl FnOnce(&mut Sizes)) -> Config {
-        super::config_with(IO, cores, change)
+        super::config_with(*super::CHOSEN, cores, change)
     }
 }
 
@@ -47,12 +46,21 @@ mod epoll {
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::config::{Config, Io, Sizes};
 
 /// No wait of these tests is longer; reaching it is a failure.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+static CHOSEN: LazyLock<Io> = LazyLock::new(|| crate::choice::settle_io(None, 1).unwrap());
+
+#[test]
+#[ignore = "needs io_uring; without it the `chosen` tests use epoll too"]
+fn chosen_backend_is_io_uring() {
+    assert_eq!(*CHOSEN, Io::Uring);
+}
 
 fn config(io: Io, cores: usize) -> Config {
     Config { io, cores: Some(cores), ..Config::default() }

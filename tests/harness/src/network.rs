@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 const INSIDE: &str = "QUORING_NETWORK_INSIDE";
 
 /// Runs a test again in network and mount namespaces of its own, from within itself. Returns
-/// whether this is that run; where there can be none, it says so and the test is skipped.
+/// whether this is that run.
 pub fn enter(test: &str) -> Result<bool> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(true);
@@ -34,8 +34,7 @@ pub fn enter(test: &str) -> Result<bool> {
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
         Err(error) => error.to_string(),
     };
-    println!("SKIPPED: {test}: no namespaces of its own on this machine: {why}");
-    Ok(false)
+    bail!("{test} needs root, `unshare` and `ip` for its network namespaces: {why}")
 }
 
 /// Carries out a command; its words are separated by spaces.

@@ -24,18 +24,18 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// `None`, and a message, where this process may not mount.
-    pub fn mount(kind: Kind, mebibytes: u64) -> Option<Volume> {
-        let folder = tempfile::tempdir().ok()?;
+    /// Needs root.
+    pub fn mount(kind: Kind, mebibytes: u64) -> Result<Volume> {
+        let folder = tempfile::tempdir()?;
         let mounted = folder.path().join("mounted");
-        std::fs::create_dir(&mounted).ok()?;
-        told(mount_at(folder, mounted, kind, mebibytes))
+        std::fs::create_dir(&mounted)?;
+        mount_at(folder, mounted, kind, mebibytes)
     }
 
     /// One in memory over a directory that is there.
-    pub fn over(directory: &Path, mebibytes: u64) -> Option<Volume> {
-        let folder = tempfile::tempdir().ok()?;
-        told(mount_at(folder, directory.to_owned(), Kind::Tmpfs, mebibytes))
+    pub fn over(directory: &Path, mebibytes: u64) -> Result<Volume> {
+        let folder = tempfile::tempdir()?;
+        mount_at(folder, directory.to_owned(), Kind::Tmpfs, mebibytes)
     }
 
     /// Gives one in memory another size.
@@ -63,12 +63,6 @@ impl Volume {
     }
 }
 
-fn told(mounted: Result<Volume>) -> Option<Volume> {
-    mounted
-        .inspect_err(|why| println!("SKIPPED: no file system of its own for this test: {why:#}"))
-        .ok()
-}
-
 fn mount_at(folder: TempDir, mounted: PathBuf, kind: Kind, mebibytes: u64) -> Result<Volume> {
     let image = folder.path().join("image");
     let mut mount = Command::new("mount");
@@ -85,7 +79,7 @@ fn mount_at(folder: TempDir, mounted: PathBuf, kind: Kind, mebibytes: u64) -> Re
         }
         None => _ = mount.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"]),
     }
-    run(mount.arg(&mounted))?;
+    run(mount.arg(&mounted)).context("this test mounts a file system, and needs root")?;
     Ok(Volume { mounted, _image: folder })
 }
 

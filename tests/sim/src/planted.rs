@@ -105,6 +105,7 @@ macro_rules! planted {
             use replication::fault::Fault;
 
             $(#[test]
+            #[ignore = "may search thousands of seeds"]
             fn $name() {
                 super::TABLE.expect(Fault::$fault, $seed);
             })*

@@ -174,6 +174,7 @@ fn node_with_another_key_is_refused_until_its_own_is_back() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_take_the_place_of_keys_while_the_cluster_serves() -> Result<()> {
     let (ca, foreign) = (Authority::create()?, Authority::create()?);
     let mut cluster = Cluster::prepare(3, &[])?;

@@ -1,5 +1,5 @@
 //! Nodes of a cluster come back at other addresses, as machines and containers do, each in a
-//! network of its own. Needs root; where there can be no namespaces it says so and is skipped.
+//! network of its own. Needs root.
 
 use std::time::{Duration, Instant};
 
@@ -69,6 +69,7 @@ fn await_service(machines: &[Machine]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nodes_that_move_are_found() {
     if !enter("moves::nodes_that_move_are_found").unwrap() {
         return;

@@ -19,6 +19,7 @@ fn ports() -> [Port; 3] {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn nodes_without_a_plain_port_answer_while_they_wait_and_pass_writes_on() -> Result<()> {
     let (ca, tls, sentinel) = (Authority::create()?, ports(), ports());
     let connect = |port| Client::connect_with(at(port), Some(&ca.connector("client")?));
@@ -58,6 +59,7 @@ fn nodes_without_a_plain_port_answer_while_they_wait_and_pass_writes_on() -> Res
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn each_client_is_sent_to_ports_of_its_own_kind() -> Result<()> {
     let (ca, plain, tls, sentinel) = (Authority::create()?, ports(), ports(), ports());
     let mut cluster = Cluster::prepare(3, &[])?;

@@ -131,18 +131,20 @@ fn fill_and_free(disk: &Volume, checkpoint_log_bytes: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_writes_and_service_returns_with_space() {
     // Without checkpoints, and with one for every few writes, which need space of their own.
     for checkpoint_log_bytes in ["1000000000", "65536"] {
-        let Some(disk) = Volume::mount(Kind::Ext4, 40) else { return };
+        let disk = Volume::mount(Kind::Ext4, 40).unwrap();
         fill_and_free(&disk, checkpoint_log_bytes);
     }
 }
 
 /// Nobody has to restart it, or to wait for long.
 #[test]
+#[ignore = "needs root"]
 fn service_returns_soon_after_a_full_volume_has_grown() {
-    let Some(volume) = Volume::mount(Kind::Tmpfs, 24) else { return };
+    let volume = Volume::mount(Kind::Tmpfs, 24).unwrap();
     let more = ["--cores", "1", "--log-segment-bytes", "2097152"];
     let server = Server::start(&volume.mounted.join("data"), &more).unwrap();
     let mut client = server.client().unwrap();

@@ -23,8 +23,7 @@ struct User {
 }
 
 impl User {
-    /// `None`, and a message, where a limit of threads does not hold.
-    fn with_a_limit() -> Option<User> {
+    fn with_a_limit() -> User {
         let folder = tempfile::tempdir().unwrap();
         let id = rustix::process::getuid().is_root().then_some(54_321);
         let program = folder.path().join("quoring");
@@ -34,11 +33,9 @@ impl User {
         let user = User { id, program, _folder: folder };
         user.give(user._folder.path());
         let forks = ["--nproc=1:1", "sh", "-c", "true & wait $!"];
-        if user.command("prlimit").args(forks).output().unwrap().status.success() {
-            println!("SKIPPED: a limit of threads does not hold here");
-            return None;
-        }
-        Some(user)
+        let forked = user.command("prlimit").args(forks).output().unwrap().status.success();
+        assert!(!forked, "this machine does not enforce a thread limit");
+        user
     }
 
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
@@ -74,8 +71,9 @@ fn write(address: SocketAddr) {
 }
 
 #[test]
+#[ignore = "needs prlimit and an enforced thread limit"]
 fn writes_go_on_where_no_thread_is_to_be_had() {
-    let Some(user) = User::with_a_limit() else { return };
+    let user = User::with_a_limit();
     for cores in ["1", "2"] {
         let directory = tempfile::tempdir().unwrap();
         user.give(directory.path());

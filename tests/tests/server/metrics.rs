@@ -20,11 +20,9 @@ fn start(more: &[&str]) -> (Server, Port, TempDir) {
 
 #[test]
 fn metrics_count_all_cores_and_show_no_secret() {
-    for io in ["uring", "epoll"] {
-        let forced = std::env::var("QUORING_IO");
-        let io = forced.as_deref().unwrap_or(io);
+    for io in [&[][..], &["--io", "epoll"]] {
         let (server, port, _directory) =
-            start(&["--requirepass", "hidden", "--latency-tracking", "yes", "--io", io]);
+            start(&[&["--requirepass", "hidden", "--latency-tracking", "yes"], io].concat());
         let mut client = server.client().unwrap();
         client.run("AUTH hidden").unwrap();
         (0..20).for_each(|key| drop(client.run(&format!("SET hidden{key} hidden")).unwrap()));

@@ -89,16 +89,14 @@ fn sighup_is_ignored() {
 
 /// A container's first process hears no signal that it has not asked for.
 #[test]
+#[ignore = "needs user namespaces"]
 fn process_1_ends_by_sigterm_while_it_waits_for_its_cluster() {
     let unshare = || {
         let mut command = Command::new("unshare");
         command.args(["--user", "--map-root-user", "--pid", "--fork", "--kill-child"]);
         command
     };
-    if !unshare().arg("true").status().is_ok_and(|status| status.success()) {
-        println!("SKIPPED: no process namespaces on this machine");
-        return;
-    }
+    assert!(unshare().arg("true").status().unwrap().success(), "user namespaces are forbidden");
     let directory = tempfile::tempdir().unwrap();
     let mut command = unshare();
     command.arg(binary().unwrap());

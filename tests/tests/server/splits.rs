@@ -196,8 +196,9 @@ fn a_split_with_a_linked_folder_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_split_without_room_is_refused_and_writes_nothing() {
-    let Some(volume) = Volume::mount(Kind::Tmpfs, 32) else { return };
+    let volume = Volume::mount(Kind::Tmpfs, 32).unwrap();
     let directory = volume.mounted.join("data");
     let flags = |count| ["--cores", "2", "--enable-debug-command", "yes", "--shards", count];
     let server = Server::start(&directory, &flags("2")).unwrap();

@@ -82,6 +82,7 @@ fn assert_has(text: impl ToString, part: &str) {
 
 /// The client writes everything before it reads, and sizes lie around those of records and slices.
 #[test]
+#[ignore = "needs openssl"]
 fn values_of_all_sizes_come_back_under_back_pressure() -> Result<()> {
     let text: String = (0..1_200_000).map(|number| number.to_string()).collect();
     let sizes = [1, 4087, 4088, 16_374, 16_375, 245_749, 245_750, text.len(), 0];
@@ -109,6 +110,7 @@ fn values_of_all_sizes_come_back_under_back_pressure() -> Result<()> {
 
 /// No other event wakes the core after the last slice.
 #[test]
+#[ignore = "needs openssl"]
 fn a_reply_made_during_a_long_send_follows_it() -> Result<()> {
     let secured = Secured::start("--cores 1 --durability none")?;
     let (mut stream, _) = secured.stream()?;
@@ -122,6 +124,7 @@ fn a_reply_made_during_a_long_send_follows_it() -> Result<()> {
 
 /// Without `close_notify`, reading to the end fails.
 #[test]
+#[ignore = "needs openssl"]
 fn every_end_of_a_session_is_announced() -> Result<()> {
     let secured = Secured::start("")?;
     let (mut stream, _) = secured.stream()?;
@@ -149,6 +152,7 @@ fn every_end_of_a_session_is_announced() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn clients_at_the_wrong_port_are_told() -> Result<()> {
     let plain = Port::reserve()?;
     let secured = Secured::start(&format!("--port {}", plain.number))?;
@@ -163,6 +167,7 @@ fn clients_at_the_wrong_port_are_told() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn refused_certificates_are_explained_with_a_command_that_works() -> Result<()> {
     let secured = Secured::start("")?;
     let ca = &secured.ca;
@@ -193,6 +198,7 @@ fn refused_certificates_are_explained_with_a_command_that_works() -> Result<()> 
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_certificate_logs_its_user_in() -> Result<()> {
     let secured = Secured::start("--requirepass word")?;
     let (mut admin, tls) = (secured.client("server")?, secured.ca.connector("client")?);
@@ -218,6 +224,7 @@ fn a_certificate_logs_its_user_in() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
     let (ca, port, directory) = (Authority::create()?, Port::reserve()?, tempfile::tempdir()?);
     ca.openssl("x509 -in server.crt -outform DER -out der")?;
@@ -249,6 +256,7 @@ fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn keys_and_certificates_are_read_in_their_usual_forms() -> Result<()> {
     let secured = Secured::start("--slowlog-log-slower-than 0")?;
     let (ca, mut client) = (&secured.ca, secured.client("client")?);
@@ -271,6 +279,7 @@ fn keys_and_certificates_are_read_in_their_usual_forms() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_are_replaced_whole_or_not_at_all() -> Result<()> {
     let (secured, next) = (Secured::start("")?, Authority::create()?);
     let mut client = secured.client("client")?;
@@ -307,6 +316,7 @@ fn certificates_are_replaced_whole_or_not_at_all() -> Result<()> {
 
 /// Clients that stay are dealt out to the cores in turn.
 #[test]
+#[ignore = "needs openssl"]
 fn sessions_resume_at_any_core() -> Result<()> {
     let secured = Secured::start("")?;
     let (mut observer, mut clients) = (secured.client("client")?, Vec::new());
@@ -325,6 +335,7 @@ fn sessions_resume_at_any_core() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn excluded_versions_and_ciphers_are_refused() -> Result<()> {
     let (allowed, other) = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384");
     let secured = Secured::start(&format!("--tls-protocols TLSv1.3 --tls-ciphersuites {allowed}"))?;
@@ -350,6 +361,7 @@ fn is_silent(socket: &TcpStream) -> bool {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn unfinished_handshakes_are_bounded_in_number_size_and_time() -> Result<()> {
     let mut limited = Command::new("sh");
     limited.args(["-c", r#"ulimit -n 400 && exec "$0" "$@""#]).arg(binary()?);
@@ -382,6 +394,7 @@ fn unfinished_handshakes_are_bounded_in_number_size_and_time() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn ctl_speaks_tls_to_a_server_with_a_redis_conf() -> Result<()> {
     let mut file = tempfile::NamedTempFile::new()?;
     file.write_all(

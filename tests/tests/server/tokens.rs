@@ -60,6 +60,7 @@ fn a_user_has_one_way_to_log_in_also_after_a_restart() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_certificate_logs_in_only_those_whose_way_it_is() {
     let (files, ca, port) =
         (Files::create(), Authority::create().unwrap(), Port::reserve().unwrap());

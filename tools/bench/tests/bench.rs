@@ -215,6 +215,7 @@ fn each_workload_runs_without_errors() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn large_values_pass_tls_and_a_login_also_without_io_uring() {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());
     let ca = Authority::create().unwrap();

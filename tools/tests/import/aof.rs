@@ -10,6 +10,7 @@ fn commands(script: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn directories_and_single_files_give_the_data_of_their_server() {
     let mut target = Target::start();
     for preamble in ["yes", "no"] {

@@ -89,6 +89,7 @@ fn count_up(address: SocketAddr) -> std::thread::JoinHandle<String> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn each_way_brings_all_writes_through_a_lost_connection() {
     let mut target = Target::start();
     for (settings, flags, partial_count) in [
@@ -113,6 +114,7 @@ fn each_way_brings_all_writes_through_a_lost_connection() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_late_extension_finds_its_key_and_a_gap_brings_a_new_snapshot() {
     let (mut redis, mut target) =
         (Redis::start("--enable-debug-command yes --repl-diskless-sync no"), Target::start());
@@ -130,6 +132,7 @@ fn a_late_extension_finds_its_key_and_a_gap_brings_a_new_snapshot() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_failover_of_the_target_neither_repeats_nor_skips_a_write() {
     let (mut redis, mut cluster) = (Redis::start(""), Cluster::start_steady(3).unwrap());
     let leader = cluster.leader().unwrap();
@@ -178,6 +181,7 @@ fn unreliable_relay(to: SocketAddr) -> SocketAddr {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_batch_in_doubt_runs_once() {
     let (mut redis, mut target) = (Redis::start(""), Target::start());
     let relay = unreliable_relay(target.server.address());
@@ -191,6 +195,7 @@ fn a_batch_in_doubt_runs_once() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn shards_are_followed_side_by_side_until_a_slot_moves() {
     let mut target = Target::start();
     let [mut low, mut high] = [(1, "0 8191"), (2, "8192 16383")].map(|(epoch, slots)| {
@@ -218,6 +223,7 @@ fn shards_are_followed_side_by_side_until_a_slot_moves() {
 }
 
 #[test]
+#[ignore = "needs openssl and redis-server"]
 fn a_managed_source_comes_by_its_snapshot_and_events_over_tls() {
     let (ca, mut target) = (Authority::create().unwrap(), Target::start());
     let tls = "--tls-port SPARE --tls-cert-file @server.crt --tls-key-file @server.key \
@@ -243,6 +249,7 @@ fn a_managed_source_comes_by_its_snapshot_and_events_over_tls() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_failure_is_named_and_leaves_the_source_writable() {
     let (mut redis, mut target) = (Redis::start("--databases 20"), Target::start());
     let (from, to) = (redis.address, target.server.address());
@@ -261,6 +268,7 @@ fn a_failure_is_named_and_leaves_the_source_writable() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn an_interrupted_migration_is_named_and_a_finished_one_is_not_wiped() {
     let (mut redis, mut target) = (Redis::start(""), Target::start());
     let (from, to, site) = (redis.address, target.server.address(), Site::new().unwrap());

@@ -53,7 +53,7 @@ impl Redis {
                 .current_dir(&directory)
                 .stdout(Stdio::null())
                 .spawn();
-        let process = Process(child.unwrap());
+        let process = Process(child.expect("this test needs redis-server"));
         await_that(|| Client::connect(address).is_ok());
         Redis { process, client: Client::connect(address).unwrap(), address, directory, ports }
     }

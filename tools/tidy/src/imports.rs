@@ -41,7 +41,8 @@ const CORE: Layers = &[
     ("clients", "connection context mesh metrics store"),
     ("crossing", "clients connection context mesh"),
     ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
-    ("script", "connection context crossing mesh metrics"),
+    ("jobs", "connection context mesh metrics"),
+    ("script", "connection context crossing jobs mesh metrics"),
     ("tunnel", "clients connection context replica"),
     (
         "admin",
@@ -49,12 +50,12 @@ const CORE: Layers = &[
     ),
     (
         "core",
-        "admin checkpoint clients completion connection context crossing eviction links mesh \
-         pubsub replica script store tunnel",
+        "admin checkpoint clients completion connection context crossing eviction jobs links \
+         mesh pubsub replica script store tunnel",
     ),
     (
         "dispatch",
-        "admin clients connection context core crossing eviction mesh metrics pubsub replica \
+        "admin clients connection context core crossing eviction jobs mesh metrics pubsub replica \
          script store tunnel",
     ),
 ];

@@ -41,6 +41,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn public_path_of_a_module_selects_its_events() {
+        let targets = log_targets("warn, server::config = debug");
+        let selects =
+            |it: &str| it.strip_suffix("=debug").is_some_and(|it| module_path!().starts_with(it));
+        assert!(targets.starts_with("warn,") && targets.split(',').any(selects), "{targets}");
+    }
+
+    #[test]
     fn what_is_no_level_is_refused() {
         assert_eq!(log_filter(None), Ok("info"));
         assert_eq!(log_filter(Some(" ")), Ok("info"));

@@ -117,6 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs openssl"]
     fn cipher_lists_select_as_openssl_does() {
         let known = names(OF_TLS12);
         for list in [

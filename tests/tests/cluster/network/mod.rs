@@ -1,7 +1,7 @@
 //! Three real processes, each in a network of its own, between which messages are dropped, one way
 //! or both, late or few; they stand still, are killed, and their disks fill up. What clients saw is
-//! checked as in the simulator of a cluster: every history must be linearizable. Needs root; where
-//! there can be no namespaces it says so and is skipped. `QUORING_NETWORK_SECONDS` makes it longer,
+//! checked as in the simulator of a cluster: every history must be linearizable. Needs root.
+//! `QUORING_NETWORK_SECONDS` makes it longer,
 //! `QUORING_NETWORK_SEED` repeats the faults (not their effects).
 
 mod check;
@@ -66,6 +66,7 @@ impl Shared {
 static ALONE: Mutex<()> = Mutex::new(());
 
 #[test]
+#[ignore = "needs root"]
 fn histories_are_right_in_broken_networks() {
     let _alone = ALONE.lock();
     if enter("network::histories_are_right_in_broken_networks").unwrap() {
@@ -74,6 +75,7 @@ fn histories_are_right_in_broken_networks() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn histories_are_right_in_broken_networks_with_two_cores_a_node() {
     let _alone = ALONE.lock();
     if enter("network::histories_are_right_in_broken_networks_with_two_cores_a_node").unwrap() {
