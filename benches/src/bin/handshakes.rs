@@ -18,7 +18,7 @@ use server::runtime::tls::client::Connector;
 const HOST: &str = "127.0.0.1";
 /// Connections under way at once.
 const THREADS: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -50,7 +50,7 @@ fn main() -> Result<()> {
 fn ping(port: u16, settings: &TlsSettings) -> Result<()> {
     let socket = TcpStream::connect((HOST, port))?;
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(WAIT_MAX))?;
     // A new connector has no ticket.
     let secured = Connector::new(settings, None, true).and_then(|it| it.secure(socket, HOST));
     let (mut stream, mut reply) = (secured.map_err(|error| Error::msg(error.to_string()))?, [0; 7]);

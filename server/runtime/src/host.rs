@@ -15,10 +15,10 @@ use super::process;
 use super::restart::Restart;
 use super::tls::{Acceptor, NodeTls};
 use super::{disk, timer};
-use base::machine::acquaintances::Acquaintances;
 use base::machine::audit::AuditQueue;
 use base::machine::host::Host;
 use base::machine::keyring::Keyring;
+use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsFigures, TlsSettings};
 
 /// What the cores leave for the end of the process.
@@ -31,7 +31,7 @@ pub struct Notes {
 }
 
 pub struct Machine {
-    acquaintances: Arc<dyn Acquaintances>,
+    known_peers: Arc<dyn KnownPeers>,
     notes: Arc<Notes>,
     tls: Option<Arc<Acceptor>>,
     keyring: Option<Arc<Keyring>>,
@@ -40,9 +40,9 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The same on all cores. `acquaintances`: what the node's directory knows of others.
-    pub fn new(acquaintances: Arc<dyn Acquaintances>, notes: Arc<Notes>) -> Machine {
-        Machine { acquaintances, notes, tls: None, nodes: None, keyring: None, audit: None }
+    /// The same on all cores. `known_peers`: what the node's directory knows of others.
+    pub fn new(known_peers: Arc<dyn KnownPeers>, notes: Arc<Notes>) -> Machine {
+        Machine { known_peers, notes, tls: None, nodes: None, keyring: None, audit: None }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, nodes: Option<Arc<NodeTls>>) -> Machine {
@@ -87,8 +87,8 @@ impl Host for Machine {
         std::thread::sleep(Duration::from_nanos(ns));
     }
 
-    fn acquaintances(&self) -> Arc<dyn Acquaintances> {
-        self.acquaintances.clone()
+    fn acquaintances(&self) -> Arc<dyn KnownPeers> {
+        self.known_peers.clone()
     }
 
     fn available_bytes(&self, directory: &Path) -> io::Result<u64> {
@@ -201,7 +201,7 @@ mod tests {
     use replication::link::hello::DirectoryId;
 
     use super::*;
-    use base::machine::acquaintances::Remembered;
+    use base::machine::known_peers::Remembered;
 
     #[test]
     fn a_file_is_replaced_whole_or_not_at_all() {

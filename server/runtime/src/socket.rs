@@ -58,7 +58,7 @@ pub fn listen_early(
     keepalive_s: u32,
 ) -> Result<Vec<TcpListener>, RuntimeError> {
     let listen = |address: &SocketAddr| -> std::io::Result<TcpListener> {
-        let fd = bind_patiently(|| bind_one(*address, true, Port::Client, keepalive_s))?;
+        let fd = bind_with_retries(|| bind_one(*address, true, Port::Client, keepalive_s))?;
         net::listen(&fd, LISTEN_BACKLOG)?;
         let listener = TcpListener::from(fd);
         listener.set_nonblocking(true)?;
@@ -85,7 +85,7 @@ pub fn listen_all(
             let explain = |error: Errno| RuntimeError::Listen { address, error: error.into() };
             let bind = || bind_one(address, core == 0, port, config.keepalive_s);
             let early = if core == 0 { config.listening.take_next() } else { None };
-            let fd = early.map_or_else(|| bind_patiently(bind), Ok).map_err(explain)?;
+            let fd = early.map_or_else(|| bind_with_retries(bind), Ok).map_err(explain)?;
             if core == 0 {
                 address = local_address(&fd).map_err(explain)?;
             }
@@ -98,7 +98,7 @@ pub fn listen_all(
     }
     let mut own = Vec::new();
     for &(core, address) in &config.core_listen {
-        let fd = bind_patiently(|| bind_one(address, true, Port::Client, config.keepalive_s))
+        let fd = bind_with_retries(|| bind_one(address, true, Port::Client, config.keepalive_s))
             .and_then(|fd| net::listen(&fd, LISTEN_BACKLOG).map(|()| fd));
         own.push((
             core,
@@ -147,7 +147,7 @@ pub fn to_peer(address: SocketAddr, own: &[SocketAddr]) -> Result<OwnedFd, Errno
 }
 
 /// Binds, with a few tries while the port is still held by a process that has just ended.
-fn bind_patiently(bind: impl Fn() -> Result<OwnedFd, Errno>) -> Result<OwnedFd, Errno> {
+fn bind_with_retries(bind: impl Fn() -> Result<OwnedFd, Errno>) -> Result<OwnedFd, Errno> {
     for _ in 1..BIND_TRIES {
         match bind() {
             Err(Errno::ADDRINUSE) => std::thread::sleep(Duration::from_millis(BIND_PAUSE_MS)),

@@ -11,7 +11,7 @@ mod chosen {
     mod network;
     mod side;
 
-    use super::{Config, PATIENCE, Sizes, check_echo, connect, pattern};
+    use super::{Config, Sizes, WAIT_MAX, check_echo, connect, pattern};
 
     fn config(cores: usize) -> Config {
         super::config(*super::CHOSEN, cores)
@@ -33,7 +33,7 @@ mod epoll {
     mod side;
 
     const IO: super::Io = super::Io::Epoll;
-    use super::{Config, PATIENCE, Sizes, check_echo, connect, pattern};
+    use super::{Config, Sizes, WAIT_MAX, check_echo, connect, pattern};
 
     fn config(cores: usize) -> Config {
         super::config(IO, cores)
@@ -52,7 +52,7 @@ use std::time::Duration;
 use super::config::{Config, Io, Sizes};
 
 /// No wait of these tests is longer; reaching it is a failure.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 static CHOSEN: LazyLock<Io> = LazyLock::new(|| crate::choice::settle_io(None, 1).unwrap());
 
@@ -74,8 +74,8 @@ fn config_with(io: Io, cores: usize, change: impl FnOnce(&mut Sizes)) -> Config 
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    stream.set_write_timeout(Some(WAIT_MAX)).unwrap();
     stream
 }
 

@@ -30,7 +30,7 @@ use crate::storage::replay::{Replayed, empty_shards};
 const CORES: usize = 2;
 /// Messages sent to each shard of node 2 whenever there is a link with it, and one large one.
 const MESSAGES: u64 = 200;
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// A core that talks as a group would, and tells how many messages it was given.
 struct Talker {
@@ -118,7 +118,7 @@ fn start(
     let files = vec![Files::default(); CORES];
     let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
     let directory = DirectoryId([node as u8; 16]);
-    let known = Arc::new(crate::machine::acquaintances::Remembered::new(directory));
+    let known = Arc::new(crate::machine::known_peers::Remembered::new(directory));
     let host = || -> Box<dyn crate::machine::host::Host> {
         Box::new(runtime::host::Machine::new(known.clone(), Arc::default()))
     };
@@ -142,7 +142,7 @@ fn start(
 fn await_messages(heard: &Receiver<(u16, u64)>) {
     let mut counts = [0; CORES];
     while counts != [MESSAGES / CORES as u64; CORES] {
-        let (core, count) = heard.recv_timeout(PATIENCE).expect("messages in time");
+        let (core, count) = heard.recv_timeout(WAIT_MAX).expect("messages in time");
         counts[usize::from(core)] = count;
     }
 }

@@ -12,7 +12,7 @@ use replication::link::proof::{
 };
 
 use super::call::Call;
-use super::talks::Talk;
+use super::peer_sessions::PeerSession;
 use crate::config::cluster::Token;
 use crate::links::{FOR_NODES, is_of_client};
 use crate::runtime::tls::NodeTls;
@@ -154,51 +154,51 @@ pub enum Asked {
 
 /// Hears who asks a machine that waits for its cluster, as far as it has come. What is said next is
 /// the answer.
-pub fn hear(talk: &mut Talk, token: &Token) -> std::io::Result<Asked> {
-    hear_as(talk, token, |_| false)
+pub fn hear(session: &mut PeerSession, token: &Token) -> std::io::Result<Asked> {
+    hear_as(session, token, |_| false)
 }
 
 /// The same. A caller that `is_heard` is greeted as the node that it wants, so it gives its proof.
 pub fn hear_as(
-    talk: &mut Talk,
+    session: &mut PeerSession,
     token: &Token,
     is_heard: impl Fn(&Greeting) -> bool,
 ) -> std::io::Result<Asked> {
-    let Some(exchange) = talk.exchange.as_deref().copied() else {
-        if is_of_client(&talk.received) {
-            talk.say(FOR_NODES)?;
+    let Some(exchange) = session.exchange.as_deref().copied() else {
+        if is_of_client(&session.received) {
+            session.say(FOR_NODES)?;
             return Ok(Asked::Nothing);
         }
-        let Some(caller) = take(&mut talk.received) else { return Ok(Asked::More) };
+        let Some(caller) = take(&mut session.received) else { return Ok(Asked::More) };
         let Some(call) = Greeting::decode(Side::Caller, &caller) else {
             if Question::decode(&caller).is_some() {
                 let why = "its program is newer than this one: start the same on all machines";
-                talk.say(&Answer::Wait(why.into()).encode())?;
+                session.say(&Answer::Wait(why.into()).encode())?;
             }
             return Ok(Asked::Nothing);
         };
         let node = if is_heard(&call) { call.to_node } else { 0 };
-        let called = greeting(node, talk.encrypts()).map_err(std::io::Error::other)?;
-        let (called, binding) = (called.encode(Side::Called), talk.binding()?);
-        talk.say(&called)?;
-        talk.exchange =
+        let called = greeting(node, session.encrypts()).map_err(std::io::Error::other)?;
+        let (called, binding) = (called.encode(Side::Called), session.binding()?);
+        session.say(&called)?;
+        session.exchange =
             Some(Box::new(Exchange { keys: token.key.into(), caller, called, binding }));
         return Ok(Asked::More);
     };
-    if talk.received.len() < PROOFS_BYTES + FIRST_BYTES {
+    if session.received.len() < PROOFS_BYTES + FIRST_BYTES {
         return Ok(Asked::More);
     }
-    let (proofs, message) = (take(&mut talk.received), take(&mut talk.received));
+    let (proofs, message) = (take(&mut session.received), take(&mut session.received));
     let question = message.and_then(|message| Question::decode(&message));
     let Some(key) = proofs.and_then(|proofs| exchange.key_of_caller(&proofs)) else {
-        talk.say(&REFUSAL)?;
+        session.say(&REFUSAL)?;
         return Ok(Asked::Stranger(question));
     };
-    talk.say(&exchange.answer(key))?;
+    session.say(&exchange.answer(key))?;
     match question {
         Some(question) => Ok(Asked::Question(question)),
         None => {
-            talk.say(&Answer::Wait(String::new()).encode())?;
+            session.say(&Answer::Wait(String::new()).encode())?;
             Ok(Asked::Nothing)
         }
     }

@@ -12,8 +12,8 @@ use std::time::Instant;
 use replication::group::NodeId;
 
 use super::asking::{ASK_PERIOD, AskError, Found, LOOK_PERIOD, ask_cluster};
+use super::peer_sessions::PeerSessions;
 use super::reception::Reception;
-use super::talks::Talks;
 use crate::config::Config;
 use crate::config::cluster::{Cluster, address_of};
 use crate::runtime::supervisor;
@@ -41,7 +41,7 @@ pub fn settle_cluster(
     }
     let mut cluster = cluster.clone();
     await_addresses(&mut cluster, clients)?;
-    let mut peers = Talks::listen_to_nodes(config, tls)?;
+    let mut peers = PeerSessions::listen_to_nodes(config, tls)?;
     config.cluster = Some(cluster.clone());
     let own = cluster.node;
     let first = cluster.nodes.first().map_or(own, |(node, _)| *node);

@@ -19,8 +19,8 @@ use replication::version::{Version, Versions};
 
 use super::asking::{ASK_PERIOD, AskError, Asked, Found, LOOK_PERIOD, Reply, ask, hear};
 use super::own_address::{OwnAddress, found, is_own};
+use super::peer_sessions::{PeerSession, PeerSessions};
 use super::reception::Reception;
-use super::talks::{Talk, Talks};
 use crate::config::Config;
 use crate::config::join::Join;
 use crate::config::settings::take_all;
@@ -69,7 +69,7 @@ pub fn await_cluster(
     let keyring = keys::begin_node(&config.dir, &config.encryption)?;
     let directory = Identity::directory_to_be(&config.dir)?;
     let ip = config.bind.first().ok_or("no address to listen on")?;
-    let mut peers = Talks::listen_to_nodes(config, tls)?;
+    let mut peers = PeerSessions::listen_to_nodes(config, tls)?;
     let name = join.advertise.clone().unwrap_or_else(|| ip.to_string());
     let host = OwnAddress { name, port: peers.address()?.port() };
     let address = host.look_up(&join.named)?;
@@ -99,7 +99,7 @@ pub fn await_cluster(
     supervisor::tell_waiting("waits for its cluster: quoring-ctl init");
     let (mut next_ask, mut round) = (Instant::now(), None::<Round>);
     loop {
-        peers.hear(|talk| joining.talk_to_peer(talk))?;
+        peers.hear(|session| joining.talk_to_peer(session))?;
         joining.hear_clients(clients)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(Ok((address, answers))) = round.take().map(JoinHandle::join)
@@ -138,11 +138,11 @@ fn check_member(config: &Config) -> Result<(), StartError> {
 
 impl Joining<'_> {
     /// Another one that waits asks. The talk is over once it has its answer.
-    fn talk_to_peer(&mut self, talk: &mut Talk) -> std::io::Result<bool> {
-        match hear(talk, &self.join.token)? {
+    fn talk_to_peer(&mut self, session: &mut PeerSession) -> std::io::Result<bool> {
+        match hear(session, &self.join.token)? {
             Asked::More => return Ok(true),
             Asked::Question(question) => {
-                talk.say(&Answer::Wait(self.answer_to(question)).encode())?;
+                session.say(&Answer::Wait(self.answer_to(question)).encode())?;
             }
             Asked::Stranger(Some(question)) if self.strangers.len() < STRANGERS_MAX => {
                 self.strangers.insert(question.address, Instant::now());

@@ -1,8 +1,8 @@
 //! From flags to running cores: settings, the data directory, recovery, threads.
 //!
-//! - [`reception`]: clients that come before it is ready. `door`: their logins.
+//! - [`reception`]: clients that come before it is ready. `startup_auth`: their logins.
 //! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
-//!   id. [`asking`]: whom they ask, by a `call`. [`talks`]: with whoever connects.
+//!   id. [`asking`]: whom they ask, by a `call`. [`peer_sessions`]: with whoever connects.
 //! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
 //!   cores. `tls`: certificates, and the layers around each core. `banner`: the last lines.
 //! - `encryption`: core dumps, swap, and the rotation of keys.
@@ -14,16 +14,16 @@ mod access;
 pub mod asking;
 mod banner;
 mod call;
-mod door;
 mod encryption;
 pub mod founding;
 pub mod joining;
 pub mod own_address;
+pub mod peer_sessions;
 pub mod reception;
 pub mod space;
 mod split;
 pub mod starts;
-pub mod talks;
+mod startup_auth;
 mod tls;
 mod wiped;
 
@@ -54,11 +54,11 @@ use crate::runtime::host::Notes;
 use crate::runtime::signals::Signals;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
-use crate::storage::acquaintances::Noted;
 use crate::storage::archive::copies;
 use crate::storage::catalogue::Files;
 use crate::storage::error::StartError;
 use crate::storage::identity::{self, Identity, random_seeds};
+use crate::storage::known_peers::Noted;
 use crate::storage::marker::Marker;
 use crate::storage::new_directory::parent_of;
 use crate::storage::newest::{Newest, next_incarnation};
@@ -118,7 +118,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let notes = Arc::new(Notes::default());
     let starts = prepared.into_starts(&config, chance[0], &notes, &access, &tls);
-    let users = door::check_users(&config, &starts[0].system)?;
+    let users = startup_auth::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
         let mut starts = starts.lock().map_err(|_| "another core's start failed")?;
@@ -399,10 +399,10 @@ impl Prepared {
         let mut noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
         noted.marker = self.marker;
         noted.memory_bytes = crate::process::resident_bytes;
-        let acquaintances = Arc::new(noted);
+        let known_peers = Arc::new(noted);
         let log = self.identity.map(|identity| identity.log(0));
         let host = || -> Box<dyn Host> {
-            let machine = runtime::host::Machine::new(acquaintances.clone(), Arc::clone(notes));
+            let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(notes));
             Box::new(access.equip(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()))
         };
         starts::deal_out(config, self.recovered, log, seed, host)
@@ -507,3 +507,6 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
         ..runtime::Config::default()
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::peer_sessions as talks;

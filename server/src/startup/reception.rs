@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use super::asking::LOOK_PERIOD;
-use super::door::Door;
-use super::talks::{Talk, Talks};
+use super::peer_sessions::{PeerSession, PeerSessions};
+use super::startup_auth::StartupAuth;
 use crate::admin::hello::{Hello, hello_early};
 use crate::admin::session::REDIS_VERSION;
 use crate::config::Config;
@@ -21,8 +21,8 @@ use crate::storage::identity::Identity;
 use crate::storage::progress;
 
 pub struct Reception {
-    talks: Talks,
-    door: Door,
+    peer_sessions: PeerSessions,
+    startup_auth: StartupAuth,
     /// What it says it is: a node leads once it is ready.
     role: &'static str,
     mode: &'static str,
@@ -42,8 +42,8 @@ impl Reception {
             || Identity::load(&config.dir).is_ok_and(|identity| identity.is_member());
         let role = if is_node { "slave" } else { "master" };
         Ok(Reception {
-            talks: Talks::over(listeners).with_tls(config.tls.port, tls),
-            door: Door::new(config),
+            peer_sessions: PeerSessions::over(listeners).with_tls(config.tls.port, tls),
+            startup_auth: StartupAuth::new(config),
             role,
             mode: config.discovery.mode(),
         })
@@ -51,7 +51,7 @@ impl Reception {
 
     /// The first address listened on.
     pub fn address(&self) -> Result<SocketAddr> {
-        self.talks.address()
+        self.peer_sessions.address()
     }
 
     /// Hears all clients, as far as they have come. `obey` answers what is not asked of every
@@ -61,16 +61,16 @@ impl Reception {
         why: &str,
         mut obey: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
-        let (door, role, mode) = (&self.door, self.role, self.mode);
+        let (startup_auth, role, mode) = (&self.startup_auth, self.role, self.mode);
         let reply = |words: &[&[u8]]| obey(words).unwrap_or_else(|| answer(words, why, role, mode));
         let mut reply = reply;
-        self.talks.hear(|talk: &mut Talk| talk.obey(door, &mut reply))
+        self.peer_sessions.hear(|session: &mut PeerSession| session.obey(startup_auth, &mut reply))
     }
 
     /// Hears them on a thread of its own while the data are read. Without a thread they wait.
     pub fn hear_meanwhile(self) -> Hearing {
         let is_over = Arc::new(AtomicBool::new(false));
-        let listeners = self.talks.copy_listeners();
+        let listeners = self.peer_sessions.copy_listeners();
         let ended = is_over.clone();
         let hear = move || {
             let mut reception = self;

@@ -8,8 +8,8 @@ use replication::link::meeting::Answer;
 use replication::link::proof::{Greeting, Side};
 
 use super::asking::{Asked, LOOK_PERIOD, hear_as};
+use super::peer_sessions::PeerSessions;
 use super::reception::Reception;
-use super::talks::Talks;
 use crate::config::Config;
 use crate::config::cluster::Token;
 use crate::machine::founding::FOUNDER_CALL_NS;
@@ -36,7 +36,7 @@ pub fn check(
     }
     // A lone server needs no port for nodes, so it starts also if that is taken.
     if (config.token_told.is_some() || config.peer_port_told)
-        && let Ok(mut peers) = Talks::listen_to_nodes(config, tls)
+        && let Ok(mut peers) = PeerSessions::listen_to_nodes(config, tls)
     {
         let (token, began) = (config.token_told.unwrap_or_else(|| Token::of("")), Instant::now());
         if config.cluster.is_some() {
@@ -56,18 +56,18 @@ pub fn check(
 pub fn hear_all(
     config: &Config,
     token: &Token,
-    (clients, peers): (&mut Reception, &mut Talks),
+    (clients, peers): (&mut Reception, &mut PeerSessions),
     why: &str,
 ) -> Result<(), StartError> {
     let mut is_called = false;
     clients.hear(why, |_| None)?;
-    peers.hear(|talk| {
-        match hear_as(talk, token, |call| is_of_joined_node(config, call))? {
+    peers.hear(|session| {
+        match hear_as(session, token, |call| is_of_joined_node(config, call))? {
             Asked::More => return Ok(true),
-            Asked::Question(_) => talk.say(&Answer::Wait(why.into()).encode())?,
+            Asked::Question(_) => session.say(&Answer::Wait(why.into()).encode())?,
             Asked::Stranger(_) if config.token_told.is_some() => {}
             Asked::Stranger(_) | Asked::Nothing => {
-                let call = talk
+                let call = session
                     .exchange
                     .as_ref()
                     .and_then(|it| Greeting::decode(Side::Caller, &it.caller));

@@ -2,7 +2,7 @@
 //!
 //! A core knows only [`orders`], [`catalogue`] and [`identity`]'s plain data.
 //!
-//! - [`identity`], [`origin`], [`acquaintances`]: the owner of the directory. [`keys`]: its keys.
+//! - [`identity`], [`origin`], [`known_peers`]: the owner of the directory. [`keys`]: its keys.
 //! - [`recovery`]: all data, from [`checkpoints`] in [`checkpoint_files`] and from [`segments`]
 //!   that [`readers`], [`replay`] and [`appliers`] go through. [`newest`]: the files that must be
 //!   there.
@@ -13,7 +13,6 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
-pub mod acquaintances;
 pub mod alone;
 pub mod appliers;
 pub mod archive;
@@ -22,6 +21,7 @@ pub mod checkpoint_files;
 pub mod checkpoints;
 pub mod issuers;
 pub mod keys;
+pub mod known_peers;
 pub mod marker;
 pub mod new_directory;
 pub mod newest;
@@ -36,3 +36,6 @@ pub mod segments;
 pub mod split;
 
 pub use base::directory::{catalogue, error, identity, orders, origin};
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::known_peers as acquaintances;

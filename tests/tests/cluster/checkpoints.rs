@@ -2,7 +2,7 @@
 
 use tests::harness::{Cluster, Value};
 
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
+const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[test]
 fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
@@ -17,14 +17,14 @@ fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
     // A checkpoint that is only asked for has no keys yet.
     let began = std::time::Instant::now();
     while operator.run("INFO persistence").unwrap().flat().contains("current_save_keys_total:0") {
-        assert!(began.elapsed() < PATIENCE, "no checkpoint begins");
+        assert!(began.elapsed() < WAIT_MAX, "no checkpoint begins");
     }
     let other = (leader + 1) % 3;
     cluster.kill(other).unwrap();
     operator.await_reply(&format!("NODES REMOVE {}", other + 1), "OK").unwrap();
     // The groups change their members after that reply. The checkpoint stays slow until then.
     let server = cluster.servers[leader].as_ref().unwrap();
-    let said = server.await_line("a checkpoint restarts", PATIENCE);
+    let said = server.await_line("a checkpoint restarts", WAIT_MAX);
     assert!(said.is_some(), "the change has not met a checkpoint");
     assert_eq!(operator.run("CONFIG SET checkpoint-bytes-per-second 0").unwrap(), Value::ok());
     assert_eq!(saver.read().unwrap(), Value::ok());

@@ -12,7 +12,7 @@ use tests::harness::files::copy;
 use tests::harness::ports::Port;
 use tests::harness::{Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 struct Scene {
     cluster: Cluster,
@@ -69,7 +69,7 @@ impl Scene {
     }
 
     fn await_line(&self, place: usize, what: &str) {
-        let said = self.server(place).await_line(what, PATIENCE);
+        let said = self.server(place).await_line(what, WAIT_MAX);
         assert!(said.is_some(), "node {} does not say: {what}", place + 1);
     }
 
@@ -123,14 +123,14 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_runs() {
     let port = port.number.to_string();
     let twin = ["--peer-port", &port, "--election-timeout-ms", "4000"];
     let twin = Server::start(&copy, &twin).unwrap();
-    let said = twin.await_line("another process runs as this node", PATIENCE);
+    let said = twin.await_line("another process runs as this node", WAIT_MAX);
     assert!(said.is_some_and(|line| line.contains("quoring-ctl detach")));
     // The first of them that refuses it tells it to end its links.
     let refused = "a second process has come as node 1";
     let since = Instant::now();
     let brief = Duration::from_millis(100);
     while [1, 2].iter().all(|place| scene.server(*place).await_line(refused, brief).is_none()) {
-        assert!(since.elapsed() < PATIENCE, "no node says: {refused}");
+        assert!(since.elapsed() < WAIT_MAX, "no node says: {refused}");
     }
     scene.write(2);
     twin.kill().unwrap();
@@ -154,7 +154,7 @@ fn last_nights_directory_is_refused_in_the_nodes_own_place() {
     // Once it has said something to them, they know of this start.
     let since = Instant::now();
     while others.iter().zip(&before).any(|(other, before)| scene.notes(*other) == *before) {
-        assert!(since.elapsed() < PATIENCE, "a start is not noted");
+        assert!(since.elapsed() < WAIT_MAX, "a start is not noted");
         std::thread::sleep(Duration::from_millis(10));
     }
     scene.cluster.kill(place).unwrap();

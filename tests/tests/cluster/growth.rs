@@ -18,7 +18,7 @@ use tests::harness::server::{binary, ctl};
 use tests::harness::{Client, Server, Value};
 
 const TOKEN: &str = "the-secret-of-a-test";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const LONE: [&str; 6] =
     ["--cores", "2", "--election-timeout-ms", STEADY_MS, "--enable-debug-command", "yes"];
 
@@ -36,7 +36,7 @@ fn run_in_time(client: &mut Client, command: &str) -> Value {
     let began = Instant::now();
     loop {
         let reply = client.run(command).unwrap();
-        if !is_late(&reply) || began.elapsed() > PATIENCE {
+        if !is_late(&reply) || began.elapsed() > WAIT_MAX {
             return reply;
         }
     }
@@ -55,7 +55,7 @@ fn join(first: &Port) -> (Server, TempDir, Port) {
 fn await_true(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "{what}");
+        assert!(began.elapsed() < WAIT_MAX, "{what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -219,7 +219,7 @@ fn kill_9_around_the_change_loses_nothing_and_the_old_flags_start_it() {
         let identity = || std::fs::read_to_string(directory.path().join("node.toml")).unwrap();
         let began = Instant::now();
         while !directory.path().join(waits_for).exists() && !identity().contains("grown") {
-            assert!(began.elapsed() < PATIENCE);
+            assert!(began.elapsed() < WAIT_MAX);
             std::thread::yield_now();
         }
         server.kill().unwrap();
@@ -307,7 +307,7 @@ fn refusals_change_nothing_and_the_token_is_shown_nowhere() {
     }
     shown += &std::fs::read_to_string(directory.path().join("node.toml")).unwrap();
     server.signal(libc::SIGTERM);
-    assert_eq!((shown.find(TOKEN), server.await_line(TOKEN, PATIENCE)), (None, None));
+    assert_eq!((shown.find(TOKEN), server.await_line(TOKEN, WAIT_MAX)), (None, None));
 }
 
 #[test]

@@ -17,7 +17,7 @@ const NOTICED_US_MAX: u64 = 450_000;
 const NOTICED_QUIET_US_MAX: u64 = 20_000;
 const ROUNDS_MAX: usize = 20;
 /// Nothing takes so long unless something hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What a client wrote, and the longest time between two acknowledgements since that was asked
 /// last.
@@ -73,7 +73,7 @@ impl Load {
     fn await_writes(&self, count: u64) {
         let (began, until) = (Instant::now(), self.done.load(Ordering::Relaxed) + count);
         while self.done.load(Ordering::Relaxed) < until {
-            assert!(began.elapsed() < PATIENCE, "no writes are acknowledged any more");
+            assert!(began.elapsed() < WAIT_MAX, "no writes are acknowledged any more");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -229,7 +229,7 @@ fn sigterm_of_the_leader_hands_over() {
         // Twice, as `timeout` and other wrappers do.
         server.signal(libc::SIGTERM);
         server.signal(libc::SIGINT);
-        let said = server.await_line("handed over", PATIENCE).expect("it says what becomes of it");
+        let said = server.await_line("handed over", WAIT_MAX).expect("it says what becomes of it");
         server.await_end().unwrap();
         load.addresses.lock().unwrap().retain(|other| *other != address);
         !said.contains("is not handed over")
@@ -261,7 +261,7 @@ fn failover_hands_over_and_clients_stay() {
                 let again = client.run("FAILOVER").unwrap();
                 println!("FAILOVER again: {again:?}");
             }
-            assert!(began.elapsed() < PATIENCE, "{info}");
+            assert!(began.elapsed() < WAIT_MAX, "{info}");
         }
         assert_eq!(client.run("SET mine 2").unwrap(), Value::ok(), "by way of the new leader");
         // Whoever waited waits there.
@@ -337,7 +337,7 @@ fn a_leader_goes_on_if_nobody_takes_the_lead() {
         if info.contains("master_failover_state:no-failover") {
             break info;
         }
-        assert!(began.elapsed() < PATIENCE, "{info}");
+        assert!(began.elapsed() < WAIT_MAX, "{info}");
     };
     server(target).signal(libc::SIGCONT);
     assert!(after.contains("role:master"), "{after}");

@@ -18,14 +18,14 @@ use tests::harness::{Client, Cluster, Server, Value};
 
 use super::versions::{of_the_first_version, older};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn server(cluster: &Cluster, place: usize) -> &Server {
     cluster.servers[place].as_ref().unwrap()
 }
 
 fn await_line(server: &Server, what: &str) {
-    assert!(server.await_line(what, PATIENCE).is_some(), "it does not say: {what}");
+    assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
 }
 
 fn canary() -> String {
@@ -77,7 +77,7 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
 
     proxy.flip_a_bit();
     cluster.ask(&format!("SET flipped {value}"))?;
-    let said = |place| server(&cluster, place).await_line("changed on its way", PATIENCE / 600);
+    let said = |place| server(&cluster, place).await_line("changed on its way", WAIT_MAX / 600);
     assert!((0..3).cycle().take(600).find_map(said).is_some(), "no node has noticed");
     cluster.await_equal()?;
     assert_eq!(cluster.ask("GET flipped")?.flat(), value);
@@ -143,7 +143,7 @@ fn links_are_plain_with_older_programs_alone_and_never_after_the_raise() -> Resu
     let hello = Hello::new(id, (1, 0, 1), (2, 0), 0, 1, SHARDS as u16, own);
     let hello = Hello { election_timeout_ms: 300, applied: Versions::OWN, ..hello };
     let mut stream = TcpStream::connect((BEHIND, cluster.peer_port(1)))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_MAX))?;
     stream.write_all(&hello.encode())?;
     assert_eq!(stream.read(&mut [0])?, 0);
     await_line(server(&cluster, 1), "node 1 speaks without encryption");

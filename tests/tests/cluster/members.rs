@@ -14,7 +14,7 @@ use tests::harness::ports::Port;
 use tests::harness::server::binary;
 use tests::harness::{Client, Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 struct Machine {
     directory: TempDir,
@@ -56,7 +56,7 @@ impl Machine {
 fn await_nodes(machines: &[Machine], what: &str, mut fits: impl FnMut(&str) -> bool) -> usize {
     let began = Instant::now();
     let mut last = String::new();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < WAIT_MAX {
         for machine in machines.iter().filter(|machine| machine.server.is_some()) {
             let Ok(mut client) = Client::connect(machine.address()) else { continue };
             if client.run("SET probe x").ok() != Some(Value::ok()) {
@@ -101,11 +101,11 @@ fn form(machine: &Machine) {
         match client.run("NODES INIT") {
             Ok(Value::Simple(_)) => return,
             // They have not all asked each other yet.
-            Ok(Value::Error(why)) => assert!(began.elapsed() < PATIENCE, "{why}"),
+            Ok(Value::Error(why)) => assert!(began.elapsed() < WAIT_MAX, "{why}"),
             Ok(other) => panic!("{other:?}"),
             // It has become a node meanwhile.
             Err(error) => {
-                assert!(began.elapsed() < PATIENCE, "{error}");
+                assert!(began.elapsed() < WAIT_MAX, "{error}");
                 was_closed = true;
             }
         }
@@ -127,7 +127,7 @@ fn ask(machines: &[Machine], command: &str) -> Value {
             // It has lost the lead meanwhile.
             Err(_) => {}
         }
-        assert!(began.elapsed() < PATIENCE, "{command} is not answered");
+        assert!(began.elapsed() < WAIT_MAX, "{command} is not answered");
     }
 }
 
@@ -136,7 +136,7 @@ fn remove(machines: &[Machine], node: &str) {
     let began = Instant::now();
     let mut was_closed = false;
     loop {
-        assert!(began.elapsed() < PATIENCE, "node {node} stays");
+        assert!(began.elapsed() < WAIT_MAX, "node {node} stays");
         match leading(machines).run(&format!("NODES REMOVE {node}")) {
             Ok(Value::Simple(_)) => return,
             Ok(Value::Error(why)) if was_closed && why.contains("was removed") => return,
@@ -228,7 +228,7 @@ fn a_cluster_is_formed_grows_and_shrinks_and_loses_nothing() {
         // With a slow disk there are few writes so far.
         let began = Instant::now();
         while ask(&machines, "EXISTS key:101") != Value::Integer(1) {
-            assert!(began.elapsed() < PATIENCE, "the load does not get on");
+            assert!(began.elapsed() < WAIT_MAX, "the load does not get on");
         }
         drop(stopping);
         loading.join().unwrap()
@@ -245,7 +245,7 @@ fn a_cluster_is_formed_grows_and_shrinks_and_loses_nothing() {
             // It has lost the lead.
             Err(_) => client = leading(&machines),
         }
-        assert!(began.elapsed() < PATIENCE * 5, "{key} keys of {acknowledged} are read");
+        assert!(began.elapsed() < WAIT_MAX * 5, "{key} keys of {acknowledged} are read");
     }
 }
 
@@ -268,7 +268,7 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     cluster.start_node(other).unwrap();
     let said = |place: usize| {
         let server = cluster.servers[place].as_ref().unwrap();
-        server.await_line("force-quorum", PATIENCE)
+        server.await_line("force-quorum", WAIT_MAX)
     };
     assert!(said(other).is_some_and(|line| line.contains("this node was left behind")));
     // Nor does it serve what it has, or help to elect another leader.
@@ -276,7 +276,7 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     let refusal = "READONLY This node was left behind when a survivor of the cluster went on \
                    alone; it takes no part";
     while reader.run("GET a").unwrap() != Value::Error(refusal.into()) {
-        assert!(began.elapsed() < PATIENCE, "it serves reads");
+        assert!(began.elapsed() < WAIT_MAX, "it serves reads");
     }
     assert_eq!(client.run("SET a 2").unwrap(), Value::ok());
     // It starts again as what it is now.
@@ -389,7 +389,7 @@ fn another_token_is_named_on_both_sides() {
     let addresses = ports.each_ref().map(|port| format!("127.0.0.1:{}", port.number));
     let await_line = |server: &Server, parts: &[&str]| {
         let all = |line: &String| parts.iter().all(|part| line.contains(part));
-        let mut lines = std::iter::from_fn(|| server.await_line("--cluster-token", PATIENCE));
+        let mut lines = std::iter::from_fn(|| server.await_line("--cluster-token", WAIT_MAX));
         assert!(lines.any(|line| all(&line)), "{parts:?}");
     };
     let joining = |place: usize, token: &str, join: &str| {

@@ -9,7 +9,7 @@ use tests::harness::server::binary;
 use tests::harness::{Client, Server, Value};
 
 const NODES: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const TOKEN: &str = "--cluster-token secret-of-a-test";
 
 struct Machine {
@@ -56,7 +56,7 @@ fn await_service(machines: &[Machine]) {
                 && machines.iter().all(|m| seen.contains(&at(m)))
         };
         while !is_whole(&seen) {
-            assert!(began.elapsed() < PATIENCE, "node {}: {seen}", machine.node);
+            assert!(began.elapsed() < WAIT_MAX, "node {}: {seen}", machine.node);
             let mut client = machine.client();
             if client.run("SET key value").is_ok_and(|value| value == Value::ok())
                 && let Ok(Value::Bulk(text)) = client.run("NODES")

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tests::harness::cluster::STEADY_MS;
 use tests::harness::{Cluster, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const BEFORE_MS: &str = STEADY_MS;
 const AFTER_MS: &str = "200";
 
@@ -31,7 +31,7 @@ fn a_timeout_is_changed_on_all_nodes_at_once() {
     cluster.start_node(other).unwrap();
     assert!(began.elapsed() >= Duration::from_millis(BEFORE_MS.parse().unwrap()));
     let says = |cluster: &Cluster, place: usize, what: &str| {
-        let said = cluster.servers[place].as_ref().unwrap().await_line(what, PATIENCE);
+        let said = cluster.servers[place].as_ref().unwrap().await_line(what, WAIT_MAX);
         assert!(said.is_some(), "node {} does not say: {what}", place + 1);
     };
     let what = format!("node {} was started with --election-timeout-ms {AFTER_MS}", other + 1);

@@ -7,11 +7,11 @@ use tests::harness::encryption::{identity_of, replace_token};
 use tests::harness::ports::Port;
 use tests::harness::{Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const NEW: &str = "another secret of a test";
 
 fn await_line(server: &Server, what: &str) {
-    assert!(server.await_line(what, PATIENCE).is_some(), "it does not say: {what}");
+    assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tests::harness::encryption::{identity_of, replace_token};
 use tests::harness::ports::Port;
 use tests::harness::{Client, Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const NEWEST: Version = Version::NEWEST;
 
 fn client(cluster: &Cluster, place: usize) -> Client {
@@ -36,7 +36,7 @@ fn refusal(cluster: &Cluster, words: &str) -> String {
     loop {
         match cluster.ask(words).unwrap() {
             Value::Error(why) if why.contains("; ask ") => {
-                assert!(began.elapsed() < PATIENCE, "{why}");
+                assert!(began.elapsed() < WAIT_MAX, "{why}");
             }
             Value::Error(why) => return why,
             other => panic!("{words}: {other:?}"),
@@ -98,7 +98,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     let hello = Hello { election_timeout_ms, epoch: identity.epoch, ..hello };
     assert_eq!((hello.applied, hello.version), (Versions::UNSAID, Version(1)));
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(leader))).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     let (kind, nonce) = (Kind::Token, [7; 32]);
     let greeting = Greeting { kind, encrypts: false, node: from.0, to_node: to.0, nonce };
     let mut caller = Caller::new(identity.keys.unwrap(), greeting, hello.encode().to_vec());
@@ -125,7 +125,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
         other + 1,
         other + 1
     );
-    let said = cluster.servers[leader].as_ref().unwrap().await_line(&what, PATIENCE);
+    let said = cluster.servers[leader].as_ref().unwrap().await_line(&what, WAIT_MAX);
     assert!(said.is_some(), "node {} does not say: {what}", leader + 1);
 }
 
@@ -183,7 +183,7 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
             // Closed, as the primary has changed; it has the version then, or is told once more.
             Err(_) => {}
         }
-        assert!(began.elapsed() < PATIENCE, "another change never ends");
+        assert!(began.elapsed() < WAIT_MAX, "another change never ends");
     }
     await_version(&cluster, 2);
     assert_eq!(cluster.ask("MSET after 2 {b}x 3 {c}x 4").unwrap(), Value::ok());
@@ -279,7 +279,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     cluster.start_node_by(other, older()).unwrap();
     let server = cluster.servers[other].as_ref().unwrap();
     let what = "this program applies 1 to 1: this node takes no part. Start one that applies 2";
-    assert!(server.await_line(what, PATIENCE).is_some(), "it does not say: {what}");
+    assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
     cluster.kill(other).unwrap();
     cluster.start_node(other).unwrap();
     for n in 1..=written {
@@ -315,7 +315,7 @@ fn a_machine_joins_a_cluster_that_an_older_program_formed_and_its_token_is_repla
     let joined = Server::start(folder.path(), &["--cores", "1"]).unwrap();
     for server in cluster.servers.iter().flatten().chain([&joined]) {
         let what = "all nodes have the new token: the one before holds no more";
-        assert!(server.await_line(what, PATIENCE).is_some(), "it does not say: {what}");
+        assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
     }
     cluster.await_equal().unwrap();
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tests::harness::{Client, Cluster, Value};
 
 /// Nothing takes so long unless something hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a wait is that is not to be fulfilled.
 const WAIT_MS: u64 = 300;
 
@@ -36,7 +36,7 @@ fn check_long(client: &mut Client, command: &str, expected: &Value) {
 fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        assert!(began.elapsed() < WAIT_MAX, "never: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

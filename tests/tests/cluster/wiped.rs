@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tests::harness::server::binary;
 use tests::harness::{Cluster, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
@@ -23,7 +23,7 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
     cluster.start_node(wiped).unwrap();
     // Both sides say what it is, and to whom it happened.
     let names = |from: usize, what: &str| {
-        let said = cluster.servers[from].as_ref().unwrap().await_line(what, PATIENCE);
+        let said = cluster.servers[from].as_ref().unwrap().await_line(what, WAIT_MAX);
         assert!(said.is_some(), "node {} does not say: {what}", from + 1);
     };
     let number = wiped + 1;
@@ -43,7 +43,7 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
             }
             Ok(reply) => panic!("acknowledged without a majority: {reply:?}"),
             // Closed, as it leads no more.
-            Err(_) => assert!(began.elapsed() < PATIENCE, "it still holds clients"),
+            Err(_) => assert!(began.elapsed() < WAIT_MAX, "it still holds clients"),
         }
     }
     let mut reader = cluster.reader(wiped).unwrap();
@@ -103,7 +103,7 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
     let what = "knows this node by another data directory";
     for place in 0..2 {
         let server = cluster.servers[place].as_ref().unwrap();
-        assert!(server.await_line(what, PATIENCE).is_some());
+        assert!(server.await_line(what, WAIT_MAX).is_some());
         let reply = ask(&cluster, place);
         assert!(matches!(reply, Value::Error(_)), "{reply:?}");
     }
@@ -111,6 +111,6 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
     (0..3).for_each(|place| cluster.kill(place).unwrap());
     (0..2).for_each(|place| cluster.start_node(place).unwrap());
     let first = cluster.servers[0].as_ref().unwrap();
-    assert!(first.await_line("votes only once node 3 has accepted", PATIENCE).is_some());
+    assert!(first.await_line("votes only once node 3 has accepted", WAIT_MAX).is_some());
     assert!(ask(&cluster, 0).flat().starts_with("CLUSTERDOWN"));
 }

@@ -13,7 +13,7 @@ use tests::harness::cluster::STEADY_MS;
 use tests::harness::server::binary;
 use tests::harness::{Client, Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs the binary as somebody whose threads are counted, which root's are not.
 struct User {
@@ -114,7 +114,7 @@ fn so_many_clients_are_served_at_each_node() {
         let (began, before) = (Instant::now(), served.len());
         while served.len() < before + CLIENTS {
             // Those who have just left may still be counted.
-            assert!(began.elapsed() < PATIENCE, "{} at one node", served.len() - before);
+            assert!(began.elapsed() < WAIT_MAX, "{} at one node", served.len() - before);
             served.extend(set(address));
         }
         // Each of two cores has its part, rounded up.

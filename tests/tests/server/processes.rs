@@ -12,7 +12,7 @@ use tests::harness::ports::Port;
 use tests::harness::server::{binary, forbid};
 use tests::harness::{Client, Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A client of a server whose log says nothing.
 fn await_client(port: u16) -> Client {
@@ -21,7 +21,7 @@ fn await_client(port: u16) -> Client {
         let client = Client::connect(SocketAddr::from(([127, 0, 0, 1], port)));
         match client.and_then(|mut client| Ok((client.run("PING")?, client))) {
             Ok((said, client)) if said == Value::Simple("PONG".into()) => return client,
-            other => assert!(began.elapsed() < PATIENCE, "{:?}", other.map(|(said, _)| said)),
+            other => assert!(began.elapsed() < WAIT_MAX, "{:?}", other.map(|(said, _)| said)),
         }
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tests::harness::cases::{check, with_cores};
 use tests::harness::{Client, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn pipelines_keep_their_order_over_all_shards() {
@@ -306,7 +306,7 @@ fn a_server_stops_though_a_client_reads_nothing() {
             std::thread::yield_now();
         }
         server.signal(libc::SIGTERM);
-        let said = server.await_line("the server stops, and the client has read nothing", PATIENCE);
+        let said = server.await_line("the server stops, and the client has read nothing", WAIT_MAX);
         assert!(said.is_some(), "{cores} cores");
         server.await_end().unwrap();
     }
@@ -380,7 +380,7 @@ fn keepalive_holds_for_clients_that_come_after_it_was_set() {
                 came.read_exact(&mut [0; 7]).unwrap();
                 let began = Instant::now();
                 let left_s = std::iter::repeat_with(|| silence_left_s(server, &came))
-                    .find(|left_s| left_s.unwrap_or(0) >= least_s || began.elapsed() > PATIENCE)
+                    .find(|left_s| left_s.unwrap_or(0) >= least_s || began.elapsed() > WAIT_MAX)
                     .flatten();
                 assert!(left_s.unwrap_or(0) >= least_s, "{left_s:?} of {set:?}");
                 assert!(left_s.unwrap_or(0) <= most_s, "{left_s:?} of {set:?}");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tests::harness::server::repair;
 use tests::harness::{Client, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 const CORES: [&str; 2] = ["1", "2"];
 
 /// The logs' files.
@@ -25,7 +25,7 @@ fn await_reply(client: &mut Client, keys: &mut usize, wanted: fn(&Value) -> bool
     let began = Instant::now();
     let mut in_row = 0;
     while in_row < 16 {
-        assert!(began.elapsed() < PATIENCE, "{in_row} in a row");
+        assert!(began.elapsed() < WAIT_MAX, "{in_row} in a row");
         let reply = client.run(&format!("SET key:{keys} x")).unwrap();
         *keys += usize::from(reply == Value::ok());
         in_row = if wanted(&reply) { in_row + 1 } else { 0 };

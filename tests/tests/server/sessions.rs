@@ -9,7 +9,7 @@ use tests::harness::cases::{check, everywhere, with_cores};
 use tests::harness::client::encode;
 use tests::harness::{Client, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Everything that a client sends in one go before it says no more, and all that it is answered.
 fn say_and_end(address: SocketAddr, commands: &[&str]) -> String {
@@ -17,7 +17,7 @@ fn say_and_end(address: SocketAddr, commands: &[&str]) -> String {
     let text = commands.iter().map(|command| encode(&command.split(' ').collect::<Vec<_>>()));
     stream.write_all(&text.collect::<Vec<_>>().concat()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
     answer
@@ -30,7 +30,7 @@ fn await_value(client: &mut Client, command: &str, expected: Value) {
         if value == expected {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{command}: {value:?}, not {expected:?}");
+        assert!(began.elapsed() < WAIT_MAX, "{command}: {value:?}, not {expected:?}");
     }
 }
 
@@ -43,7 +43,7 @@ fn await_alone(client: &mut Client) {
     };
     let began = Instant::now();
     while !(alone("INFO clients", client) && alone("CLIENT LIST", client)) {
-        assert!(began.elapsed() < PATIENCE, "clients that left are still there");
+        assert!(began.elapsed() < WAIT_MAX, "clients that left are still there");
     }
 }
 
@@ -255,6 +255,6 @@ fn await_blocked(client: &mut Client) {
         if String::from_utf8_lossy(&list).contains(" flags=b ") {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "nobody waits");
+        assert!(began.elapsed() < WAIT_MAX, "nobody waits");
     }
 }

@@ -12,12 +12,12 @@ use tests::harness::cluster::TOKEN;
 use tests::harness::ports::Port;
 use tests::harness::{Client, Cluster, Server, Value};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Says this, and returns what the server answers until it closes the connection.
 fn answers_until_closed(address: SocketAddr, said: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     stream.write_all(said).unwrap();
     let (mut answers, mut bytes) = (Vec::new(), [0; 1024]);
     loop {
@@ -79,7 +79,7 @@ fn who_has_no_password_and_does_not_read_is_closed() {
         with_a_password(address, |client| {
             for _ in 0..10 {
                 let mut stream = TcpStream::connect(address).unwrap();
-                stream.set_write_timeout(Some(PATIENCE)).unwrap();
+                stream.set_write_timeout(Some(WAIT_MAX)).unwrap();
                 let error = loop {
                     if let Err(error) = stream.write_all(&b"x\r\n".repeat(10_000)) {
                         break error.kind();
@@ -139,7 +139,7 @@ fn many_strangers_get_few_lines_in_the_log() {
         assert_eq!(client.read().unwrap(), Value::ok());
         let mut lines = 0;
         let last = loop {
-            let line = server.await_line("", PATIENCE).unwrap();
+            let line = server.await_line("", WAIT_MAX).unwrap();
             if line.contains("DEBUG LOG") {
                 break line;
             }

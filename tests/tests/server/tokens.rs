@@ -15,7 +15,7 @@ use tests::harness::{Client, Server};
 
 const APP: [&str; 2] = ["--user", "app on login=jwt:idp ~* &* +@all"];
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_user_has_one_way_to_log_in_also_after_a_restart() {
@@ -123,7 +123,7 @@ fn refusals_have_their_reason_in_the_logs_and_no_token_anywhere() {
         shown += &monitor.read().unwrap().flat();
     }
     server.signal(libc::SIGTERM);
-    shown.extend(std::iter::from_fn(|| server.await_line("", PATIENCE)));
+    shown.extend(std::iter::from_fn(|| server.await_line("", WAIT_MAX)));
     assert!(shown.contains("a login is refused: it expired 70"), "{shown}");
     shown += &std::fs::read_to_string(files.path("audit")).unwrap();
     assert!(!shown.contains("eyJ") && !shown.contains("example+key"), "{shown}");
@@ -187,7 +187,7 @@ fn keys_are_discovered_rotated_and_kept_while_the_issuer_is_away() {
 
     // The first login with a new key waits for it. Others with unknown keys cause no fetch.
     let server = files.start(&APP);
-    server.await_line("has the keys", PATIENCE).unwrap();
+    server.await_line("has the keys", WAIT_MAX).unwrap();
     let mut client = server.client().unwrap();
     files.write("bearer", "second\n");
     issuer.served().key_set = Some(SigningKey::new(2).key_set());
@@ -203,7 +203,7 @@ fn keys_are_discovered_rotated_and_kept_while_the_issuer_is_away() {
     // A changed file is read, and the issuer's keys outlast that.
     issuer.served().key_set = None;
     files.write("issuers.toml", &format!("{text}refresh-seconds = 1\n"));
-    server.await_line("cannot fetch the keys", PATIENCE).unwrap();
+    server.await_line("cannot fetch the keys", WAIT_MAX).unwrap();
     converse(&mut client, &format!("{} => OK", auth(2)));
 }
 
@@ -214,7 +214,7 @@ fn changed_files_hold_at_once_and_broken_ones_change_nothing() {
     let auth = |key| format!("AUTH app {}", SigningKey::new(key).token("app", json!({})));
     files.write("keys.json", &format!("\u{feff}{}\r\n", SigningKey::new(2).key_set()));
     files.write("issuers.toml", "[jwt.idp");
-    server.await_line("stay as they are", PATIENCE).unwrap();
+    server.await_line("stay as they are", WAIT_MAX).unwrap();
     let mut client = server.client().unwrap();
     client.await_reply(&auth(2), "OK").unwrap();
     converse(&mut client, &format!("{} => {WRONG}", auth(1)));

@@ -16,7 +16,7 @@ use crate::resp::{Value, command};
 use crate::routes::Node;
 
 /// After the first question, a node that is silent for so long gets a new connection.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub enum Question {
@@ -55,7 +55,7 @@ fn ask(
     access: &Access,
     question: Question,
 ) -> Result<Answer> {
-    let timeout = if let Question::First(timeout) = question { timeout } else { PATIENCE };
+    let timeout = if let Question::First(timeout) = question { timeout } else { WAIT_MAX };
     let mut control = kept.take().map_or_else(|| Control::open(node, access, timeout), Ok)?;
     let mut answer = Answer { info: control.info()?, slots: None };
     match question {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use replication::link::channel::Credential;
 
-use super::acquaintances::Acquaintances;
 use super::audit::AuditQueue;
 use super::keyring::Keyring;
+use super::known_peers::KnownPeers;
 use super::tls::{TlsFigures, TlsSettings};
 
 pub trait Host: Send {
@@ -42,7 +42,7 @@ pub trait Host: Send {
     fn sleep_ns(&self, ns: u64);
 
     /// Whom this node knows.
-    fn acquaintances(&self) -> Arc<dyn Acquaintances>;
+    fn acquaintances(&self) -> Arc<dyn KnownPeers>;
 
     /// What the volume of a directory has left for this process. A system call that asks no disk:
     /// not for every turn.

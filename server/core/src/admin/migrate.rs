@@ -21,7 +21,7 @@ use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::connection::watched::WatchedKey;
 use crate::context::Context;
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::store::Store;
 use base::machine::exchange::{Commands, Exchange, Failure, Outcome, Target};
 
@@ -41,7 +41,7 @@ pub(crate) fn step(
     store: &mut Store,
     waiting: &mut WaitingRoom,
     migrations: &mut Migrations,
-    period: Period,
+    period: LeaderEpoch,
     connection: &Connection,
     args: Args<'_>,
 ) -> Result<Step, CommandError> {

@@ -100,7 +100,7 @@ pub(crate) fn describe_nodes(
             false => replication
                 .membership
                 .entrance_of(node)
-                .filter(|_| replication.membership.has_told_entrance(node)),
+                .filter(|_| replication.membership.knows_entrance(node)),
         };
         let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));
         let pinned = if known.key.is_some() { "yes" } else { "no" };

@@ -17,7 +17,7 @@ use super::departures::Departures;
 use crate::context::Context;
 use crate::mesh::archive::Polled;
 use crate::mesh::cuts::Departure;
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::question::Asker;
 use crate::metrics::archive::ArchiveFigures;
 use base::config::archive::duration_text;
@@ -55,7 +55,7 @@ pub struct Archiving {
     empty_steps: u64,
     /// The archiver between its steps, and the lead of its last one.
     idle: Option<Box<ArchiveStep>>,
-    lead: Option<Period>,
+    lead: Option<LeaderEpoch>,
     is_stepping: bool,
     next_step_ns: u64,
     /// Where leaders are spread the steps of a base write no log objects of their own.
@@ -76,7 +76,7 @@ pub struct Archiving {
 
 /// A question to all cores, before a step or a cut.
 pub struct Poll {
-    pub period: Period,
+    pub period: LeaderEpoch,
     pub is_for_step: bool,
     pub is_for_cut: bool,
     pub answers: Vec<Option<Polled>>,
@@ -164,7 +164,7 @@ impl Archiving {
     }
 
     /// Whether a step and a cut are due. `lead` is `None` at a follower.
-    pub fn take_due(&mut self, context: &Context, lead: Option<Period>) -> (bool, bool) {
+    pub fn take_due(&mut self, context: &Context, lead: Option<LeaderEpoch>) -> (bool, bool) {
         let (now_ns, cut_ms) = (context.now.mono_ns, context.config.archive.cut_ms);
         self.figures.is_leader = lead.is_some();
         let steps = if lead.is_some() { 3 } else { 3 + ARCHIVE_WATCH_STEPS };
@@ -217,7 +217,7 @@ impl Archiving {
     pub fn start_step(
         &mut self,
         context: &mut Context,
-        (lead, is_first): (Option<Period>, bool),
+        (lead, is_first): (Option<LeaderEpoch>, bool),
         cores: Vec<CoreView>,
     ) {
         // The setting may have changed during the poll.
@@ -242,7 +242,7 @@ impl Archiving {
             let pause_ms = (settings.every_ms * ARCHIVE_WATCH_STEPS).min(INSPECTION_MS_MAX);
             self.next_inspection_ns = context.now.mono_ns + pause_ms * 1_000_000;
         }
-        let share = (lead == Some(Period::SPREAD)).then_some(Share { is_first, is_due });
+        let share = (lead == Some(LeaderEpoch::SPREAD)).then_some(Share { is_first, is_due });
         let situation = Situation {
             share,
             cluster: context.node.cluster,

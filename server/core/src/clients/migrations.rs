@@ -6,7 +6,7 @@ use engine::args::OwnedArgs;
 
 use crate::connection::watched::WatchedKey;
 use crate::context::Context;
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use base::directory::orders::StorageOperation;
 use base::limits::{MIGRATE_IDLE_NS_MAX, MIGRATE_SOCKETS_MAX};
 use base::machine::exchange::{Exchange, Outcome, Socket, Target};
@@ -25,7 +25,7 @@ pub struct Migrations {
 pub struct Migration {
     /// The client's count of commands, and the period of the lead. If either moves on, the command
     /// has gone to another leader.
-    pub begun_at: (u64, Period),
+    pub begun_at: (u64, LeaderEpoch),
     /// In the order of their RESTORE commands.
     pub keys: Vec<SentKey>,
     pub stage: Stage,

@@ -4,12 +4,12 @@
 pub mod filter;
 pub mod listener;
 pub mod login;
-pub mod patience;
 pub mod pieces;
 pub mod publication;
 pub mod query;
 pub mod replies;
 pub mod subscriptions;
+pub mod timeout;
 mod transaction;
 pub mod tunnel;
 pub mod waiting;
@@ -417,3 +417,6 @@ impl Connection {
         self.replies.has_held() || !self.unreleased.is_empty()
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::timeout as patience;

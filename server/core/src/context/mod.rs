@@ -20,7 +20,7 @@ use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
 use sha2::{Digest, Sha256};
 
-use crate::mesh::lead::Word;
+use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
 use crate::mesh::question::Question;
@@ -203,7 +203,7 @@ impl Context {
         self.outputs.push(Output::Log(StorageOperation::RunLarge(work)));
     }
 
-    pub(super) fn tell_others(&mut self, word: &Word) {
+    pub(super) fn tell_others(&mut self, word: &CoordinatorMessage) {
         for core in self.other_cores() {
             self.outbox.send(core, Message::Word(Box::new(word.clone())));
         }

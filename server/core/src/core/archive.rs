@@ -13,7 +13,7 @@ use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
 use base::directory::orders::ArchiveStep;
@@ -50,7 +50,7 @@ fn schedule(core: &mut Core) {
     let lead = (!replication.leadership.has_left_lead()).then_some(replication.leadership.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
     match lead {
-        Some(period @ Period::SPREAD) => {
+        Some(period @ LeaderEpoch::SPREAD) => {
             if is_for_step {
                 own.poll =
                     Some(Poll { period, is_for_step, is_for_cut: false, answers: Vec::new() });
@@ -199,7 +199,7 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
     let Some(mut answers) = answers.filter(|_| period == core.replication.leadership.period())
     else {
         own.pause(&core.context);
-        if period != Period::SPREAD {
+        if period != LeaderEpoch::SPREAD {
             leave_cut_out(core, NOT_SERVING);
         }
         return;

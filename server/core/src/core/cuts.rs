@@ -19,7 +19,7 @@ use crate::checkpoint::cutting::{Attempt, Part};
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::cuts::{CutMessage, Note, Reason, Step};
 use crate::mesh::question::Answer;
-use crate::mesh::spread::{Here, SpreadNews};
+use crate::mesh::spread::{LocalLeadState, SpreadNews};
 use crate::replica::leadership::Mode;
 use crate::replica::spread::limits::{
     CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX, CUTS_MISSED_MAX,
@@ -41,7 +41,7 @@ pub(super) fn begin(core: &mut Core) {
     match () {
         () if own.cutting.attempt.is_some() => {}
         () if replication.shards_down().next().is_some() => leave_cut_out(core, SHARD_DOWN),
-        () if replication.spread.here(0) != Here::Serves => {
+        () if replication.spread.here(0) != LocalLeadState::Serves => {
             let is_overdue = context.now.mono_ns > own.cutting.made_ns + pause_ns(context);
             leave_cut_out(core, if is_overdue { NONE_HEARD } else { NOT_SERVING });
         }

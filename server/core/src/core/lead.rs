@@ -9,7 +9,7 @@ use crate::admin::sentinel::publish_switch;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
-use crate::mesh::lead::{Step, Word};
+use crate::mesh::lead::{CoordinatorMessage, Step};
 use crate::replica::lead::Serving;
 use crate::replica::lead::handover::is_settled;
 use crate::replica::shard::Replica;
@@ -23,9 +23,9 @@ impl Core {
             return;
         }
         self.replication.begin_driving(&mut self.context, &mut self.store, &self.checkpoints);
-        self.replication.drive_stirred(&mut self.context, &mut self.store, &mut self.checkpoints);
+        self.replication.drive_scheduled(&mut self.context, &mut self.store, &mut self.checkpoints);
         while self.context.lifecycle.failure().is_none() && self.change_primary() {
-            self.replication.drive_stirred(
+            self.replication.drive_scheduled(
                 &mut self.context,
                 &mut self.store,
                 &mut self.checkpoints,
@@ -47,25 +47,24 @@ impl Core {
     pub(super) fn change_primary(&mut self) -> bool {
         if self.replication.must_step_down() {
             self.end_period(true);
-            self.replication.say_stand(&mut self.context, &self.store);
+            self.replication.report_core_status(&mut self.context, &self.store);
             return true;
         }
         if !self.replication.leadership.is_open() {
             // The cores of a new leader have all its users before they serve.
             system::drive(self);
         }
-        let sought = self.replication.say_stand(&mut self.context, &self.store);
+        let sought = self.replication.report_core_status(&mut self.context, &self.store);
         self.context.is_coordinator()
             && self.replication.coordinate(&mut self.context, &mut self.store)
             || sought
     }
 
-    /// As `on_word`, with what follows for clients.
-    pub(crate) fn on_word_of_core(&mut self, word: Word) {
-        let ends =
-            matches!(word, Word::Ended { period } if self.replication.leadership.is_in(period));
-        let transfers = matches!(word, Word::HandOver(Step::Transfer { .. }));
-        self.replication.on_word(&mut self.context, &mut self.store, word);
+    /// As `on_coordinator_message`, with what follows for clients.
+    pub(crate) fn on_coordinator_message(&mut self, word: CoordinatorMessage) {
+        let ends = matches!(word, CoordinatorMessage::Ended { period } if self.replication.leadership.is_in(period));
+        let transfers = matches!(word, CoordinatorMessage::HandOver(Step::Transfer { .. }));
+        self.replication.on_coordinator_message(&mut self.context, &mut self.store, word);
         if ends {
             self.end_period(false);
         } else if transfers {

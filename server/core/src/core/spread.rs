@@ -14,7 +14,7 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::mesh::cuts::{CutMessage, Reason, Step};
 use crate::mesh::message::{Answers, Message};
-use crate::mesh::spread::{Here, SpreadNews};
+use crate::mesh::spread::{LocalLeadState, SpreadNews};
 use crate::replica::leadership::Mode;
 use crate::store::gate::Waiter;
 use crate::tunnel::redirect::moved_to;
@@ -31,10 +31,10 @@ pub(super) fn drive(core: &mut Core) {
         replication.drive_moves(context, store, &core.checkpoints.archiving);
         replication.time_waits(context);
         replication.spread.lend_memory(context);
-        replication.drive_stirred(context, store, &mut core.checkpoints);
+        replication.drive_scheduled(context, store, &mut core.checkpoints);
     }
     while advance_driven(core) && core.context.lifecycle.failure().is_none() {
-        core.replication.drive_stirred(&mut core.context, &mut core.store, &mut core.checkpoints);
+        core.replication.drive_scheduled(&mut core.context, &mut core.store, &mut core.checkpoints);
     }
     let replication = &mut core.replication;
     if !replication.spread.is_wanted() && !replication.replicas.iter().any(|(_, it)| it.executes())
@@ -118,7 +118,7 @@ fn advance_driven(core: &mut Core) -> bool {
     acted
 }
 
-fn say_here(core: &mut Core, shard: u16, here: Here) {
+fn say_here(core: &mut Core, shard: u16, here: LocalLeadState) {
     if core.replication.spread.here(shard) != here {
         for other in core.context.other_cores() {
             core.context.send_news(other, SpreadNews::Here(shard, here));
@@ -161,7 +161,7 @@ fn end_lead(core: &mut Core, shard: u16) {
     core.pubsub.forget_shard(&mut core.context, shard, &core.store.released);
     core.replication.end_tenure(&mut core.context, &mut core.store, &mut core.checkpoints, shard);
     core.replication.release_decided(&mut core.context, &mut core.store);
-    say_here(core, shard, Here::No);
+    say_here(core, shard, LocalLeadState::No);
 }
 
 pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
@@ -203,22 +203,22 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
     }
 }
 
-fn on_here(core: &mut Core, shard: u16, here: Here) {
+fn on_here(core: &mut Core, shard: u16, here: LocalLeadState) {
     let before = core.replication.spread.set_here(shard, here);
     core.replication.spread.note_news();
     if let Some(here) = core.replication.shard_state(shard) {
         core.store.set_access(shard, here);
     }
 
-    if here != Here::No && core.replication.spread.cancel_unsubscribe(shard) {
+    if here != LocalLeadState::No && core.replication.spread.cancel_unsubscribe(shard) {
         // Another node may have led in between.
         end_shard_channels(core, shard);
     }
     match here {
-        Here::Serves if core.context.is_home(shard.into()) => {
+        LocalLeadState::Serves if core.context.is_home(shard.into()) => {
             core.waiting.wake_keys(&core.store.shards, &[shard]);
         }
-        Here::No if before != Here::No => leave_shard(core, shard),
+        LocalLeadState::No if before != LocalLeadState::No => leave_shard(core, shard),
         _ => {}
     }
     if shard == 0 {
@@ -288,7 +288,7 @@ fn switch(core: &mut Core, mode: Mode) {
         if is_spread {
             core.store.set_access(shard, core.replication.spread.here(shard));
         } else if core.context.is_home(shard.into()) {
-            say_here(core, shard, Here::No);
+            say_here(core, shard, LocalLeadState::No);
         }
     }
     if is_spread {

@@ -12,7 +12,7 @@ use crate::admin::transaction::end_watches;
 use crate::checkpoint::drive::GroupsView;
 use crate::completion::LogDone;
 use crate::mesh::question::Answer;
-use crate::mesh::spread::Here;
+use crate::mesh::spread::LocalLeadState;
 use crate::replica::shard::Replica;
 use crate::store::lack::tell_lack;
 use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
@@ -265,7 +265,8 @@ impl Core {
             (self.replication.decides(&self.context), &self.replication.replicas);
 
         self.checkpoints.keep_log_short(&mut self.context, &mut self.store, |shard| {
-            let is_served = self.replication.shard_state(shard).is_none_or(|it| it == Here::Serves);
+            let is_served =
+                self.replication.shard_state(shard).is_none_or(|it| it == LocalLeadState::Serves);
             decides && is_served && replicas.get(shard).is_none_or(Replica::executes)
         });
         let Core { context, store, waiting, clients, pubsub, .. } = self;

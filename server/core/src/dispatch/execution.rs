@@ -28,7 +28,7 @@ use crate::connection::replies::{Hold, Part};
 use crate::connection::{Connection, Extent, Transaction};
 use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{AnswerRef, ForwardedHead, Message};
 use crate::replica::lead::serving::READ_ONLY;
 use crate::store::gate::Waiter;
@@ -545,7 +545,7 @@ impl Core {
     /// Runs one command of another core's client: its shard is in hand.
     pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
         if self.replication.must_refuse(head) {
-            if self.replication.leadership.routes_by_slot() || head.period == Period::SPREAD {
+            if self.replication.leadership.routes_by_slot() || head.period == LeaderEpoch::SPREAD {
                 return super::spread::hold_forwarded(self, from, head, args);
             }
             self.context.count_error(READ_ONLY.as_bytes());

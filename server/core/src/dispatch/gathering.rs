@@ -27,7 +27,7 @@ use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::crossing::gatherings::{Trip, Unreleased};
 use crate::mesh::alignment::Alignment;
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Answers, ForwardedCommands, ForwardedHead, Gather, Message};
 use crate::replica::members::versions::follow_version;
 use crate::replica::spread::verdict::Verdict;
@@ -87,7 +87,7 @@ impl Core {
                 let next = if gather.origin == self.context.id { home } else { gather.origin };
                 return self.context.outbox.send(next, Message::Gather(gather));
             }
-            if gather.period == Period::SPREAD && self.is_now(gather.period) {
+            if gather.period == LeaderEpoch::SPREAD && self.is_now(gather.period) {
                 if spread::verdict(self, shard) != Verdict::Run {
                     gather.has_skipped = true;
                     gather.wanted.remove(0);
@@ -213,7 +213,7 @@ impl Core {
         self.gatherings.running = true;
     }
 
-    fn is_now(&self, period: Period) -> bool {
+    fn is_now(&self, period: LeaderEpoch) -> bool {
         period == self.replication.leadership.period()
     }
 

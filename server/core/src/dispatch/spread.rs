@@ -135,10 +135,10 @@ fn examine_unleased(
         Some(queued) => is_exec(spec) && queued.specs.iter().any(|spec| writes(spec)),
         None => writes(spec),
     };
-    let patience_ns = LEADER_WAIT_NS_MAX.max(3 * core.context.config.election_timeout_ns());
+    let wait_ns_max = LEADER_WAIT_NS_MAX.max(3 * core.context.config.election_timeout_ns());
     match needs_lease && !is_planted(Fault::WritesUnleased) {
         false => Ok(()),
-        true if unleased_ns < patience_ns => Err(Obstacle::Wait),
+        true if unleased_ns < wait_ns_max => Err(Obstacle::Wait),
         true => Err(UNLEASED.into()),
     }
 }

@@ -14,7 +14,7 @@ use crate::admin::transaction::on_unwatch;
 use crate::admin::wait::{end_node_wait, forget_node_wait};
 use crate::clients::waiting_room::{Parked, Woken};
 use crate::connection::Connection;
-use crate::connection::patience::with_rest;
+use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
 use crate::context::pause::Pause;

@@ -9,7 +9,7 @@ use lua::{Callee, Run};
 
 use crate::connection::publication::Publication;
 use crate::context::Context;
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::scripts::Flags;
 use crate::metrics::measure::Timing;
@@ -72,7 +72,7 @@ pub struct LongJob {
     pub hand: Hand,
     /// The shards of its hand. No other command finds them between its slices.
     pub shards: Vec<Box<Shard>>,
-    pub period: Period,
+    pub period: LeaderEpoch,
     pub was_leader: bool,
     pub began_ns: u64,
     pub ran_ns: u64,

@@ -16,14 +16,14 @@ impl Links {
         self.last_number += 1;
         let Place { cluster, node, core, cores, shard_count, .. } = self.place;
         let Place { epoch, election_timeout_ms, founded, applied, .. } = self.place;
-        let directories = (self.acquaintances.own(), self.acquaintances.known(to.0));
+        let directories = (self.known_peers.own(), self.known_peers.known(to.0));
         let (from, number, shards) = ((node.0, core, cores), self.last_number, shard_count as u16);
         let own = Hello::new(cluster, from, to, link, number, shards, directories);
-        let (version, start) = (self.required, self.acquaintances.start());
-        let known_start = self.acquaintances.known_start(to.0).into();
+        let (version, start) = (self.required, self.known_peers.start());
+        let known_start = self.known_peers.known_start(to.0).into();
         let own = Hello { epoch, election_timeout_ms, founded, applied, version, ..own };
         let own = Hello { start, known_start, ..own };
-        match self.acquaintances.is_outdated() {
+        match self.known_peers.is_outdated() {
             true => own.to_warn_of_this_node(),
             false => own,
         }

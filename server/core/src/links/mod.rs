@@ -53,9 +53,9 @@ use replication::version::Version;
 
 use crate::mesh::members::Out;
 use base::limits::{LINK_HELLOS_MAX, LINK_LONG_BYTES_MIN, LINK_SILENCE_NS_MAX};
-use base::machine::acquaintances::Acquaintances;
 use base::machine::founding::Founding;
 use base::machine::io::{ConnId, Output};
+use base::machine::known_peers::KnownPeers;
 use connection::{Connection, Flush, Stage, Table, Trust};
 use dials::Dial;
 use peer::{Peer, Route};
@@ -67,7 +67,7 @@ pub struct Links {
     place: Place,
     /// What is proven where the cluster's id is a hash of its token, once it was needed.
     key_of_hashed_id: Option<Key>,
-    acquaintances: Arc<dyn Acquaintances>,
+    known_peers: Arc<dyn KnownPeers>,
     /// The version of the cluster that the other side of a link must apply.
     required: Version,
     peers: BTreeMap<NodeId, Peer>,
@@ -147,7 +147,7 @@ pub fn is_of_client(first: &[u8]) -> bool {
 impl Links {
     pub fn new(
         place: Place,
-        acquaintances: Arc<dyn Acquaintances>,
+        known_peers: Arc<dyn KnownPeers>,
         incarnation: Incarnation,
         seed: u64,
     ) -> Links {
@@ -155,7 +155,7 @@ impl Links {
         Links {
             place,
             key_of_hashed_id: None,
-            acquaintances,
+            known_peers,
             required: Version(1),
             peers: BTreeMap::new(),
             pins: BTreeMap::new(),
@@ -203,7 +203,7 @@ impl Links {
     /// The directory of a node, if it is known.
     pub fn directory_of(&self, node: NodeId) -> Option<DirectoryId> {
         let own = node == self.place.node;
-        if own { Some(self.acquaintances.own()) } else { self.acquaintances.known(node.0) }
+        if own { Some(self.known_peers.own()) } else { self.known_peers.known(node.0) }
     }
 
     pub fn begin_turn(&mut self, now_ns: u64) {
@@ -493,7 +493,7 @@ impl Links {
         if !self.peers.contains_key(&NodeId(node)) {
             return Err(LinkError::UnknownNode { node });
         }
-        let unknown = self.acquaintances.known(node) != Some(other.directory);
+        let unknown = self.known_peers.known(node) != Some(other.directory);
         if unknown && !is_planted(Fault::DirectoriesUnchecked) {
             return Err(LinkError::OtherDirectory { node });
         }

@@ -28,7 +28,7 @@ pub struct Peer {
     /// What it showed then. `None`: that link is plain.
     pub credential: Option<Credential>,
     /// Another start came while a link stood.
-    pub knock: Knock,
+    pub duplicate_check: DuplicateCheck,
     /// Ascending by link.
     pub routes: Vec<Route>,
     /// A connect that is to show whether it is where it is known to be.
@@ -45,14 +45,14 @@ pub struct Peer {
 /// A start that comes while another one is linked: the node has ended, which is not noticed yet, or
 /// there are two processes.
 #[derive(Clone, Copy, Default)]
-pub struct Knock {
+pub struct DuplicateCheck {
     start: Start,
     /// When it came and the first one had been heard anew, and how often that was so.
     at_ns: u64,
     heard: u8,
 }
 
-impl Knock {
+impl DuplicateCheck {
     /// How often the first one has to be heard: what a process left behind is read at once, or a
     /// few times, if this one stands still in between.
     const HEARD_MIN: u8 = 3;
@@ -61,12 +61,12 @@ impl Knock {
     /// one runs for sure.
     pub fn on_came(&mut self, start: Start, heard_ns: u64, now_ns: u64) -> bool {
         if self.start != start {
-            *self = Knock { start, at_ns: now_ns, heard: 0 };
+            *self = DuplicateCheck { start, at_ns: now_ns, heard: 0 };
         } else if (self.at_ns + GOSSIP_NS / 2..=now_ns).contains(&heard_ns) {
             // What seems to have been heard later is of before the clock was set back.
             (self.at_ns, self.heard) = (now_ns, self.heard.saturating_add(1));
         }
-        self.heard >= Knock::HEARD_MIN
+        self.heard >= DuplicateCheck::HEARD_MIN
     }
 }
 
@@ -120,7 +120,7 @@ pub fn core_of(link: u16, cores: Option<u16>) -> u16 {
 impl Peer {
     pub fn new(address: SocketAddr) -> Peer {
         let (applied, start) = (Versions::UNSAID, Start::UNSAID);
-        let (knock, addresses) = (Knock::default(), Addresses::new(address));
+        let (duplicate_check, addresses) = (DuplicateCheck::default(), Addresses::new(address));
         Peer {
             addresses,
             cores: None,
@@ -128,7 +128,7 @@ impl Peer {
             start,
             has_newest_token: false,
             credential: None,
-            knock,
+            duplicate_check,
             routes: Vec::new(),
             probe: None,
             doubted_ns: None,

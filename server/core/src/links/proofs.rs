@@ -36,7 +36,7 @@ impl Links {
         if self.peers.is_empty() || self.peers.values().any(|peer| !peer.has_newest_token) {
             return;
         }
-        match self.acquaintances.end_token_before() {
+        match self.known_peers.end_token_before() {
             Ok(()) => self.place.keys = Some(keys.newest.into()),
             Err(error) => tracing::error!("the token of before holds on: node.toml: {error}"),
         }
@@ -59,8 +59,8 @@ impl Links {
         // No start of a directory is like another, and none of its connections.
         self.last_number += 1;
         let occasion = [
-            &self.acquaintances.own().0[..],
-            &self.acquaintances.start().encode(),
+            &self.known_peers.own().0[..],
+            &self.known_peers.start().encode(),
             &self.place.core.to_le_bytes(),
             &self.last_number.to_le_bytes(),
         ];

@@ -119,7 +119,7 @@ impl Links {
             return Ok(());
         }
         // A wiped node has lost its key with the rest.
-        match self.acquaintances.known(node).is_none_or(|known| known == other.directory) {
+        match self.known_peers.known(node).is_none_or(|known| known == other.directory) {
             true => Err(LinkError::OtherKey { node }),
             false if is_planted(Fault::DirectoriesUnchecked) => Ok(()),
             false => Err(LinkError::OtherDirectory { node }),

@@ -17,12 +17,12 @@ use base::machine::io::ConnId;
 impl Links {
     /// A node has this directory, by what the cluster says of it.
     pub(super) fn meet(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
-        self.acquaintances.meet(node.0, directory, Start::UNSAID).map(drop)
+        self.known_peers.meet(node.0, directory, Start::UNSAID).map(drop)
     }
 
     /// Whether a node is this one, or has ever accepted this node's directory.
     pub fn has_met(&self, node: NodeId) -> bool {
-        node == self.place.node || self.acquaintances.known(node.0).is_some()
+        node == self.place.node || self.known_peers.known(node.0).is_some()
     }
 
     /// Whether a node comes with the directory that it had when it was first met, as it was last,
@@ -35,13 +35,13 @@ impl Links {
         accepted: bool,
     ) -> Result<(), LinkError> {
         // Of another directory it says nothing.
-        let knows_this = other.known_by.is_none_or(|known| known == self.acquaintances.own());
-        let lacks = knows_this && self.acquaintances.lacks_start(other.known_start);
+        let knows_this = other.known_by.is_none_or(|known| known == self.known_peers.own());
+        let lacks = knows_this && self.known_peers.lacks_start(other.known_start);
         if lacks && !is_planted(Fault::StartsUnchecked) {
             return Err(LinkError::StartedSince { node: other.node });
         }
         let Hello { node, directory, start, .. } = *other;
-        let same = self.acquaintances.known(node).is_none_or(|known| known == directory);
+        let same = self.known_peers.known(node).is_none_or(|known| known == directory);
         if !same && !is_planted(Fault::DirectoriesUnchecked) {
             return Err(LinkError::OtherDirectory { node });
         }
@@ -49,8 +49,8 @@ impl Links {
         if same {
             self.check_start(other)?;
         }
-        if accepted && self.acquaintances.known(node) == Some(directory) {
-            self.acquaintances.announced().add(node, start);
+        if accepted && self.known_peers.known(node) == Some(directory) {
+            self.known_peers.announced().add(node, start);
             return Ok(());
         }
         self.note_start(node, directory, start)
@@ -72,7 +72,7 @@ impl Links {
         directory: DirectoryId,
         start: Start,
     ) -> Result<(), LinkError> {
-        match self.acquaintances.meet(node, directory, start) {
+        match self.known_peers.meet(node, directory, start) {
             Ok(known) if known == directory || is_planted(Fault::DirectoriesUnchecked) => Ok(()),
             Ok(_) => Err(LinkError::OtherDirectory { node }),
             Err(error) => {
@@ -84,7 +84,7 @@ impl Links {
 
     fn check_start(&mut self, other: &Hello) -> Result<(), LinkError> {
         let Hello { node, start, .. } = *other;
-        let known = self.acquaintances.known_start(node);
+        let known = self.known_peers.known_start(node);
         if start.is_behind(known) && !is_planted(Fault::StartsUnchecked) {
             return Err(LinkError::EarlierStart { node });
         }
@@ -92,7 +92,7 @@ impl Links {
             return Ok(());
         }
         // The first core hears from every node that runs, and decides for all.
-        if self.place.core > 0 && self.acquaintances.announced().has(node, start) {
+        if self.place.core > 0 && self.known_peers.announced().has(node, start) {
             return Ok(());
         }
         if self.place.core > 0 && start.is_said() {
@@ -106,7 +106,7 @@ impl Links {
             return Ok(());
         }
         // A node that has ended may come back before its link is known to be broken.
-        match peer.knock.on_came(start, heard_ns, now_ns) {
+        match peer.duplicate_check.on_came(start, heard_ns, now_ns) {
             true => Err(LinkError::Twin { node }),
             false => Err(LinkError::PerhapsTwin { node }),
         }
@@ -114,9 +114,9 @@ impl Links {
 
     /// This node's directory lacks what the node had confirmed: hellos say so from now on.
     pub fn note_outdated(&self) -> std::io::Result<()> {
-        match self.acquaintances.is_outdated() {
+        match self.known_peers.is_outdated() {
             true => Ok(()),
-            false => self.acquaintances.note_outdated(),
+            false => self.known_peers.note_outdated(),
         }
     }
 
@@ -130,9 +130,9 @@ impl Links {
     /// Who speaks for a client is the process that is linked, or was last.
     pub(super) fn check_client_start(&self, other: &Hello) -> Result<(), LinkError> {
         let Hello { node, start, directory, .. } = *other;
-        let known = self.acquaintances.known_start(node);
-        let same = self.acquaintances.known(node) == Some(directory);
-        let is_last = start == known || self.acquaintances.announced().has(node, start);
+        let known = self.known_peers.known_start(node);
+        let same = self.known_peers.known(node) == Some(directory);
+        let is_last = start == known || self.known_peers.announced().has(node, start);
         match !same || is_last || !start.is_said() || is_planted(Fault::StartsUnchecked) {
             true => Ok(()),
             false if start.is_behind(known) => Err(LinkError::EarlierStart { node }),

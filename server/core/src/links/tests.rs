@@ -15,8 +15,8 @@ use replication::version::{NotApplied, Version, Versions};
 
 use super::*;
 use base::limits::{GOSSIP_NS, LINK_HELLO_NS_MAX, LINK_SILENCE_NS_MAX};
-use base::machine::acquaintances::Remembered;
 use base::machine::io::OsError;
+use base::machine::known_peers::Remembered;
 use net::{Net, address_of};
 
 const CLUSTER: [u8; 16] = [9; 16];
@@ -43,8 +43,8 @@ fn directory_of(node: u64) -> DirectoryId {
 
 /// A core of a node that knows of nodes 1 to 3.
 fn links(node: u64, core: u16, cores: u16) -> Links {
-    let acquaintances = Arc::new(Remembered::new(directory_of(node)));
-    let mut links = Links::new(place(node, core, cores), acquaintances, Incarnation(1), 5);
+    let known_peers = Arc::new(Remembered::new(directory_of(node)));
+    let mut links = Links::new(place(node, core, cores), known_peers, Incarnation(1), 5);
     links.set_peers(&[1, 2, 3].map(|node| (NodeId(node), address_of(node))));
     links
 }
@@ -401,8 +401,8 @@ fn a_connection_of_a_client_is_no_link() {
     let for_client = |node: u64| Hello { purpose: Purpose::Client, ..hello_of(node) };
     greeted(&mut links, 0, &for_client(3));
     assert!(links.take_arrival().is_none(), "a node that was never met");
-    let acquaintances = links.acquaintances.clone();
-    acquaintances.meet(3, directory_of(3), Start::UNSAID).unwrap();
+    let known_peers = links.known_peers.clone();
+    known_peers.meet(3, directory_of(3), Start::UNSAID).unwrap();
     let strangers = [
         Hello { cluster: [8; 16], ..for_client(3) },
         Hello { directory: DirectoryId([9; 16]), ..for_client(3) },
@@ -454,10 +454,10 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     assert_eq!(notice_of(&greeted(&mut links, 7, &of_start(6, 2))), Some(Notice::None));
     assert!(links.has(conn(7)) && !links.has(conn(0)));
     // It counts once it has sent a message: it has seen what is known of its directory.
-    assert_eq!(links.acquaintances.known_start(1), Start { count: 5, chance: 1 });
+    assert_eq!(links.known_peers.known_start(1), Start { count: 5, chance: 1 });
     let incoming = links.on_received(conn(7), b"a");
     incoming.into_iter().for_each(|incoming| links.on_read(incoming));
-    assert_eq!(links.acquaintances.known_start(1), Start { count: 6, chance: 2 });
+    assert_eq!(links.known_peers.known_start(1), Start { count: 6, chance: 2 });
     // What it was before is an old state, however often that is started.
     for (index, (count, chance)) in (8..).zip([(5, 1), (6, 3), (2, 9)]) {
         greeted(&mut links, index, &of_start(count, chance));
@@ -466,12 +466,12 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     // One that knows of a start of this node that its directory has not had, later or not.
     for (index, count) in (20..).zip([2, 4]) {
         let copy = (0..3).fold(Remembered::new(directory_of(2)), |copy, _| copy.begin(4));
-        links.acquaintances = Arc::new(copy);
+        links.known_peers = Arc::new(copy);
         links.told_out = None;
         let known_start = Start { count, chance: 9 }.into();
         greeted(&mut links, index, &Hello { known_start, ..of_start(6, 2) });
         assert_eq!(links.told_out, Some(crate::mesh::members::Out::Outdated));
-        assert!(links.acquaintances.is_outdated());
+        assert!(links.known_peers.is_outdated());
     }
 }
 

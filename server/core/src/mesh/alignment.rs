@@ -70,9 +70,9 @@ impl Alignment {
         }
     }
 
-    /// An entry is missing. Gives up once all waits together have taken `patience_ns`.
-    pub fn may_wait(&mut self, now_ns: u64, patience_ns: u64) -> bool {
-        self.is_given_up = now_ns >= *self.deadline_ns.get_or_insert(now_ns + patience_ns);
+    /// An entry is missing. Gives up once all waits together have taken `wait_ns_max`.
+    pub fn may_wait(&mut self, now_ns: u64, wait_ns_max: u64) -> bool {
+        self.is_given_up = now_ns >= *self.deadline_ns.get_or_insert(now_ns + wait_ns_max);
         !self.is_given_up
     }
 

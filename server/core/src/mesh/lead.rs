@@ -4,33 +4,33 @@
 use replication::group::NodeId;
 use replication::release::takeover::Log;
 
-use super::members::{Around, Out, Plan};
+use super::members::{ClusterView, Out, Plan};
 
 /// Numbers the times in which this node is the primary, odd, and those between, even, since its
 /// start. All cores count alike, but not at the same moment: what one does with another's shard
 /// counts only if both are in the same period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Period(pub u32);
+pub struct LeaderEpoch(pub u32);
 
-impl Period {
+impl LeaderEpoch {
     /// Stands for all times in which leaders are spread.
-    pub const SPREAD: Period = Period(u32::MAX - 1);
+    pub const SPREAD: LeaderEpoch = LeaderEpoch(u32::MAX - 1);
 
     /// Whether the node is the primary in it.
     pub fn is_primary(self) -> bool {
         self.0 % 2 == 1
     }
 
-    pub fn next(self) -> Period {
-        Period(self.0 + 1)
+    pub fn next(self) -> LeaderEpoch {
+        LeaderEpoch(self.0 + 1)
     }
 }
 
 /// How a core stands.
 #[derive(Clone, Debug)]
-pub struct Stand {
+pub struct CoreStatus {
     pub from: u16,
-    pub period: Period,
+    pub period: LeaderEpoch,
     /// It leads all its groups, has everything, and could begin.
     pub ready: Option<Ready>,
     /// Until when it holds the leases of all its groups, in this period.
@@ -63,7 +63,7 @@ pub struct Lead {
 
 /// What the first core says to all others; of a period's end every core tells.
 #[derive(Clone, Debug)]
-pub enum Word {
+pub enum CoordinatorMessage {
     /// Decide what is open in the receiver's logs: by shard, the first entry to be voided.
     Settle {
         number: u64,
@@ -71,24 +71,24 @@ pub enum Word {
     },
     /// Be the primary's core in this period, if the logs are as they were; clients wait.
     Begin {
-        period: Period,
+        period: LeaderEpoch,
         number: u64,
     },
     /// Every core is.
     Open {
-        period: Period,
+        period: LeaderEpoch,
     },
     Ended {
-        period: Period,
+        period: LeaderEpoch,
     },
     /// All cores hold all leases until then.
     Leased {
-        period: Period,
+        period: LeaderEpoch,
         until_ns: u64,
     },
     Lead(Lead),
     /// Who the nodes are.
-    Around(Box<Around>),
+    Around(Box<ClusterView>),
     /// What is to become of the groups' members.
     Plan(Box<Plan>),
     /// The first core has a link with this node: it is there for the others too.
@@ -137,3 +137,6 @@ pub enum FailoverOrder {
     },
     Abort,
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{CoordinatorMessage as Word, CoreStatus as Stand, LeaderEpoch as Period};

@@ -9,11 +9,11 @@ use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
 use super::kinds::{ANNOUNCEMENT, CLIENTS};
-use super::lead::Period;
+use super::lead::LeaderEpoch;
 
 /// What the first core knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Around {
+pub struct ClusterView {
     /// As the first group has it, or this start was told.
     pub(crate) roster: Roster,
     /// As another node has said, which knows of more.
@@ -76,7 +76,7 @@ impl Out {
 /// in one period of the primary only.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    pub(crate) period: Period,
+    pub(crate) period: LeaderEpoch,
     pub(crate) number: u64,
     pub(crate) members: Members,
     /// A learner of the first group that is to vote in all others before it does there.
@@ -96,7 +96,7 @@ impl Plan {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Followed {
     pub from: u16,
-    pub(crate) period: Period,
+    pub(crate) period: LeaderEpoch,
     /// Of the last plan that all its groups are like.
     pub(crate) number: u64,
     /// Nodes that lack little of any of its groups.
@@ -248,6 +248,9 @@ impl MembersOrder {
         }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ClusterView as Around;
 
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,7 @@ use replication::release::{Report, Transaction};
 use super::alignment::{Alignment, State};
 use super::archive::ArchiveNews;
 use super::growth::GrowthStep;
-use super::lead::{Drained, Period, Stand, Word};
+use super::lead::{CoordinatorMessage, CoreStatus, Drained, LeaderEpoch};
 use super::members::{Followed, GroupsHave};
 use super::news::News;
 use super::question::{Answer, Asker, Question};
@@ -52,8 +52,8 @@ pub enum Message {
     /// Messages of other nodes for groups of the receiver's shards.
     GroupMessages(Box<GroupMessages>),
     /// How the sender stands, for the first core; what that one says is next.
-    Stand(Box<Stand>),
-    Word(Box<Word>),
+    Stand(Box<CoreStatus>),
+    Word(Box<CoordinatorMessage>),
     /// A lone server becomes a node.
     Growth(Box<GrowthStep>),
     /// Whom the sender's groups have, and how far they are with what is planned for them.
@@ -173,7 +173,7 @@ pub struct ForwardedHead {
     /// READONLY.
     pub reads_replica: bool,
     /// In which it was sent.
-    pub period: Period,
+    pub period: LeaderEpoch,
     /// Its words in the batch: number of the command and how many they are.
     pub words: (u32, u32),
 }
@@ -234,7 +234,7 @@ pub struct Gather {
     pub wanted: Vec<u16>,
     pub collected: Vec<Box<Shard>>,
     /// In which it set out.
-    pub period: Period,
+    pub period: LeaderEpoch,
     /// It could not go on: what it has goes home, and it sets out again.
     pub is_turned_back: bool,
     /// Leaders are spread, and a wanted shard is not served here.
@@ -246,7 +246,7 @@ pub struct Gather {
 }
 
 impl Gather {
-    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, period: Period) -> Box<Gather> {
+    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, period: LeaderEpoch) -> Box<Gather> {
         Box::new(Gather {
             origin,
             id,
@@ -314,5 +314,5 @@ pub struct Loan {
     pub(crate) key: Box<[u8]>,
     pub(crate) waiter: Waiter,
     /// In which it set out.
-    pub(crate) period: Period,
+    pub(crate) period: LeaderEpoch,
 }

@@ -17,7 +17,7 @@ use base::machine::io::ConnId;
 
 /// This node's part in the lead of a shard, as the shard's home says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Here {
+pub enum LocalLeadState {
     #[default]
     No,
     /// It leads, and commands wait: for a lease, for its log, or for a hand-over.
@@ -70,7 +70,7 @@ pub struct Goal {
 
 pub enum SpreadNews {
     /// From a shard's home to all cores.
-    Here(u16, Here),
+    Here(u16, LocalLeadState),
     /// From a shard's home to the first core.
     Reports(Vec<Report>),
     /// From the first core to all.
@@ -195,6 +195,9 @@ fn take_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     let [count] = take(rest)?;
     (0..count).map(|_| take_number(rest).filter(|number| *number > 0).map(NodeId)).collect()
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::LocalLeadState as Here;
 
 #[cfg(test)]
 mod tests {

@@ -99,7 +99,7 @@ impl Replication {
             }
             if let Some(number) = last {
                 replica.group.on_durable(number);
-                this.replicas.stir(shard.0);
+                this.replicas.schedule(shard.0);
             }
             !replica.writes.is_empty()
         });
@@ -122,15 +122,15 @@ impl Replication {
     }
 
     /// Drives the groups that may have something to do.
-    pub(crate) fn drive_stirred(
+    pub(crate) fn drive_scheduled(
         &mut self,
         context: &mut Context,
         store: &mut Store,
         checkpoints: &mut Checkpoints,
     ) {
         let mut cursor = 0;
-        while let Some(shard) = self.replicas.stirred.next(&mut cursor) {
-            let Some(mut replica) = self.replicas.take_stirred(shard) else { continue };
+        while let Some(shard) = self.replicas.scheduled.next(&mut cursor) {
+            let Some(mut replica) = self.replicas.take_scheduled(shard) else { continue };
             self.drive_group(context, store, checkpoints, ShardId(shard), &mut replica);
             let ticks = counting_ticks(context, &replica);
             self.replicas.put_driven(shard, replica, ticks, self.leadership.mode());
@@ -149,7 +149,7 @@ impl Replication {
         loop {
             let mut worked = false;
             if is_taken(Point::GroupPolledLate) {
-                self.replicas.stir(shard.0);
+                self.replicas.schedule(shard.0);
                 return;
             }
             while let Some(work) = replica.group.poll() {
@@ -223,7 +223,7 @@ impl Replication {
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
             let (clock, place) = (&self.replicas.clock, usize::from(shard));
-            if steady && !self.replicas.stirred.has(shard) && clock.due[place] > clock.ticks + 1 {
+            if steady && !self.replicas.scheduled.has(shard) && clock.due[place] > clock.ticks + 1 {
                 continue;
             }
             self.with_replica(shard, |this, replica| {
@@ -279,8 +279,8 @@ impl Replication {
     /// Decides, at the end of a turn, which tick has the next one.
     pub(crate) fn plan_tick(&mut self, context: &Context, store: &Store) {
         let steady = self.is_steady(context);
-        let Replicas { clock, stirred, awake, .. } = &mut self.replicas;
-        let soonest = awake.iter().map(|shard| match stirred.has(shard) {
+        let Replicas { clock, scheduled, awake, .. } = &mut self.replicas;
+        let soonest = awake.iter().map(|shard| match scheduled.has(shard) {
             true => 1,
             false => clock.due[usize::from(shard)].saturating_sub(clock.ticks).max(1),
         });
@@ -293,7 +293,7 @@ impl Replication {
     }
 
     pub(crate) fn tell_committed(&mut self, context: &Context) {
-        while let Some(shard) = self.replicas.telling.take_due(context.now.mono_ns) {
+        while let Some(shard) = self.replicas.commit_notices.take_due(context.now.mono_ns) {
             self.with_replica(shard, |_, replica| replica.group.tell_committed());
         }
     }
@@ -301,7 +301,7 @@ impl Replication {
 
 impl Replicas {
     pub(crate) fn note_untold(&mut self, context: &Context, shard: u16, is_untold: bool) {
-        self.telling.note(shard, is_untold, context.now.mono_ns);
+        self.commit_notices.note(shard, is_untold, context.now.mono_ns);
     }
 }
 

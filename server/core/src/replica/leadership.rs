@@ -8,7 +8,7 @@ use replication::group::NodeId;
 
 use super::lead::{Coordinator, Serving, Told};
 use crate::context::Context;
-use crate::mesh::lead::{Lead, Period};
+use crate::mesh::lead::{Lead, LeaderEpoch};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -41,7 +41,7 @@ pub struct Leadership {
     pub(super) lead: Lead,
 
     // The cores of a single leader begin and end their leadership together (ADR 16).
-    pub(super) period: Period,
+    pub(super) period: LeaderEpoch,
     /// All cores have entered the period.
     pub(super) is_open: bool,
     /// Leadership was transferred in this period, so its leases are void.
@@ -49,7 +49,7 @@ pub struct Leadership {
     /// The period must end, because the mode or the number of shards changes.
     pub(super) resigns: bool,
     /// The latest period that any core has ended.
-    pub(super) ended: Period,
+    pub(super) ended: LeaderEpoch,
     /// All cores hold their leases until then, according to the coordinator.
     pub(super) others_leased_until_ns: u64,
     /// This core's last report to the coordinator.
@@ -113,9 +113,9 @@ impl Leadership {
 
     /// A core's work on another core's shard is valid only if both are in the same period.
     #[inline]
-    pub(crate) fn period(&self) -> Period {
+    pub(crate) fn period(&self) -> LeaderEpoch {
         match self.mode {
-            Mode::PerShard => Period::SPREAD,
+            Mode::PerShard => LeaderEpoch::SPREAD,
             Mode::Standalone | Mode::Single => self.period,
         }
     }
@@ -130,7 +130,7 @@ impl Leadership {
         self.is_open
     }
 
-    pub(crate) fn is_in(&self, period: Period) -> bool {
+    pub(crate) fn is_in(&self, period: LeaderEpoch) -> bool {
         self.period == period
     }
 

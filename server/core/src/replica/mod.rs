@@ -8,7 +8,7 @@
 //!
 //! - [`leadership`]: the role of this node. Read first.
 //! - [`shard`]: one replica. [`replicas`]: all of a core. [`drive`]: their turn, by `clock` and
-//!   `telling`. [`work`]: writes, messages and entries to apply.
+//!   `commit_notices`. [`work`]: writes, messages and entries to apply.
 //! - [`release`]: committed entries become released. [`holders`]: the nodes that have them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: followers that lag.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
@@ -17,6 +17,7 @@
 mod alignment;
 pub mod catchup;
 mod clock;
+mod commit_notices;
 pub mod dependencies;
 pub mod drive;
 pub mod holders;
@@ -30,7 +31,6 @@ pub mod settings_exchange;
 pub mod shard;
 pub mod spread;
 pub mod system;
-mod telling;
 pub mod work;
 
 use replication::ids::ShardId;

@@ -8,10 +8,10 @@ use engine::keyspace::ShardBits;
 use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
 
 use super::clock::Clock;
+use super::commit_notices::CommitNotices;
 use super::dependencies::Dependencies;
 use super::leadership::Mode;
 use super::shard::{Replica, Standing};
-use super::telling::Telling;
 use base::limits::{
     GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS, GROUP_MESSAGE_BYTES_MAX,
     GROUP_MESSAGES_IN_FLIGHT_MAX,
@@ -29,12 +29,12 @@ pub struct Replicas {
     pub(super) by_shard: Vec<Option<Box<Replica>>>,
     /// By shard: whether its replica may have changed since its group was driven, or waits for what
     /// no change of its own brings.
-    pub(super) stirred: ShardBits,
+    pub(super) scheduled: ShardBits,
     /// All that are not dormant. Those that are stirred are among them.
     pub(super) awake: ShardBits,
     /// The groups' clock.
     pub(super) clock: Clock,
-    pub(super) telling: Telling,
+    pub(super) commit_notices: CommitNotices,
     /// By shard: whether its group has written what is not known to be durable.
     pub(super) writing: ShardBits,
     /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
@@ -107,10 +107,10 @@ impl Replicas {
         Ok(Replicas {
             is_grouped: true,
             by_shard,
-            stirred: ShardBits::full(shard_count),
+            scheduled: ShardBits::full(shard_count),
             awake,
             clock,
-            telling: Telling::new(shard_count),
+            commit_notices: CommitNotices::new(shard_count),
             writing: ShardBits::new(shard_count),
             executing: vec![false; shard_count],
             core_count: cores,
@@ -138,7 +138,7 @@ impl Replicas {
 
     pub(crate) fn set_executing(&mut self, shard: u16, executing: bool) {
         self.executing[usize::from(shard)] = executing;
-        self.stir(shard);
+        self.schedule(shard);
     }
 
     pub fn get(&self, shard: u16) -> Option<&Replica> {
@@ -147,7 +147,7 @@ impl Replicas {
 
     pub(crate) fn get_mut(&mut self, shard: u16) -> Option<&mut Replica> {
         if usize::from(shard) < self.by_shard.len() {
-            self.stir(shard);
+            self.schedule(shard);
         }
         let replica = self.by_shard.get_mut(usize::from(shard))?.as_deref_mut()?;
         replica.group.pass(self.clock.hear(usize::from(shard)));
@@ -168,12 +168,12 @@ impl Replicas {
 
     pub(crate) fn put(&mut self, shard: u16, replica: Box<Replica>) {
         self.by_shard[usize::from(shard)] = Some(replica);
-        self.stir(shard);
+        self.schedule(shard);
     }
 
     /// As [`Replicas::take`], to drive its group.
-    pub(crate) fn take_stirred(&mut self, shard: u16) -> Option<Box<Replica>> {
-        self.stirred.set(shard, false);
+    pub(crate) fn take_scheduled(&mut self, shard: u16) -> Option<Box<Replica>> {
+        self.scheduled.set(shard, false);
         self.take(shard)
     }
 
@@ -181,9 +181,9 @@ impl Replicas {
     pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64, mode: Mode) {
         let is_per_shard = mode == Mode::PerShard;
         self.driven.extend(is_per_shard.then_some(shard));
-        let is_stirred = self.stirred.has(shard) || replica.waits();
-        self.stirred.set(shard, is_stirred);
-        self.awake.set(shard, is_stirred || !is_per_shard || !replica.is_dormant());
+        let is_scheduled = self.scheduled.has(shard) || replica.waits();
+        self.scheduled.set(shard, is_scheduled);
+        self.awake.set(shard, is_scheduled || !is_per_shard || !replica.is_dormant());
         let shard = usize::from(shard);
         self.clock.set_due(shard, ticks);
         self.by_shard[shard] = Some(replica);
@@ -208,7 +208,7 @@ impl Replicas {
     /// When the groups want their next tick, or have something to say.
     pub fn next_wake_ns(&self) -> Option<u64> {
         let tick_ns = self.is_grouped().then(|| self.clock.wake_ns());
-        tick_ns.into_iter().chain(self.telling.wake_ns()).min()
+        tick_ns.into_iter().chain(self.commit_notices.wake_ns()).min()
     }
 
     /// Whether checkpoints are on their way to other nodes.
@@ -232,8 +232,8 @@ impl Replicas {
     }
 
     /// A shard's group is to be driven in this turn, or in the next one.
-    pub(crate) fn stir(&mut self, shard: u16) {
-        self.stirred.set(shard, true);
+    pub(crate) fn schedule(&mut self, shard: u16) {
+        self.scheduled.set(shard, true);
         self.awake.set(shard, true);
         self.overall.set(None);
     }

@@ -55,8 +55,8 @@ impl Replication {
         let users = context.system.released.table(Section::Users);
         let doubted_users = (!self.has_current_users(context)).then(|| users.clone());
         // An election, and then the lease of the lost leader.
-        let patience_ns = TUNNEL_PRIMARY_NS_MAX + 4 * context.config.election_timeout_ns();
-        let (id, deadline_ns) = (context.rng.next_u64() | 1, context.now.mono_ns + patience_ns);
+        let wait_ns_max = TUNNEL_PRIMARY_NS_MAX + 4 * context.config.election_timeout_ns();
+        let (id, deadline_ns) = (context.rng.next_u64() | 1, context.now.mono_ns + wait_ns_max);
         self.settings.requests.push_back(Request { asker, change, id, deadline_ns, doubted_users });
         self.settings.next_report_ns = 0;
         self.system.wake_by(0);

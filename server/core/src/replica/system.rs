@@ -24,7 +24,7 @@ use super::spread::Spread;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
-use crate::mesh::lead::Period;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::system::Currency;
 use crate::replica::leadership::Mode;
 use crate::store::Store;
@@ -49,7 +49,7 @@ pub struct SystemLeases {
 
     // As the leader.
     /// The period and term of this lead, and the end of all leases that earlier leaders gave.
-    inherited: Option<((Period, Term), u64)>,
+    inherited: Option<((LeaderEpoch, Term), u64)>,
     /// The revision that is confirmed next. A lease needs it.
     wanted: u64,
     holders: BTreeMap<NodeId, Holder>,

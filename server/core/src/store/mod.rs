@@ -20,7 +20,7 @@ use replication::log::LogWriter;
 use replication::release::Release;
 
 use crate::context::Context;
-use crate::mesh::spread::Here;
+use crate::mesh::spread::LocalLeadState;
 use away::{Away, Figures};
 use base::limits::FREED_PER_TURN_MAX;
 use base::machine::io::ConnId;
@@ -106,9 +106,9 @@ impl Store {
     }
 
     /// Only while leaders are spread.
-    pub(crate) fn set_access(&mut self, shard: u16, here: Here) {
-        self.frozen[usize::from(shard)] = here != Here::Serves;
-        self.shards.hidden[usize::from(shard)] = here == Here::No;
+    pub(crate) fn set_access(&mut self, shard: u16, here: LocalLeadState) {
+        self.frozen[usize::from(shard)] = here != LocalLeadState::Serves;
+        self.shards.hidden[usize::from(shard)] = here == LocalLeadState::No;
     }
 
     pub(crate) fn is_frozen(&self, shard: u16) -> bool {

@@ -16,7 +16,7 @@ use super::Tunnels;
 use super::session::session_of;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
-use crate::connection::patience::Patience;
+use crate::connection::timeout::BlockingTimeout;
 use crate::connection::tunnel::queue::{Kind, Passed};
 use crate::connection::tunnel::words::write_command;
 use crate::connection::tunnel::{Tunnel, Until};
@@ -52,7 +52,7 @@ impl Tunnels {
             harmless: spec.is_read() || spec.waits_for_nodes() || spec.is_subscribe(),
             reads: spec.is_read(),
             blocking: spec.has(BLOCKING),
-            patience: Patience::of(spec, args).map(Box::new),
+            patience: BlockingTimeout::of(spec, args).map(Box::new),
             protocol: connection.protocol,
             ..Passed::default()
         };

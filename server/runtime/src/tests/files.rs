@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use tempfile::TempDir;
 
 use super::machines::Block;
-use super::{PATIENCE, config, pattern};
+use super::{WAIT_MAX, config, pattern};
 use crate::config::{Config, LogConfig, LogSync};
 use crate::disk::{AlignedBytes, DataLock, SegmentReader, list_segments, remove_leftovers};
 use crate::driver::Drives;
@@ -144,7 +144,7 @@ fn run_and_look<T>(
         })
     })
     .unwrap();
-    let got = (0..count).map(|_| results.recv_timeout(PATIENCE).expect("a result in time"));
+    let got = (0..count).map(|_| results.recv_timeout(WAIT_MAX).expect("a result in time"));
     let got = got.collect();
     let seen = look();
     running.shutdown();
@@ -271,11 +271,11 @@ fn zeros_wait_for_writes() {
         })
     })
     .unwrap();
-    assert_eq!(results.recv_timeout(PATIENCE).expect("the write ends"), (3, Ok(())));
+    assert_eq!(results.recv_timeout(WAIT_MAX).expect("the write ends"), (3, Ok(())));
     let began = std::time::Instant::now();
     running.shutdown();
     running.wait().unwrap();
-    assert!(began.elapsed() < PATIENCE, "nobody waits for it");
+    assert!(began.elapsed() < WAIT_MAX, "nobody waits for it");
     assert_eq!(std::fs::read_dir(directory.path().join("core-0")).unwrap().count(), 2);
 }
 
@@ -312,7 +312,7 @@ fn registered_buffers_are_written() {
         })
     })
     .unwrap();
-    assert_eq!(results.recv_timeout(PATIENCE).expect("a result in time"), Ok(()));
+    assert_eq!(results.recv_timeout(WAIT_MAX).expect("a result in time"), Ok(()));
     running.wait().unwrap();
     let bytes = read_segment(directory.path(), 1);
     assert!(bytes[BLOCK..9 * BLOCK] == pattern(8 * BLOCK, 1));

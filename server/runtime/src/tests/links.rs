@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
 use super::machines::Block;
-use super::{PATIENCE, check_echo, config, config_with, connect, pattern};
+use super::{WAIT_MAX, check_echo, config, config_with, connect, pattern};
 use crate::buffers::Buffers;
 use crate::config::Config;
 use crate::connections::Connections;
@@ -208,7 +208,7 @@ fn stop(running: Running) {
 }
 
 fn next(events: &Receiver<Event>) -> Event {
-    events.recv_timeout(PATIENCE).expect("an event in time")
+    events.recv_timeout(WAIT_MAX).expect("an event in time")
 }
 
 /// Where nobody listens, and nobody comes to while the socket lives.
@@ -387,7 +387,7 @@ impl Ringed {
     /// What completes next.
     fn completions(&mut self) -> Vec<Completion> {
         let mut completions = Vec::new();
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_MAX;
         while completions.is_empty() {
             assert!(Instant::now() < until, "nothing completes");
             self.ring.enter(Wait::For(100_000_000), &mut self.buffers).unwrap();

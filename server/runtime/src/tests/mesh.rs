@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Sender, channel};
 
 use super::machines::Block;
-use super::{PATIENCE, config, config_with};
+use super::{WAIT_MAX, config, config_with};
 use crate::config::Config;
 use crate::driver::Drives;
 use crate::file::{Done, Operation};
@@ -97,7 +97,7 @@ fn ping_pong(config: Config, window: u64, total: u64) -> u32 {
         })
     })
     .unwrap();
-    let waits = [(); 2].map(|()| reports.recv_timeout(PATIENCE).expect("all messages in time").1);
+    let waits = [(); 2].map(|()| reports.recv_timeout(WAIT_MAX).expect("all messages in time").1);
     running.shutdown();
     running.wait().unwrap();
     waits[0].max(waits[1])
@@ -189,7 +189,7 @@ fn a_deadline_brings_one_turn() {
         })
     })
     .unwrap();
-    let turns = reports.recv_timeout(PATIENCE).expect("ticks in time");
+    let turns = reports.recv_timeout(WAIT_MAX).expect("ticks in time");
     // The kernel never wakes early; a turn may come a little before its time by rounding.
     assert!(turns < 2 * TICKS, "{turns} turns for {TICKS} deadlines: the core spins");
     running.shutdown();

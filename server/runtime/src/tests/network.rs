@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
 use super::machines::{Echo, Event, WANTED};
-use super::{PATIENCE, check_echo, config, config_with, connect, pattern};
+use super::{WAIT_MAX, check_echo, config, config_with, connect, pattern};
 use crate::config::Config;
 use crate::error::RuntimeError;
 use crate::threads::{Running, start};
@@ -31,7 +31,7 @@ fn stop(running: Running) {
 /// The first event that `wanted` is true for.
 fn await_event(events: &Receiver<Event>, wanted: impl Fn(&Event) -> bool) -> Event {
     loop {
-        let event = events.recv_timeout(PATIENCE).expect("an event in time");
+        let event = events.recv_timeout(WAIT_MAX).expect("an event in time");
         if wanted(&event) {
             return event;
         }

@@ -17,8 +17,8 @@ use replication::version::Version;
 use server::config::Config;
 use server::config::cluster::Cluster;
 use server::config::discovery::Discovery;
-use server::machine::acquaintances::{Acquaintances, Remembered};
 use server::machine::io::ConnId;
+use server::machine::known_peers::{KnownPeers, Remembered};
 use server::placement::home_of;
 use server::storage::identity::owed_ms;
 

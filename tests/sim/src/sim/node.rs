@@ -16,11 +16,11 @@ use replication::link::proof::Key;
 use replication::log::LogIdentity;
 use server::config::Config;
 use server::core::Core;
-use server::machine::acquaintances::{Acquaintances, Remembered};
 use server::machine::founding::{GrowthOrder, Prepared};
 use server::machine::host::Host;
 use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use server::machine::keyring::Keyring;
+use server::machine::known_peers::{KnownPeers, Remembered};
 use server::mesh::lead::FailoverOrder;
 use server::mesh::members::MembersOrder;
 use server::mesh::message::Message;
@@ -62,7 +62,7 @@ impl Host for Still {
 
     fn sleep_ns(&self, _ns: u64) {}
 
-    fn acquaintances(&self) -> Arc<dyn Acquaintances> {
+    fn acquaintances(&self) -> Arc<dyn KnownPeers> {
         self.known.clone()
     }
 

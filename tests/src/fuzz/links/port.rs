@@ -16,8 +16,8 @@ use replication::version::{Version, Versions};
 use server::config::Config;
 use server::config::cluster::Cluster;
 use server::limits::ELECTION_TIMEOUT_MS;
-use server::machine::acquaintances::Remembered;
 use server::machine::io::ConnId;
+use server::machine::known_peers::Remembered;
 
 use super::formats::{mend_checksum, question, roster};
 use crate::differential::random::Random;

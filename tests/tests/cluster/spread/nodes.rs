@@ -15,7 +15,7 @@ use tests::harness::ports::Port;
 use tests::harness::server::{binary, ctl};
 use tests::harness::{Client, Cluster, Server};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
 pub struct Nodes {
@@ -44,7 +44,7 @@ pub struct Router {
 pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "awaited in vain: {what}");
+        assert!(began.elapsed() < WAIT_MAX, "awaited in vain: {what}");
         std::thread::sleep(LOOK_PERIOD);
     }
 }
@@ -178,7 +178,7 @@ impl Nodes {
                 return said;
             }
             eprintln!("{words}: {said}");
-            assert!(began.elapsed() < PATIENCE, "{words}: {:?}", self.shards());
+            assert!(began.elapsed() < WAIT_MAX, "{words}: {:?}", self.shards());
             std::thread::sleep(10 * LOOK_PERIOD);
         }
     }
@@ -200,7 +200,7 @@ impl Router {
         loop {
             let reply = self.run_at(at, command).unwrap_or_else(|why| format!("CLUSTERDOWN {why}"));
             let Some(moved) = reply.strip_prefix("MOVED ") else { return reply };
-            assert!(began.elapsed() < PATIENCE, "{command}: {reply}");
+            assert!(began.elapsed() < WAIT_MAX, "{command}: {reply}");
             at = moved.split_once(' ').unwrap().1.parse().unwrap();
         }
     }

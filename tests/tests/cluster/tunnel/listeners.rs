@@ -9,7 +9,7 @@ use tests::harness::cases::{check, confirmation, words};
 use tests::harness::client::encode;
 use tests::harness::{Client, Cluster, Value};
 
-use super::{PATIENCE, assert_closed, await_that, client, field, start, text};
+use super::{WAIT_MAX, assert_closed, await_that, client, field, start, text};
 
 /// One that speaks RESP3.
 fn modern(cluster: &Cluster, place: usize) -> Client {
@@ -180,7 +180,7 @@ fn messages_have_the_form_that_was_asked_for_last() {
     {
         let address = cluster.servers[place].as_ref().unwrap().address();
         let mut listener = TcpStream::connect(address).unwrap();
-        listener.set_read_timeout(Some(PATIENCE)).unwrap();
+        listener.set_read_timeout(Some(WAIT_MAX)).unwrap();
         listener.write_all(&encode(&["HELLO", "3"])).unwrap();
         listener.write_all(&encode(&["SUBSCRIBE", "a"])).unwrap();
         read_until(&mut listener, |text| text.ends_with("$1\r\na\r\n:1\r\n"));

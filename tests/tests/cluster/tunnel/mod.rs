@@ -13,7 +13,7 @@ use tests::harness::client::encode;
 use tests::harness::{Client, Cluster, Value};
 
 /// Nothing takes so long unless something hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn connect(cluster: &Cluster, place: usize, protocol: ProtocolVersion) -> Connection {
     let address = cluster.servers[place].as_ref().unwrap().address();
@@ -53,7 +53,7 @@ fn field<'a>(line: &'a str, name: &str) -> &'a str {
 fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        assert!(began.elapsed() < WAIT_MAX, "never: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -61,7 +61,7 @@ fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
 /// It is, and soon: no answer in time would be another thing.
 fn assert_closed(client: &mut Client) {
     let began = Instant::now();
-    assert!(client.read().is_err() && began.elapsed() < PATIENCE / 2, "it is not closed");
+    assert!(client.read().is_err() && began.elapsed() < WAIT_MAX / 2, "it is not closed");
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl Connector {
         let builder =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = if flags.insecure {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(Credulous(schemes)))
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(schemes)))
         } else {
             let system = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
             let path = flags.cacert.clone().or_else(system).context("TLS needs --cacert here")?;
@@ -124,9 +124,9 @@ fn read_certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>> {
 
 /// `--insecure`.
 #[derive(Debug)]
-struct Credulous(Vec<SignatureScheme>);
+struct NoVerification(Vec<SignatureScheme>);
 
-impl ServerCertVerifier for Credulous {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

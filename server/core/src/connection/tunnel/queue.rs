@@ -11,7 +11,7 @@ use engine::reply::{Protocol, Reply};
 use replication::fault::{Fault, is_planted};
 
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
-use crate::connection::patience::Patience;
+use crate::connection::timeout::BlockingTimeout;
 
 /// What a command means for keys that are watched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Passed {
     /// The primary has said that this read waits there, so it is no suspect if that one is lost.
     pub is_blocked: bool,
     /// For how long, if that is bounded.
-    pub patience: Option<Box<Patience>>,
+    pub patience: Option<Box<BlockingTimeout>>,
     /// Replies before the one that is the client's.
     pub hidden: usize,
     /// For what is made here of its connection.

@@ -17,8 +17,8 @@ use crate::links::Links;
 use crate::links::connection::Stage;
 use crate::links::place::Place;
 use crate::links::stats::LinkStats;
-use base::machine::acquaintances::Remembered;
 use base::machine::io::{ConnId, OsError, Output};
+use base::machine::known_peers::Remembered;
 use base::placement::home_of;
 
 const SHARDS: usize = 7;
@@ -51,7 +51,7 @@ pub struct Net {
     /// Where each message was received.
     received_at: BTreeMap<u64, usize>,
     /// By node: they outlive its starts.
-    acquaintances: Vec<Arc<Remembered>>,
+    known_peers: Vec<Arc<Remembered>>,
 }
 
 struct Node {
@@ -104,7 +104,7 @@ impl Net {
             seen: BTreeSet::new(),
             last_by: BTreeMap::new(),
             received_at: BTreeMap::new(),
-            acquaintances: (1..=3).map(|id| Arc::new(Remembered::new(directory_of(id)))).collect(),
+            known_peers: (1..=3).map(|id| Arc::new(Remembered::new(directory_of(id)))).collect(),
         };
         for _ in 0..2 + net.rng.below(2) {
             net.nodes.push(Node { starts: 0, cores: Vec::new() });
@@ -142,7 +142,7 @@ impl Net {
                     applied: Versions::OWN,
                     encrypts: false,
                 };
-                let known = self.acquaintances[node].clone();
+                let known = self.known_peers[node].clone();
                 let mut links = Links::new(place, known, Incarnation(starts), self.rng.next_u64());
                 let peers: Vec<_> = peers.iter().map(|id| (NodeId(*id), address_of(*id))).collect();
                 links.key_of_hashed_id = Some(HASHED);

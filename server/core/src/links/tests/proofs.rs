@@ -10,8 +10,8 @@ const KEY: Key = Key([5; 32]);
 /// Node 2, with one core.
 fn node(keys: Keys) -> Links {
     let place = Place { keys: Some(keys), ..place(2, 0, 1) };
-    let acquaintances = Arc::new(Remembered::new(directory_of(2)));
-    let mut links = Links::new(place, acquaintances, Incarnation(1), 5);
+    let known_peers = Arc::new(Remembered::new(directory_of(2)));
+    let mut links = Links::new(place, known_peers, Incarnation(1), 5);
     links.set_peers(&[1, 3].map(|node| (NodeId(node), address_of(node))));
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
     links

@@ -15,8 +15,8 @@ const OLDER: Versions = Versions { least: Version(1), most: Version::SYSTEM };
 fn node(version: Version, key: Option<Key>) -> Links {
     let (keys, applied) = (key.map(Into::into), Versions::OWN);
     let place = Place { keys, applied, encrypts: true, ..place(2, 0, 1) };
-    let acquaintances = Arc::new(Remembered::new(directory_of(2)));
-    let mut links = Links::new(place, acquaintances, Incarnation(1), 5);
+    let known_peers = Arc::new(Remembered::new(directory_of(2)));
+    let mut links = Links::new(place, known_peers, Incarnation(1), 5);
     links.key_of_hashed_id = Some(KEY);
     links.set_peers(&[1, 3].map(|node| (NodeId(node), address_of(node))));
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
@@ -103,9 +103,9 @@ fn token_with_another_key_gets_neither_link_nor_tunnel_and_hears_why() {
 fn link_ends_when_a_later_pin_contradicts_it() {
     let mut links = node(Version::CLOSED, Some(KEY));
     call(&mut links, [channel(1, PINNED); 2], true, &hello(Versions::OWN)).unwrap();
-    for (key, stands) in [(PINNED, true), (Fingerprint([2; 32]), false)] {
+    for (key, statuses) in [(PINNED, true), (Fingerprint([2; 32]), false)] {
         links.set_pins(&pinning(key));
-        assert_eq!(links.is_linked(NodeId(1)), stands);
+        assert_eq!(links.is_linked(NodeId(1)), statuses);
     }
 }
 

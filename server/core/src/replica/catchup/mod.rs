@@ -1,11 +1,11 @@
 //! The catch-up of a follower that lacks more than the leader has in memory, and its state.
 //!
 //! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint.
-//! - [`pace`]: its rate. [`patience`]: the delay after a failure.
+//! - [`pace`]: its rate. [`backoff`]: the delay after a failure.
 
+pub mod backoff;
 pub mod log;
 pub mod pace;
-pub mod patience;
 pub mod receiving;
 pub mod transfer;
 
@@ -36,7 +36,7 @@ pub struct CatchUp {
     /// A checkpoint that another node is sending.
     receiving: Option<Receiving>,
     /// The delay after a checkpoint that could not be received.
-    patience: patience::Patience,
+    backoff: backoff::Backoff,
     readings: BTreeMap<Target, Reading>,
     /// A piece of the log is being read: its segment and offset.
     under_way: Option<(u64, u64)>,
@@ -128,3 +128,6 @@ pub struct Receiving {
     step: Step,
     heard_ns: u64,
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::backoff as patience;

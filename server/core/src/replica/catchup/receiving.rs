@@ -52,7 +52,7 @@ impl Replication {
         let now_ns = context.now.mono_ns;
         match &mut self.catch_up.receiving {
             // An operation of the directory is under way, or failed a moment ago: it comes again.
-            None if checkpoints.uses_directory() || self.catch_up.patience.waits(now_ns) => {}
+            None if checkpoints.uses_directory() || self.catch_up.backoff.waits(now_ns) => {}
             None if offset == 0 => {
                 let first = Piece { size, stamp, bytes: piece };
                 self.catch_up.begin_receiving(context, from, shard, index, first);
@@ -184,7 +184,7 @@ impl Replication {
             Step::SyncDirectory => {
                 checkpoints.add_received(shard.0, index, receiving.encryptor.written_bytes());
                 self.catch_up.receiving = None;
-                self.catch_up.patience.on_received();
+                self.catch_up.backoff.on_received();
                 return say_progress(&mut self.links, from, shard, index, NAMED);
             }
             Step::Remove => {
@@ -275,7 +275,7 @@ impl CatchUp {
     /// What came is of no use. Returns in how many seconds it is taken again.
     fn lose_received(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
         checkpoints.stats.failed += 1;
-        self.patience.on_failed(context.now.mono_ns) / 1_000_000_000
+        self.backoff.on_failed(context.now.mono_ns) / 1_000_000_000
     }
 }
 

@@ -57,7 +57,7 @@ impl Replication {
             return self.membership.on_fitness(context, from, message);
         }
         if *kind == ROSTER {
-            return self.on_hearsay(context, body);
+            return self.on_gossip(context, body);
         }
         if *kind == JOIN {
             return self.on_join_passed_on(context, store, body);
@@ -360,8 +360,8 @@ fn resign_if_stuck(
         replica.checkpoint_lacked_ns = None;
         return;
     }
-    let patience_ns = RESIGN_AFTER_TIMEOUTS * context.config.election_timeout_ns();
-    if context.now.mono_ns > lacked_ns + patience_ns && !is_planted(Fault::RemovesAnyway) {
+    let wait_ns_max = RESIGN_AFTER_TIMEOUTS * context.config.election_timeout_ns();
+    if context.now.mono_ns > lacked_ns + wait_ns_max && !is_planted(Fault::RemovesAnyway) {
         tracing::warn!(
             core = context.id,
             shard = shard.0,

@@ -10,7 +10,7 @@ use replication::release::takeover::{Log, find_cuts};
 
 use super::Handover;
 use crate::context::Context;
-use crate::mesh::lead::{Lead, Period, Stand, Word};
+use crate::mesh::lead::{CoordinatorMessage, CoreStatus, Lead, LeaderEpoch};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
@@ -45,7 +45,8 @@ impl Replication {
         if !ready {
             return false;
         }
-        let readies = coordinator.stands.iter().flatten().filter_map(|stand| stand.ready.as_ref());
+        let readies =
+            coordinator.statuses.iter().flatten().filter_map(|stand| stand.ready.as_ref());
         let logs = readies.clone().flat_map(|ready| &ready.logs);
         let layout = self.replicas.get(0).map(|first| first.group.members().roster.layout);
         let spreads = layout.is_some_and(|layout| layout.leaders != Leaders::Together);
@@ -75,7 +76,7 @@ impl Replication {
     /// Who has something open says anew how it stands once that is settled.
     fn settle_all(&mut self, context: &mut Context, store: &mut Store, cuts: &[Option<Index>]) {
         for core in 0..context.config.cores as u16 {
-            let stand = &mut self.leadership.coordinator.stands[usize::from(core)];
+            let stand = &mut self.leadership.coordinator.statuses[usize::from(core)];
             let Some(ready) = stand.as_ref().and_then(|stand| stand.ready.as_ref()) else {
                 continue;
             };
@@ -84,25 +85,42 @@ impl Replication {
             }
             let number = ready.number;
             *stand = None;
-            self.tell_core(context, store, core, Word::Settle { number, cuts: cuts.to_vec() });
+            self.tell_core(
+                context,
+                store,
+                core,
+                CoordinatorMessage::Settle { number, cuts: cuts.to_vec() },
+            );
         }
     }
 
     fn begin_all(&mut self, context: &mut Context, store: &mut Store) {
-        let periods = self.leadership.coordinator.stands.iter().flatten().map(|stand| stand.period);
+        let periods =
+            self.leadership.coordinator.statuses.iter().flatten().map(|stand| stand.period);
         let period = periods.max().unwrap_or_default().next();
         self.leadership.coordinator.opening = Some(period);
         self.leadership.coordinator.told_until_ns = 0;
         for core in 0..context.config.cores as u16 {
-            let stand = self.leadership.coordinator.stands[usize::from(core)].take();
+            let stand = self.leadership.coordinator.statuses[usize::from(core)].take();
             let Some(ready) = stand.and_then(|stand| stand.ready) else { continue };
-            self.tell_core(context, store, core, Word::Begin { period, number: ready.number });
+            self.tell_core(
+                context,
+                store,
+                core,
+                CoordinatorMessage::Begin { period, number: ready.number },
+            );
         }
     }
 
-    fn tell_core(&mut self, context: &mut Context, store: &mut Store, core: u16, word: Word) {
+    fn tell_core(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        core: u16,
+        word: CoordinatorMessage,
+    ) {
         match core == context.id {
-            true => self.on_word(context, store, word),
+            true => self.on_coordinator_message(context, store, word),
             false => context.outbox.send(core, Message::Word(Box::new(word))),
         }
     }
@@ -110,12 +128,12 @@ impl Replication {
 
 impl Leadership {
     /// A core says how it stands.
-    pub(crate) fn on_stand(&mut self, stand: Stand) {
+    pub(crate) fn on_core_status(&mut self, stand: CoreStatus) {
         let place = usize::from(stand.from);
-        self.coordinator.stands[place] = Some(stand);
+        self.coordinator.statuses[place] = Some(stand);
     }
 
-    fn open_if_begun(&mut self, context: &mut Context, period: Period) -> bool {
+    fn open_if_begun(&mut self, context: &mut Context, period: LeaderEpoch) -> bool {
         if self.period != period {
             // Some core could not, or has lost what it had.
             self.coordinator.opening = None;
@@ -124,7 +142,7 @@ impl Leadership {
         let begun = self.coordinator.all(|stand| stand.period == period);
         if begun {
             self.coordinator.opening = None;
-            context.tell_others(&Word::Open { period });
+            context.tell_others(&CoordinatorMessage::Open { period });
             self.on_open(context, period);
         }
         begun
@@ -142,7 +160,7 @@ impl Leadership {
         // Less is not worth a message.
         if until_ns > coordinator.told_until_ns.saturating_add(context.config.group_tick_ns()) {
             coordinator.told_until_ns = until_ns;
-            context.tell_others(&Word::Leased { period, until_ns });
+            context.tell_others(&CoordinatorMessage::Leased { period, until_ns });
         }
     }
 
@@ -154,7 +172,7 @@ impl Leadership {
         };
         if lead != self.lead {
             self.lead = lead;
-            context.tell_others(&Word::Lead(lead));
+            context.tell_others(&CoordinatorMessage::Lead(lead));
         }
     }
 }

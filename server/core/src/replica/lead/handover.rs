@@ -24,7 +24,7 @@ use super::Handover;
 use super::Stage;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::kinds::HAND_OVER;
-use crate::mesh::lead::{Drained, FailoverOrder, Step, Word};
+use crate::mesh::lead::{CoordinatorMessage, Drained, FailoverOrder, Step};
 use crate::mesh::message::Message;
 use crate::mesh::question::Question;
 use crate::replica::Replication;
@@ -124,7 +124,7 @@ impl Replication {
     }
 
     fn step_all(&mut self, context: &mut Context, step: &Step) {
-        context.tell_others(&Word::HandOver(step.clone()));
+        context.tell_others(&CoordinatorMessage::HandOver(step.clone()));
         self.on_handover_step(context, step.clone());
     }
 
@@ -310,7 +310,7 @@ impl Handover {
     pub(crate) fn linger(&mut self, context: &mut Context) {
         self.enter(lingering(context));
         if context.is_coordinator() {
-            context.tell_others(&Word::HandOver(Step::Stop));
+            context.tell_others(&CoordinatorMessage::HandOver(Step::Stop));
         }
     }
 
@@ -354,7 +354,7 @@ impl Handover {
         self.target = None;
         self.enter(if self.stops { lingering(context) } else { Stage::Idle });
         if self.stops && context.is_coordinator() {
-            context.tell_others(&Word::HandOver(Step::Stop));
+            context.tell_others(&CoordinatorMessage::HandOver(Step::Stop));
         }
         // Those whose commands have waited.
         context.backpressure.note_stalled();

@@ -22,7 +22,7 @@ use replication::group::NodeId;
 use replication::ids::Index;
 
 use crate::mesh::growth::IdleReport;
-use crate::mesh::lead::{Drained, Period, Stand};
+use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
 use crate::mesh::question::Asker;
 use base::machine::founding::Founding;
 
@@ -41,35 +41,35 @@ pub enum Serving {
 #[derive(Default)]
 pub struct Coordinator {
     /// By core, as last heard; none where an answer to the last word is awaited.
-    stands: Vec<Option<Stand>>,
+    statuses: Vec<Option<CoreStatus>>,
     /// All were told to begin it, and not all have.
-    opening: Option<Period>,
+    opening: Option<LeaderEpoch>,
     told_until_ns: u64,
 }
 
 impl Coordinator {
     pub fn new(cores: usize) -> Coordinator {
-        Coordinator { stands: (0..cores).map(|_| None).collect(), ..Coordinator::default() }
+        Coordinator { statuses: (0..cores).map(|_| None).collect(), ..Coordinator::default() }
     }
 
-    fn all(&self, holds: impl Fn(&Stand) -> bool) -> bool {
-        self.stands.iter().all(|stand| stand.as_ref().is_some_and(&holds))
+    fn all(&self, holds: impl Fn(&CoreStatus) -> bool) -> bool {
+        self.statuses.iter().all(|stand| stand.as_ref().is_some_and(&holds))
     }
 
     /// Until when all cores but the first hold their leases in this period.
-    pub fn others_leased_until_ns(&self, period: Period) -> u64 {
-        let of = |stand: &Option<Stand>| match stand {
+    pub fn others_leased_until_ns(&self, period: LeaderEpoch) -> u64 {
+        let of = |stand: &Option<CoreStatus>| match stand {
             Some(stand) if stand.period == period => stand.leased_until_ns,
             _ => 0,
         };
-        self.stands.iter().skip(1).map(of).min().unwrap_or(u64::MAX)
+        self.statuses.iter().skip(1).map(of).min().unwrap_or(u64::MAX)
     }
 }
 
 /// What a core has told the first one.
 #[derive(Default)]
 pub struct Told {
-    period: Period,
+    period: LeaderEpoch,
     ready: Option<(u64, Vec<LogSeen>)>,
     leased_until_ns: u64,
     last_number: u64,

@@ -17,7 +17,7 @@ use super::LogSeen;
 use super::standing::follow_index;
 use crate::checkpoint::Checkpoints;
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::lead::{Period, Ready, Stand, Word};
+use crate::mesh::lead::{CoordinatorMessage, CoreStatus, LeaderEpoch, Ready};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
@@ -29,32 +29,45 @@ use base::limits::GROUP_EARLY_REPORTS_MAX;
 
 impl Replication {
     /// What the first core, or one whose period has ended, says.
-    pub(crate) fn on_word(&mut self, context: &mut Context, store: &mut Store, word: Word) {
+    pub(crate) fn on_coordinator_message(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        word: CoordinatorMessage,
+    ) {
         match word {
-            Word::Settle { number, cuts } => self.settle_open(context, store, number, &cuts),
-            Word::Begin { period, number } => self.begin_period(context, store, period, number),
-            Word::Open { period } => self.leadership.on_open(context, period),
-            Word::Ended { period } => self.leadership.ended = self.leadership.ended.max(period),
-            Word::Leased { period, until_ns } if period == self.leadership.period => {
+            CoordinatorMessage::Settle { number, cuts } => {
+                self.settle_open(context, store, number, &cuts)
+            }
+            CoordinatorMessage::Begin { period, number } => {
+                self.begin_period(context, store, period, number)
+            }
+            CoordinatorMessage::Open { period } => self.leadership.on_open(context, period),
+            CoordinatorMessage::Ended { period } => {
+                self.leadership.ended = self.leadership.ended.max(period)
+            }
+            CoordinatorMessage::Leased { period, until_ns } if period == self.leadership.period => {
                 self.leadership.others_leased_until_ns = until_ns;
             }
-            Word::Leased { .. } => {}
-            Word::Lead(lead) => self.leadership.lead = lead,
-            Word::Around(around) => self.on_around(context, *around),
-            Word::Plan(plan) => self.membership.on_plan(*plan),
-            Word::Linked(node) => self.links.hurry(node),
-            Word::Removed => self.membership.on_removed(context),
-            Word::Out(why) => self.membership.on_out(&mut self.links, why),
-            Word::HandOver(step) => self.on_handover_step(context, step),
-            Word::AllQuiet => self.handover.on_all_quiet(),
-            Word::HeardShards(count) => self.membership.on_split_decided(context, count),
-            Word::StopForSplit => self.stop_for_split(context),
+            CoordinatorMessage::Leased { .. } => {}
+            CoordinatorMessage::Lead(lead) => self.leadership.lead = lead,
+            CoordinatorMessage::Around(around) => self.on_cluster_view(context, *around),
+            CoordinatorMessage::Plan(plan) => self.membership.on_plan(*plan),
+            CoordinatorMessage::Linked(node) => self.links.hurry(node),
+            CoordinatorMessage::Removed => self.membership.on_removed(context),
+            CoordinatorMessage::Out(why) => self.membership.on_out(&mut self.links, why),
+            CoordinatorMessage::HandOver(step) => self.on_handover_step(context, step),
+            CoordinatorMessage::AllQuiet => self.handover.on_all_quiet(),
+            CoordinatorMessage::HeardShards(count) => {
+                self.membership.on_split_decided(context, count)
+            }
+            CoordinatorMessage::StopForSplit => self.stop_for_split(context),
         }
     }
 
     /// Tells the first core how this one stands, if that is news. Returns whether it has asked for
     /// leases meanwhile, so that there is something to send.
-    pub(crate) fn say_stand(&mut self, context: &mut Context, store: &Store) -> bool {
+    pub(crate) fn report_core_status(&mut self, context: &mut Context, store: &Store) -> bool {
         let (seen, sought) = self.see_ready(context, store);
         let leased_until_ns = self.replicas.leased_until_ns();
         let told = &mut self.leadership.told;
@@ -83,9 +96,9 @@ impl Replication {
             logs: self.replicas.own_logs(store),
         });
         let stand =
-            Stand { from: context.id, period: self.leadership.period, ready, leased_until_ns };
+            CoreStatus { from: context.id, period: self.leadership.period, ready, leased_until_ns };
         match context.is_coordinator() {
-            true => self.leadership.on_stand(stand),
+            true => self.leadership.on_core_status(stand),
             false => context.outbox.send(COORDINATOR, Message::Stand(Box::new(stand))),
         }
         sought
@@ -173,7 +186,7 @@ impl Replication {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        period: Period,
+        period: LeaderEpoch,
         number: u64,
     ) {
         let can = period > self.leadership.ended
@@ -181,8 +194,8 @@ impl Replication {
             && self.replicas.is_caught_up();
         if !can {
             self.leadership.period = period.next();
-            context.tell_others(&Word::Ended { period });
-            self.say_stand(context, store);
+            context.tell_others(&CoordinatorMessage::Ended { period });
+            self.report_core_status(context, store);
             return;
         }
         self.leadership.period = period;
@@ -197,7 +210,7 @@ impl Replication {
             }
             store.release.note_served(shard);
         });
-        self.say_stand(context, store);
+        self.report_core_status(context, store);
     }
 
     /// This node leads no more. Returns whether it has handed over, so that nothing is in doubt.
@@ -211,7 +224,7 @@ impl Replication {
         self.leadership.period = period.next();
         (self.leadership.is_open, self.leadership.resigns) = (false, false);
         if tell {
-            context.tell_others(&Word::Ended { period });
+            context.tell_others(&CoordinatorMessage::Ended { period });
         }
         self.handover.has_drained()
             && !self.replicas.iter().any(|(shard, _)| store.is_ahead(ShardId(shard)))
@@ -296,7 +309,7 @@ impl Replication {
 }
 
 impl Leadership {
-    pub(crate) fn on_open(&mut self, context: &Context, period: Period) {
+    pub(crate) fn on_open(&mut self, context: &Context, period: LeaderEpoch) {
         if self.period == period {
             self.is_open = true;
             tracing::info!(core = context.id, node = context.node.node, "this node is the primary");

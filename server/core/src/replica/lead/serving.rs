@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::mesh::lead::Lead;
 use crate::mesh::members::Out;
 use crate::mesh::message::ForwardedHead;
-use crate::mesh::spread::Here;
+use crate::mesh::spread::LocalLeadState;
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
@@ -45,8 +45,8 @@ impl Replication {
         };
         let first = self.shard_state(0);
         match lead.leader {
-            _ if first == Some(Here::Serves) => Serving::Everything,
-            _ if first == Some(Here::Holds) => Serving::Waits,
+            _ if first == Some(LocalLeadState::Serves) => Serving::Everything,
+            _ if first == Some(LocalLeadState::Holds) => Serving::Waits,
             _ if lead.is_own => Serving::Waits,
             None if self.handover.awaits_leader() => Serving::Waits,
             leader => Serving::AsReplica(leader),
@@ -160,13 +160,14 @@ impl Replication {
     }
 
     /// `None` unless the shard has its own leader.
-    pub(crate) fn shard_state(&self, shard: u16) -> Option<Here> {
+    pub(crate) fn shard_state(&self, shard: u16) -> Option<LocalLeadState> {
         (self.leadership.mode() == Mode::PerShard).then(|| self.spread.here(shard))
     }
 
     /// Whether this node executes the commands of a shard.
     pub(crate) fn serves(&self, shard: u16) -> bool {
-        self.shard_state(shard).map_or(!self.leadership.has_left_lead(), |it| it == Here::Serves)
+        self.shard_state(shard)
+            .map_or(!self.leadership.has_left_lead(), |it| it == LocalLeadState::Serves)
     }
 
     /// Whether no other node can have led an own shard since the last input arrived.

@@ -9,7 +9,7 @@ use replication::group::{NodeId, Role};
 use super::handover::is_settled;
 use super::{Handover, Stage};
 use crate::context::Context;
-use crate::mesh::spread::Here;
+use crate::mesh::spread::LocalLeadState;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
@@ -48,7 +48,7 @@ impl Handover {
             (Stage::Idle, _) if !spread.is_wanted => {
                 (own.stage, own.target) =
                     (Stage::Draining { until_ns: now_ns + HANDOVER_DRAIN_NS_MAX }, None);
-                replicas.stir(shard);
+                replicas.schedule(shard);
                 true
             }
             (Stage::Draining { until_ns }, Some(to)) => {
@@ -77,7 +77,7 @@ impl Handover {
 
     /// Whether a deadline of a shard's lead is near, so that every tick has to look.
     pub(crate) fn has_holds(&self, replicas: &Replicas, spread: &Spread) -> bool {
-        let holds = |(shard, _)| spread.here(shard) == Here::Holds;
+        let holds = |(shard, _)| spread.here(shard) == LocalLeadState::Holds;
         self.is_shedding() || replicas.iter_awake().any(holds)
     }
 }
@@ -111,7 +111,7 @@ impl Replication {
         if most_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_out {
             add_shard(&mut store.away.recalled, shard);
         }
-        self.replicas.stir(shard);
+        self.replicas.schedule(shard);
     }
 
     /// Whether this node has lost the leadership of a shard that it serves, or gives it up.

@@ -6,7 +6,7 @@ use replication::fault::{Fault, is_planted};
 
 use super::Handover;
 use crate::context::{COORDINATOR, Context};
-use crate::mesh::lead::Word;
+use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::store::Store;
@@ -35,7 +35,7 @@ impl Handover {
             self.stopping.quiet.push(from);
         }
         if self.stopping.quiet.len() == context.config.cores {
-            context.tell_others(&Word::AllQuiet);
+            context.tell_others(&CoordinatorMessage::AllQuiet);
             self.on_all_quiet();
         }
     }

@@ -22,7 +22,7 @@ impl Replication {
         let linked: BTreeSet<NodeId> = linked.filter(|node| self.links.is_linked(*node)).collect();
         let greeted = std::mem::replace(&mut self.membership.greeted, linked);
         for node in self.membership.greeted.difference(&greeted).copied().collect::<Vec<_>>() {
-            say_entrance(&mut self.links, context, node, first);
+            announce_entrance(&mut self.links, context, node, first);
             self.say_status(context, Some(node));
         }
     }
@@ -34,7 +34,7 @@ impl Replication {
             && self.roster().get(from).is_some()
         {
             self.membership.entrances.insert(from, entrance);
-            self.tell_around(context);
+            self.broadcast_cluster_view(context);
         }
     }
 }
@@ -51,7 +51,7 @@ impl Membership {
     }
 
     /// Whether a node has said since this start where clients reach it.
-    pub(crate) fn has_told_entrance(&self, node: NodeId) -> bool {
+    pub(crate) fn knows_entrance(&self, node: NodeId) -> bool {
         self.entrances().contains_key(&node)
     }
 
@@ -70,7 +70,7 @@ impl Membership {
 }
 
 /// Said with what else the other nodes hear now and then.
-pub(crate) fn say_entrance(links: &mut Links, context: &Context, to: NodeId, first: u16) {
+pub(crate) fn announce_entrance(links: &mut Links, context: &Context, to: NodeId, first: u16) {
     let name = context.config.advertised_name().map(str::to_owned);
     let message = Entrance { name, port: context.config.client_port() }.encode();
     links.send(to, ShardId(first), &message);

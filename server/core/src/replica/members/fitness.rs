@@ -89,7 +89,7 @@ impl Replication {
         self.membership.fitness.others.retain(|_, (_, until_ns)| now_ns < *until_ns);
         self.membership.fitness.ranking = self.rank(context);
         if self.membership.fitness.ranking != self.membership.around.ranking {
-            self.tell_around(context);
+            self.broadcast_cluster_view(context);
         }
         // Spread leads leave shard by shard, as those of any node that is not willing.
         if let Some(why) = self.membership.why_passed_over(own)

@@ -27,13 +27,13 @@ use replication::group::roster::Roster;
 use replication::ids::Lsn;
 
 use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
-use crate::mesh::members::{Around, Entrances, Followed, GroupsHave, Out, Outlook, Plan};
+use crate::mesh::members::{ClusterView, Entrances, Followed, GroupsHave, Out, Outlook, Plan};
 
 /// What a core knows of the nodes of its cluster.
 #[derive(Default)]
 pub struct Membership {
     /// The first core's word.
-    pub(super) around: Around,
+    pub(super) around: ClusterView,
     /// The other cores have heard it since the start: those without a shard know nobody but whom
     /// the operator has named.
     around_told: bool,

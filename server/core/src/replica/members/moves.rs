@@ -13,7 +13,7 @@ use super::Membership;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::MOVED;
-use crate::mesh::lead::Word;
+use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::members::MembersOrder;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
@@ -34,7 +34,7 @@ impl Replication {
     pub(crate) fn note_moves(&mut self, context: &mut Context) {
         let mut news = false;
         for (node, address) in self.links.take_reached() {
-            context.tell_others(&Word::Linked(node));
+            context.tell_others(&CoordinatorMessage::Linked(node));
             let Some(instead_of) = self.roster().get(node).map(|known| known.address) else {
                 continue;
             };
@@ -50,7 +50,7 @@ impl Replication {
             }
         }
         if news {
-            self.tell_around(context);
+            self.broadcast_cluster_view(context);
         }
     }
 

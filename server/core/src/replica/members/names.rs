@@ -29,7 +29,7 @@ impl Replication {
         names.unknown = unknown;
         if names.found != found {
             names.found = found;
-            self.tell_around(context);
+            self.broadcast_cluster_view(context);
         }
     }
 }

@@ -17,13 +17,13 @@ use super::limits::ROSTERS_PER_GOSSIP_MAX;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::kinds::{REMOVED, ROSTER};
-use crate::mesh::lead::Word;
-use crate::mesh::members::{Around, Entrances, GroupsHave, Out};
+use crate::mesh::lead::CoordinatorMessage;
+use crate::mesh::members::{ClusterView, Entrances, GroupsHave, Out};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
-use crate::replica::members::entrances::say_entrance;
+use crate::replica::members::entrances::announce_entrance;
 use crate::replica::members::versions::begin_versions;
 use crate::replica::shard::Replica;
 use crate::store::Store;
@@ -107,10 +107,10 @@ impl Replication {
     pub(crate) fn on_groups_have(&mut self, context: &mut Context, have: GroupsHave) {
         let place = usize::from(have.from);
         self.membership.of_cores[place] = Some(have);
-        self.tell_around(context);
+        self.broadcast_cluster_view(context);
     }
 
-    pub(crate) fn tell_around(&mut self, context: &mut Context) {
+    pub(crate) fn broadcast_cluster_view(&mut self, context: &mut Context) {
         let Some((_, replica)) = self.replicas.iter().next() else { return };
         let first = roster_of(context, replica);
         let of_cores = &self.membership.of_cores;
@@ -125,17 +125,25 @@ impl Replication {
         let named = self.membership.names.found.clone();
         let outlook = self.membership.outlook.clone();
         let ranking = self.membership.fitness.ranking.clone();
-        let around =
-            Around { roster: first, heard, peers, entrances, outlook, ranking, named, removed };
+        let around = ClusterView {
+            roster: first,
+            heard,
+            peers,
+            entrances,
+            outlook,
+            ranking,
+            named,
+            removed,
+        };
         if around != self.membership.around || !self.membership.around_told {
             self.membership.around_told = true;
-            context.tell_others(&Word::Around(Box::new(around.clone())));
-            self.on_around(context, around);
+            context.tell_others(&CoordinatorMessage::Around(Box::new(around.clone())));
+            self.on_cluster_view(context, around);
         }
     }
 
     /// The first core's word.
-    pub(crate) fn on_around(&mut self, context: &mut Context, around: Around) {
+    pub(crate) fn on_cluster_view(&mut self, context: &mut Context, around: ClusterView) {
         if context.is_coordinator() && around.roster != self.membership.around.roster {
             audit_members(context, &around.roster);
         }
@@ -276,14 +284,14 @@ impl Replication {
                 if (place + turn).is_multiple_of(turns) {
                     self.links.send(node, ShardId(first), &message);
                 }
-                say_entrance(&mut self.links, context, node, first);
+                announce_entrance(&mut self.links, context, node, first);
             }
         }
         self.say_status(context, None);
     }
 
     /// Another node says who is in the cluster.
-    pub(crate) fn on_hearsay(&mut self, context: &mut Context, message: &[u8]) {
+    pub(crate) fn on_gossip(&mut self, context: &mut Context, message: &[u8]) {
         let Some(heard) = Roster::decode(message) else { return };
         heard.nodes.iter().for_each(|known| self.links.hear_of(known.node, known.address));
         let known = self.roster().last_node.max(self.membership.heard.last_node);
@@ -291,7 +299,7 @@ impl Replication {
         let news = heard.last_node > known || heard.has_removed(own);
         if news && context.is_coordinator() && heard != self.membership.heard {
             self.membership.heard = heard;
-            self.tell_around(context);
+            self.broadcast_cluster_view(context);
         }
     }
 }
@@ -319,7 +327,7 @@ impl Membership {
     /// This node takes no part any more.
     pub(crate) fn on_removed(&mut self, context: &mut Context) {
         if !std::mem::replace(&mut self.removed, true) {
-            context.tell_others(&Word::Removed);
+            context.tell_others(&CoordinatorMessage::Removed);
             tracing::error!(
                 core = context.id,
                 node = context.node.node,
@@ -367,7 +375,7 @@ impl Membership {
         {
             tracing::error!(core = context.id, "node.toml: {error}");
         }
-        context.tell_others(&Word::Out(why));
+        context.tell_others(&CoordinatorMessage::Out(why));
         self.on_out(links, why);
     }
 

@@ -21,7 +21,7 @@ use super::Membership;
 use super::peers::roster_of;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
-use crate::mesh::lead::Word;
+use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::members::{Followed, Plan, with_voter};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
@@ -236,7 +236,7 @@ impl Membership {
         }
         let number = before.map_or(0, |plan| plan.number) + 1;
         let plan = Plan { period, number, members, voting };
-        context.tell_others(&Word::Plan(Box::new(plan.clone())));
+        context.tell_others(&CoordinatorMessage::Plan(Box::new(plan.clone())));
         self.plan = Some(plan);
     }
 

@@ -21,7 +21,7 @@ use super::plan::FIRST;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::SPLIT;
-use crate::mesh::lead::Word;
+use crate::mesh::lead::CoordinatorMessage;
 use crate::replica::Replication;
 use crate::replica::members::plan::members_of_first;
 use crate::replica::replicas::Replicas;
@@ -38,7 +38,7 @@ impl Replication {
         if let Some(count) = self.links.heard_shards.take() {
             match context.is_coordinator() {
                 true => self.membership.on_split_decided(context, count),
-                false => context.tell_others(&Word::HeardShards(count)),
+                false => context.tell_others(&CoordinatorMessage::HeardShards(count)),
             }
         }
         if !context.is_coordinator() || self.membership.takes_no_part() {
@@ -46,7 +46,7 @@ impl Replication {
         }
         if let Some(at_ns) = self.membership.split.stops_ns {
             if context.now.mono_ns >= at_ns && !context.lifecycle.is_draining() {
-                context.tell_others(&Word::StopForSplit);
+                context.tell_others(&CoordinatorMessage::StopForSplit);
                 self.stop_for_split(context);
             }
             return;

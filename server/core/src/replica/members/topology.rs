@@ -209,7 +209,7 @@ impl Replication {
         outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.core_ports.retain(|node, _| self.membership.peers.contains_key(node));
         if *outlook != self.membership.around.outlook {
-            self.tell_around(context);
+            self.broadcast_cluster_view(context);
         }
     }
 }

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use replication::group::NodeId;
 
-use crate::mesh::spread::{Claim, Goal, Here, Report, Status};
+use crate::mesh::spread::{Claim, Goal, LocalLeadState, Report, Status};
 
 /// A core's part of it.
 #[derive(Default)]
@@ -68,7 +68,7 @@ pub struct Spread {
 /// The lead of one shard, as any core knows it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardLead {
-    pub here: Here,
+    pub here: LocalLeadState,
     pub claim: Option<Claim>,
     /// Of an own shard, or of one that is in hand.
     pub leased_until_ns: u64,
@@ -115,7 +115,7 @@ impl Spread {
         }
     }
 
-    pub fn here(&self, shard: u16) -> Here {
+    pub fn here(&self, shard: u16) -> LocalLeadState {
         self.leads[usize::from(shard)].here
     }
 

@@ -18,7 +18,7 @@ use crate::checkpoint::archiving::Archiving;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::members::with_voter;
-use crate::mesh::spread::{Goal, Here, Report};
+use crate::mesh::spread::{Goal, LocalLeadState, Report};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::members::plan::change_members;
@@ -52,7 +52,7 @@ impl Replication {
         let sheds = !self.is_willing(context, own) || self.handover.is_shedding();
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
-            let serves = self.spread.here(shard) == Here::Serves && self.spread.is_wanted;
+            let serves = self.spread.here(shard) == LocalLeadState::Serves && self.spread.is_wanted;
             let tenure = &mut self.spread.tenures[usize::from(shard)];
             tenure.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);
             let is_free = serves && !self.handover.holds_shard(shard);

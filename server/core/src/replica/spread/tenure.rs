@@ -18,7 +18,7 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::READY;
-use crate::mesh::spread::Here;
+use crate::mesh::spread::LocalLeadState;
 use crate::replica::Replication;
 use crate::replica::lead::primary::propose_marker;
 use crate::replica::leadership::Mode;
@@ -69,16 +69,20 @@ impl Replication {
     }
 
     /// What an own shard's commands may do now, and until when its lease holds.
-    pub(crate) fn see_here(&self, shard: u16) -> (Here, u64) {
-        let Some(replica) = self.replicas.get(shard) else { return (Here::No, 0) };
+    pub(crate) fn see_here(&self, shard: u16) -> (LocalLeadState, u64) {
+        let Some(replica) = self.replicas.get(shard) else { return (LocalLeadState::No, 0) };
         if !replica.executes() {
             let comes = replica.group.role() == Role::Leader && self.spread.is_wanted;
-            return (if comes { Here::Holds } else { Here::No }, 0);
+            return (if comes { LocalLeadState::Holds } else { LocalLeadState::No }, 0);
         }
         let until_ns = replica.group.leased_until_ns();
         let is_held = self.handover.holds_shard(shard);
         (
-            if is_held || self.spread.checked_ns >= until_ns { Here::Holds } else { Here::Serves },
+            if is_held || self.spread.checked_ns >= until_ns {
+                LocalLeadState::Holds
+            } else {
+                LocalLeadState::Serves
+            },
             until_ns,
         )
     }
@@ -95,7 +99,7 @@ impl Replication {
         if store.release.point(id) < last {
             store.release.decide_through(id, last);
             self.release_decided(context, store);
-            self.replicas.stir(shard);
+            self.replicas.schedule(shard);
             return store.release.point(id) == last;
         }
         let is_applied = matches!(replica.standing, Standing::Elected { .. })

@@ -6,7 +6,7 @@ use replication::group::NodeId;
 use super::Spread;
 use super::limits::{CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LOGGED_SHARDS_MAX, TIMED_PER_TICK_MAX};
 use crate::context::Context;
-use crate::mesh::spread::{Claim, Here};
+use crate::mesh::spread::{Claim, LocalLeadState};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::members::Membership;
@@ -25,13 +25,13 @@ impl Replication {
         let lead = &self.spread.leads[usize::from(shard)];
         let is_leased = self.spread.checked_ns < lead.leased_until_ns;
         match (lead.here, lead.claim) {
-            (Here::Serves, _) if is_leased || !is_near => Verdict::Run,
-            (Here::Serves | Here::Holds, _)
+            (LocalLeadState::Serves, _) if is_leased || !is_near => Verdict::Run,
+            (LocalLeadState::Serves | LocalLeadState::Holds, _)
                 if is_planted(Fault::ShardUnleased) && lead.leased_until_ns > 0 =>
             {
                 Verdict::Run
             }
-            (Here::No, Some(Claim { node, is_over: false, .. }))
+            (LocalLeadState::No, Some(Claim { node, is_over: false, .. }))
                 if self.membership.can_name(node) =>
             {
                 Verdict::Moved(node)
@@ -117,9 +117,9 @@ impl Spread {
     }
 
     /// Returns what it was.
-    pub(crate) fn set_here(&mut self, shard: u16, here: Here) -> Here {
+    pub(crate) fn set_here(&mut self, shard: u16, here: LocalLeadState) -> LocalLeadState {
         let lead = &mut self.leads[usize::from(shard)];
-        if here == Here::Serves {
+        if here == LocalLeadState::Serves {
             (lead.waits_since_ns, lead.is_down) = (None, false);
         }
         std::mem::replace(&mut lead.here, here)

@@ -73,7 +73,7 @@ fn a_wait_that_goes_on_elsewhere_has_what_is_left_of_its_time() {
     let mut queue = Queue::default();
     let words = OwnedArgs::from_words(["BLPOP", "a", "2"].map(str::as_bytes));
     let spec = find_command(words.as_args()).unwrap();
-    let patience = Patience::of(spec, words.as_args()).map(Box::new);
+    let patience = BlockingTimeout::of(spec, words.as_args()).map(Box::new);
     queue.push(Passed { patience, ..Passed::default() }, Some(b"one;"), |text| {
         text.extend_from_slice(&command("BLPOP a 2"));
     });

@@ -15,7 +15,7 @@ use super::founding::{Founding, FoundingError};
 use super::split::SplitPlan;
 
 /// What this node's directory knows, on every core the same. Asked once a connection.
-pub trait Acquaintances: Send + Sync {
+pub trait KnownPeers: Send + Sync {
     /// This node's own directory.
     fn own(&self) -> DirectoryId;
 
@@ -79,12 +79,12 @@ impl Announced {
 
 /// A node as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Acquaintance {
+pub struct KnownPeer {
     pub directory: DirectoryId,
     pub start: Start,
 }
 
-impl Acquaintance {
+impl KnownPeer {
     /// Whether this directory's `start` is news.
     pub fn lacks(&self, directory: DirectoryId, start: Start) -> bool {
         self.directory == directory && start.count > self.start.count
@@ -97,7 +97,7 @@ pub struct Remembered {
     own: DirectoryId,
     start: Start,
     starts: Starts,
-    met: Arc<Mutex<BTreeMap<u64, Acquaintance>>>,
+    met: Arc<Mutex<BTreeMap<u64, KnownPeer>>>,
     outdated: Arc<AtomicBool>,
     announced: Arc<Announced>,
     founding: Arc<OnceLock<Founding>>,
@@ -139,12 +139,12 @@ impl Remembered {
         self.founding.get()
     }
 
-    fn met(&self) -> MutexGuard<'_, BTreeMap<u64, Acquaintance>> {
+    fn met(&self) -> MutexGuard<'_, BTreeMap<u64, KnownPeer>> {
         self.met.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Acquaintances for Remembered {
+impl KnownPeers for Remembered {
     fn own(&self) -> DirectoryId {
         self.own
     }
@@ -167,7 +167,7 @@ impl Acquaintances for Remembered {
 
     fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId> {
         let mut met = self.met();
-        let known = met.entry(node).or_insert(Acquaintance { directory, start });
+        let known = met.entry(node).or_insert(KnownPeer { directory, start });
         if known.lacks(directory, start) {
             known.start = start;
         }
@@ -205,3 +205,6 @@ impl Acquaintances for Remembered {
         Ok(())
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{KnownPeer as Acquaintance, KnownPeers as Acquaintances};

@@ -9,7 +9,7 @@ use engine::number::parse_i64;
 
 /// Of a command that waits for a bounded time.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct BlockingTimeout {
     /// Which of its words is the time, in milliseconds or in seconds.
     pub place: usize,
     in_ms: bool,
@@ -18,9 +18,9 @@ pub struct Patience {
     deadline_ns: Option<u64>,
 }
 
-impl Patience {
+impl BlockingTimeout {
     /// `None` for a command that waits for nothing, for ever, or for a time that is none.
-    pub fn of(spec: &CommandSpec, args: Args<'_>) -> Option<Patience> {
+    pub fn of(spec: &CommandSpec, args: Args<'_>) -> Option<BlockingTimeout> {
         let (in_ms, place) = match spec.timeout? {
             Timeout::Seconds(find) => (false, find(args)?),
             Timeout::Millis(find) => (true, find(args)?),
@@ -29,7 +29,7 @@ impl Patience {
             true => u64::try_from(parse_i64(args.at(place))?).ok()?,
             false => parse_timeout(args.at(place), 0).ok()?,
         };
-        (timeout_ms > 0).then_some(Patience { place, in_ms, timeout_ms, deadline_ns: None })
+        (timeout_ms > 0).then_some(BlockingTimeout { place, in_ms, timeout_ms, deadline_ns: None })
     }
 
     /// It waits from now on, unless it has begun before.
@@ -51,8 +51,9 @@ impl Patience {
 /// A command that waits until then, as another node is to be asked.
 pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> OwnedArgs {
     let args = command.as_args();
-    let patience = find_command(args).ok().and_then(|spec| Patience::of(spec, args));
-    let Some(patience) = patience.map(|patience| Patience { deadline_ns, ..patience }) else {
+    let patience = find_command(args).ok().and_then(|spec| BlockingTimeout::of(spec, args));
+    let Some(patience) = patience.map(|patience| BlockingTimeout { deadline_ns, ..patience })
+    else {
         return command;
     };
     let Some(rest) = patience.rest(now_ns) else { return command };
@@ -61,6 +62,9 @@ pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> O
     OwnedArgs::from_words(words.map(word))
 }
 
+#[doc(hidden)] // Names of version 0.2.
+pub use self::BlockingTimeout as Patience;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,7 +72,7 @@ mod tests {
     fn rest_of(command: &str, waited_ms: u64) -> Option<String> {
         let words = OwnedArgs::from_words(command.split(' ').map(str::as_bytes));
         let spec = find_command(words.as_args()).unwrap();
-        let mut patience = Patience::of(spec, words.as_args())?;
+        let mut patience = BlockingTimeout::of(spec, words.as_args())?;
         assert!(patience.rest(5).is_none(), "it has not begun");
         patience.begin(7_000_000);
         patience.begin(9_000_000_000);

@@ -11,8 +11,8 @@ use replication::link::start::{KnownStart, Start};
 
 use super::identity::{Identity, random};
 use super::marker::Marker;
-use base::machine::acquaintances::{Acquaintance, Acquaintances, Announced};
 use base::machine::founding::{Founding, FoundingError};
+use base::machine::known_peers::{Announced, KnownPeer, KnownPeers};
 use base::machine::split::SplitPlan;
 
 pub struct Noted {
@@ -56,7 +56,7 @@ impl Noted {
     }
 }
 
-impl Acquaintances for Noted {
+impl KnownPeers for Noted {
     fn own(&self) -> DirectoryId {
         self.identity().directory
     }
@@ -79,13 +79,13 @@ impl Acquaintances for Noted {
 
     fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId> {
         let known = self.known(node);
-        let acquaintance =
-            Acquaintance { directory: known.unwrap_or(directory), start: self.known_start(node) };
-        if known.is_none() || acquaintance.lacks(directory, start) {
+        let known_peer =
+            KnownPeer { directory: known.unwrap_or(directory), start: self.known_start(node) };
+        if known.is_none() || known_peer.lacks(directory, start) {
             self.note(|identity| {
                 let known = *identity.met.entry(node).or_insert(directory);
                 let last = identity.origin.met.entry(node).or_default();
-                if (Acquaintance { directory: known, start: *last }).lacks(directory, start) {
+                if (KnownPeer { directory: known, start: *last }).lacks(directory, start) {
                     *last = start;
                 }
             })?;

@@ -11,7 +11,7 @@ use base::limits::COMMITTED_UNTOLD_NS_MAX;
 use replication::group::Group;
 
 #[derive(Debug, Default)]
-pub struct Telling {
+pub struct CommitNotices {
     /// By shard: since when something is untold.
     since_ns: Vec<Option<u64>>,
     /// Shards with the time since when, the earliest in front; told of meanwhile if the time is not
@@ -19,9 +19,9 @@ pub struct Telling {
     waiting: VecDeque<(u64, u16)>,
 }
 
-impl Telling {
-    pub fn new(shard_count: usize) -> Telling {
-        Telling { since_ns: vec![None; shard_count], waiting: VecDeque::new() }
+impl CommitNotices {
+    pub fn new(shard_count: usize) -> CommitNotices {
+        CommitNotices { since_ns: vec![None; shard_count], waiting: VecDeque::new() }
     }
 
     /// Whether a shard's group has something untold.
@@ -68,26 +68,26 @@ mod tests {
     #[test]
     fn only_what_stays_untold_is_due() {
         const LATER: u64 = COMMITTED_UNTOLD_NS_MAX;
-        let mut telling = Telling::new(3);
-        telling.note(0, true, 10);
-        telling.note(1, true, 20);
-        telling.note(0, true, 25);
-        assert_eq!(telling.wake_ns(), Some(10 + LATER), "the first one counts");
-        telling.note(0, false, 30);
-        assert_eq!(telling.wake_ns(), Some(20 + LATER));
-        telling.note(0, true, 40);
-        assert_eq!(telling.take_due(19 + LATER), None);
-        assert_eq!(telling.take_due(40 + LATER), Some(1));
-        assert_eq!(telling.take_due(40 + LATER), Some(0));
-        assert_eq!((telling.take_due(u64::MAX), telling.wake_ns()), (None, None));
-        telling.note(1, true, 50);
-        assert_eq!(telling.take_due(50 + LATER), Some(1), "and again");
-        telling.note(0, true, 60);
-        telling.note(1, true, 70);
-        telling.note(1, false, 80);
-        telling.note(1, true, 90);
-        assert_eq!(telling.take_due(80 + LATER), Some(0));
-        assert_eq!(telling.take_due(80 + LATER), None, "it was told at 80");
-        assert_eq!(telling.wake_ns(), Some(90 + LATER));
+        let mut commit_notices = CommitNotices::new(3);
+        commit_notices.note(0, true, 10);
+        commit_notices.note(1, true, 20);
+        commit_notices.note(0, true, 25);
+        assert_eq!(commit_notices.wake_ns(), Some(10 + LATER), "the first one counts");
+        commit_notices.note(0, false, 30);
+        assert_eq!(commit_notices.wake_ns(), Some(20 + LATER));
+        commit_notices.note(0, true, 40);
+        assert_eq!(commit_notices.take_due(19 + LATER), None);
+        assert_eq!(commit_notices.take_due(40 + LATER), Some(1));
+        assert_eq!(commit_notices.take_due(40 + LATER), Some(0));
+        assert_eq!((commit_notices.take_due(u64::MAX), commit_notices.wake_ns()), (None, None));
+        commit_notices.note(1, true, 50);
+        assert_eq!(commit_notices.take_due(50 + LATER), Some(1), "and again");
+        commit_notices.note(0, true, 60);
+        commit_notices.note(1, true, 70);
+        commit_notices.note(1, false, 80);
+        commit_notices.note(1, true, 90);
+        assert_eq!(commit_notices.take_due(80 + LATER), Some(0));
+        assert_eq!(commit_notices.take_due(80 + LATER), None, "it was told at 80");
+        assert_eq!(commit_notices.wake_ns(), Some(90 + LATER));
     }
 }

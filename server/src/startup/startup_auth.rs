@@ -15,15 +15,15 @@ use crate::storage::identity;
 
 const NOT_LOADED: &str = "LOADING This node has yet to load its users";
 
-pub struct Door {
+pub struct StartupAuth {
     users: Users,
     /// The directory may hold users that overrule those of the configuration.
     has_data: bool,
 }
 
-impl Door {
-    pub fn new(config: &Config) -> Door {
-        Door { users: config.users(), has_data: config.dir.join(identity::FILE).exists() }
+impl StartupAuth {
+    pub fn new(config: &Config) -> StartupAuth {
+        StartupAuth { users: config.users(), has_data: config.dir.join(identity::FILE).exists() }
     }
 
     /// The user of a client that has not logged in, if it need not.
@@ -90,11 +90,14 @@ mod tests {
 
     #[test]
     fn loading_server_gives_no_verdict_that_stored_users_could_overrule() {
-        let door = |has_data| Door { users: Users::new(&[], Some(b"p"), None), has_data };
-        assert_eq!(door(false).log_in(None, b"q"), Err(WRONG_PASSWORD));
-        assert_eq!(door(true).log_in(None, b"q"), Err(NOT_LOADED));
-        let user = door(true).log_in(None, b"p").ok();
-        let stop = |peer: [u8; 4]| door(true).refusal(user.as_deref(), peer.into(), &[b"SHUTDOWN"]);
+        let startup_auth =
+            |has_data| StartupAuth { users: Users::new(&[], Some(b"p"), None), has_data };
+        assert_eq!(startup_auth(false).log_in(None, b"q"), Err(WRONG_PASSWORD));
+        assert_eq!(startup_auth(true).log_in(None, b"q"), Err(NOT_LOADED));
+        let user = startup_auth(true).log_in(None, b"p").ok();
+        let stop = |peer: [u8; 4]| {
+            startup_auth(true).refusal(user.as_deref(), peer.into(), &[b"SHUTDOWN"])
+        };
         assert_eq!([[127, 0, 0, 1], [192, 0, 2, 1]].map(stop), [None, Some(NOT_LOADED.into())]);
     }
 

@@ -13,7 +13,7 @@ use engine::args::Args;
 use replication::link::channel::Binding;
 use replication::link::proof::Exchange;
 
-use super::door::Door;
+use super::startup_auth::StartupAuth;
 use crate::acl::user::User;
 use crate::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
 use crate::config::Config;
@@ -31,17 +31,17 @@ const COMMAND_BYTES_MAX: usize = 16 * 1024;
 const READ_BYTES_MAX: usize = 4096;
 
 /// Those by one port.
-pub struct Talks {
+pub struct PeerSessions {
     /// One an address, at least one.
     listeners: Vec<TcpListener>,
-    open: Vec<Talk>,
+    open: Vec<PeerSession>,
     /// The port that speaks TLS.
     tls: Option<(u16, Arc<Acceptor>)>,
     /// At the port for nodes: whoever begins with TLS gets it.
     nodes: Option<Arc<NodeTls>>,
 }
 
-pub struct Talk {
+pub struct PeerSession {
     stream: TcpStream,
     session: Option<Box<Session>>,
     /// At the port for nodes of a program that encrypts.
@@ -56,26 +56,26 @@ pub struct Talk {
     pub exchange: Option<Box<Exchange>>,
 }
 
-impl Talks {
+impl PeerSessions {
     /// At the port for nodes, of all addresses: the first one may be a loopback address.
     pub fn listen_to_nodes(
         config: &Config,
         nodes: Option<&Arc<NodeTls>>,
-    ) -> std::result::Result<Talks, String> {
+    ) -> std::result::Result<PeerSessions, String> {
         nodes.map(|nodes| nodes.prepare()).transpose().map_err(|why| why.0)?;
         let addresses = config.bind.iter().map(|ip| SocketAddr::new(*ip, config.peer_port));
         let listeners = listen_early(&addresses.collect::<Vec<_>>(), config.tcp_keepalive_s);
         let listeners = listeners.map_err(|error| format!("{error} (--peer-port)"))?;
-        Ok(Talks { nodes: nodes.cloned(), ..Talks::over(listeners) })
+        Ok(PeerSessions { nodes: nodes.cloned(), ..PeerSessions::over(listeners) })
     }
 
     /// With those who come by sockets that do not wait for anybody.
-    pub fn over(listeners: Vec<TcpListener>) -> Talks {
-        Talks { listeners, open: Vec::new(), tls: None, nodes: None }
+    pub fn over(listeners: Vec<TcpListener>) -> PeerSessions {
+        PeerSessions { listeners, open: Vec::new(), tls: None, nodes: None }
     }
 
-    pub fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> Talks {
-        Talks { tls: acceptor.map(|acceptor| (port, acceptor)), ..self }
+    pub fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> PeerSessions {
+        PeerSessions { tls: acceptor.map(|acceptor| (port, acceptor)), ..self }
     }
 
     pub fn copy_listeners(&self) -> Result<Listening> {
@@ -90,15 +90,15 @@ impl Talks {
 
     /// Gives each talk to `hear`, with what has come. A talk ends where that fails or returns
     /// false. An error is the listener's.
-    pub fn hear(&mut self, mut hear: impl FnMut(&mut Talk) -> Result<bool>) -> Result<()> {
+    pub fn hear(&mut self, mut hear: impl FnMut(&mut PeerSession) -> Result<bool>) -> Result<()> {
         for at in 0..self.listeners.len() {
             self.accept(at)?;
         }
-        self.open.retain_mut(|talk| {
-            let goes_on = talk.receive().and_then(|()| hear(talk)).unwrap_or(false);
+        self.open.retain_mut(|session| {
+            let goes_on = session.receive().and_then(|()| hear(session)).unwrap_or(false);
             goes_on
-                && talk.received.len() <= COMMAND_BYTES_MAX
-                && talk.heard.elapsed() < SILENCE_MAX
+                && session.received.len() <= COMMAND_BYTES_MAX
+                && session.heard.elapsed() < SILENCE_MAX
         });
         Ok(())
     }
@@ -135,7 +135,16 @@ impl Talks {
         let rules = self.nodes.as_ref().map(|nodes| nodes.rules()).transpose();
         let (rules, is_new) = (rules.map_err(std::io::Error::other)?, true);
         let (user, exchange) = (None, None);
-        self.open.push(Talk { stream, session, rules, is_new, heard, received, user, exchange });
+        self.open.push(PeerSession {
+            stream,
+            session,
+            rules,
+            is_new,
+            heard,
+            received,
+            user,
+            exchange,
+        });
         Ok(())
     }
 
@@ -151,7 +160,7 @@ fn lacks_descriptors(error: &std::io::Error) -> bool {
     error.raw_os_error().is_some_and(|errno| lacks.contains(&errno))
 }
 
-impl Talk {
+impl PeerSession {
     fn receive(&mut self) -> Result<()> {
         let mut bytes = [0; READ_BYTES_MAX];
         match self.stream.read(&mut bytes) {
@@ -209,11 +218,15 @@ impl Talk {
 
     /// Replies to a client of a server that waits, by `reply` once it has given the password.
     /// False: the talk is over.
-    pub fn obey(&mut self, door: &Door, mut reply: impl FnMut(&[&[u8]]) -> String) -> Result<bool> {
+    pub fn obey(
+        &mut self,
+        startup_auth: &StartupAuth,
+        mut reply: impl FnMut(&[&[u8]]) -> String,
+    ) -> Result<bool> {
         if self.received.starts_with(&HELLO_BEGIN) {
             return self.say(format!("-ERR {TLS_AT_PLAIN_PORT}\r\n").as_bytes()).map(|()| false);
         }
-        self.user = self.user.take().or_else(|| door.anonymous());
+        self.user = self.user.take().or_else(|| startup_auth.anonymous());
         while let Some(words) = self.next_command()? {
             if is_of_a_browser(&words[0]) {
                 return Ok(false);
@@ -225,7 +238,7 @@ impl Talk {
                     return Ok(false);
                 }
                 [first, ..] if first.eq_ignore_ascii_case(b"hello") => {
-                    match self.greet(door, &words) {
+                    match self.greet(startup_auth, &words) {
                         Ok(()) => reply(&words),
                         Err(why) => format!("-{why}"),
                     }
@@ -233,7 +246,7 @@ impl Talk {
                 [first, rest @ .., given]
                     if first.eq_ignore_ascii_case(b"auth") && rest.len() <= 1 =>
                 {
-                    match door.log_in(rest.first().copied(), given) {
+                    match startup_auth.log_in(rest.first().copied(), given) {
                         Ok(user) => {
                             self.user = Some(user);
                             "+OK".into()
@@ -242,7 +255,11 @@ impl Talk {
                     }
                 }
                 words => {
-                    match door.refusal(self.user.as_deref(), self.stream.peer_addr()?.ip(), words) {
+                    match startup_auth.refusal(
+                        self.user.as_deref(),
+                        self.stream.peer_addr()?.ip(),
+                        words,
+                    ) {
                         Some(why) => format!("-{why}"),
                         None => reply(words),
                     }
@@ -254,9 +271,13 @@ impl Talk {
     }
 
     /// HELLO, which may have the password.
-    fn greet(&mut self, door: &Door, words: &[&[u8]]) -> std::result::Result<(), String> {
+    fn greet(
+        &mut self,
+        startup_auth: &StartupAuth,
+        words: &[&[u8]],
+    ) -> std::result::Result<(), String> {
         if let Some((user, given)) = Hello::parse(words)?.login {
-            self.user = Some(door.log_in(Some(user), given)?);
+            self.user = Some(startup_auth.log_in(Some(user), given)?);
         }
         match self.user.is_none() {
             true => Err(HELLO_UNAUTHENTICATED.into()),
@@ -288,7 +309,7 @@ impl Talk {
     }
 }
 
-impl Drop for Talk {
+impl Drop for PeerSession {
     fn drop(&mut self) {
         if let Some(session) = &mut self.session {
             let mut records = Vec::new();
@@ -299,6 +320,9 @@ impl Drop for Talk {
     }
 }
 
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{PeerSession as Talk, PeerSessions as Talks};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -307,11 +331,11 @@ mod tests {
     #[test]
     fn talks_keep_nobody_waiting() {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut talks = Talks::over(listen_early(&[address], 0).unwrap());
-        let address = talks.address().unwrap();
-        let echo = |talk: &mut Talk| {
-            while let Some(words) = talk.next_command()? {
-                talk.say(&words.concat())?;
+        let mut peer_sessions = PeerSessions::over(listen_early(&[address], 0).unwrap());
+        let address = peer_sessions.address().unwrap();
+        let echo = |session: &mut PeerSession| {
+            while let Some(words) = session.next_command()? {
+                session.say(&words.concat())?;
             }
             Ok(true)
         };
@@ -320,16 +344,16 @@ mod tests {
         for _ in 0..3 {
             silent.extend((0..TALKS_MAX / 2).map(|_| TcpStream::connect(address).unwrap()));
             endless.write_all(b"PING\r\nPI").unwrap();
-            talks.hear(echo).unwrap();
+            peer_sessions.hear(echo).unwrap();
             endless.write_all(b"NG\r\n").unwrap();
             let mut asker = TcpStream::connect(address).unwrap();
             asker.write_all(b"*2\r\n$2\r\na \r\n$1\r\nb\r\n").unwrap();
             asker.set_nonblocking(true).unwrap();
             let mut reply = [0; 3];
             // A connection on loopback is there once `connect` returns, and so is what was written.
-            talks.hear(echo).unwrap();
+            peer_sessions.hear(echo).unwrap();
             asker.read_exact(&mut reply).unwrap();
-            assert_eq!((&reply, talks.open.len() <= TALKS_MAX), (b"a b", true));
+            assert_eq!((&reply, peer_sessions.open.len() <= TALKS_MAX), (b"a b", true));
         }
         endless.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let mut reply = [0; 24];
@@ -337,7 +361,7 @@ mod tests {
         assert_eq!(&reply, b"PINGPINGPINGPINGPINGPING");
         endless.write_all(&[b'x'; COMMAND_BYTES_MAX + 1]).unwrap();
         for _ in 0..=COMMAND_BYTES_MAX / READ_BYTES_MAX {
-            talks.hear(echo).unwrap();
+            peer_sessions.hear(echo).unwrap();
         }
         assert!(matches!(endless.read(&mut reply), Ok(0) | Err(_)));
     }
