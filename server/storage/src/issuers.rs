@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::archive::s3::http::{Client, Request, Url};
+use crate::http::{Client, Request, Url};
 use base::acl::token::issuers::{Issuer, Issuers};
 use base::acl::token::jwks::KeySet;
 use base::limits::ISSUER_DOCUMENT_BYTES_MAX;

@@ -9,6 +9,7 @@
 //! - [`rebuild`], [`rebuild_files`]: one shard, while the server runs.
 //! - [`repair`], [`alone`]: changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
 //! - [`split`]: more shards for a lone server, at a start.
+//! - [`archive`]: stores of the archive. [`http`]: the client for S3, key services and issuers.
 //! - [`issuers`]: the keys of tokens. [`audit_log`]: its file.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
@@ -19,6 +20,7 @@ pub mod archive;
 pub mod audit_log;
 pub mod checkpoint_files;
 pub mod checkpoints;
+pub mod http;
 pub mod issuers;
 pub mod keys;
 pub mod known_peers;

@@ -8,8 +8,8 @@ use super::provider::{Provider, one_line};
 use crate::archive::s3::bucket::aws_endpoint;
 use crate::archive::s3::credentials::Credentials;
 use crate::archive::s3::environment::Environment;
-use crate::archive::s3::http::{Client, Reply, Request, Url};
 use crate::archive::s3::signature::sign_for;
+use crate::http::{Client, Reply, Request, Url};
 
 pub struct Kms {
     client: Client,

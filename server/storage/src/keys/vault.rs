@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use super::provider::{Provider, one_line};
-use crate::archive::s3::http::{Client, Reply, Request, Url};
+use crate::http::{Client, Reply, Request, Url};
 use runtime::secrets::read_bounded;
 
 /// A token has about a hundred bytes.

@@ -3,8 +3,8 @@
 use archive::Result;
 
 use super::environment::Environment;
-use super::http::{Request, Url};
 use super::signature::encode;
+use crate::http::{Request, Url};
 use base::config::archive::{PathStyle, S3Settings};
 
 pub struct Bucket {

@@ -9,8 +9,8 @@ use jiff::Timestamp;
 
 use super::bucket::aws_endpoint;
 use super::environment::{Environment, read_text};
-use super::http::{Client, Reply, Request, Url};
 use super::signature::{Keys, encode, encode_query};
+use crate::http::{Client, Reply, Request, Url};
 
 /// Keys without an end are read again after so long, since their file may be rewritten.
 const REREAD_MS: i64 = 60_000;

@@ -8,7 +8,6 @@
 pub(crate) mod bucket;
 pub mod credentials;
 pub(crate) mod environment;
-pub mod http;
 pub(crate) mod signature;
 
 use std::collections::BTreeSet;
@@ -19,11 +18,13 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
 use md5::{Digest, Md5};
 
+#[doc(hidden)] // The former path.
+pub use crate::http;
+use crate::http::{Client, Failure, Reply, Request, retry};
 use base::config::archive::{Checksum, S3Settings};
 use bucket::Bucket;
 use credentials::Credentials;
 use environment::Environment;
-use http::{Client, Failure, Reply, Request, retry};
 use signature::{encode_query, sign};
 
 /// The most names that S3 gives at once.

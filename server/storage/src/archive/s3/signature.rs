@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
-use super::http::Request;
+use crate::http::Request;
 pub use base::acl::token::sigv4::encode;
 use base::acl::token::sigv4::{ALGORITHM, hex, hmac};
 

@@ -1,8 +1,8 @@
 //! Texts alone: these tests have no client. `tests/tests/server/s3` sends requests to a mock.
 
-use super::http::Url;
 use super::signature::Keys;
 use super::*;
+use crate::http::Url;
 use base::config::archive::PathStyle;
 
 /// The examples of "Signature Calculations for the Authorization Header" in S3's API reference.
