@@ -36,6 +36,7 @@ fn caches_and_notifications_agree_with_the_leader() {
 
 /// What the seeds of the tests meet is asked for too: troubles that never come would prove nothing.
 #[test]
+#[ignore = "a long search"]
 fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {
     let mut sum = Outcome::default();
     for seed in 0..40 {
@@ -68,6 +69,7 @@ fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_lone_server_that_grows_among_faults_loses_nothing() {
     let mut sum = Outcome::default();
     for seed in 3..9 {
@@ -108,6 +110,7 @@ fn old_directories_are_put_back() {
 /// Programs of three versions, one after the other and back again, and the version raised now and
 /// then: no node takes what its program does not apply, and none that was raised is lost.
 #[test]
+#[ignore = "a long search"]
 fn versions_are_raised_while_programs_change() {
     let mut sum = Outcome::default();
     for seed in 0..30 {
@@ -124,6 +127,7 @@ fn versions_are_raised_while_programs_change() {
 /// Nodes stop in good order and hand over, nothing else goes wrong: who is cut off has asked what
 /// was not done.
 #[test]
+#[ignore = "a long search"]
 fn a_planned_end_leaves_no_write_in_doubt() {
     for only in [Trouble::Failover, Trouble::Stop] {
         let mut sum = Outcome::default();

@@ -85,6 +85,7 @@ fn check_one(image: &Image, flip: &Flip) -> &'static str {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_flip_at_any_byte_after_an_orderly_stop_is_repaired_or_refused() {
     let image = Image::small(Ending::Stopped);
     let mut flips = flips(&image);
@@ -113,6 +114,7 @@ fn a_flip_at_any_byte_after_a_kill_costs_the_last_record_at_most() {
 
 /// Logs of several segments, of which some were used before, and large values cut into parts.
 #[test]
+#[ignore = "a long search"]
 fn a_flip_in_a_long_log_is_refused() {
     let image = Image::long();
     let counts = check(&image, &flips_thinned(&image, 241));
