@@ -24,7 +24,7 @@ from pathlib import Path
 DATABASES = (0, 1, 15)
 YEAR_2200_MS = 7_258_118_400_000
 PATIENCE_S = 60
-# Token and shards are those of tests/src/harness/cluster.rs.
+# Token and shards are those of tests/harness/src/cluster.rs.
 TOKEN = "the secret of a test"
 FLAGS = ["--cores", "2", "--shards", "4", "--log-segment-bytes", "262144"]
 # Two rounds go into a checkpoint each, and the third is in the log alone.

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 /// The commits whose programs have an archive.
-pub const COMMITS: &[&str] = &["553194d"];
+pub const COMMITS: &[&str] = &["553194d", "312513c"];
 
 /// No reply takes so long unless something hangs.
 const REPLY_MAX: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use tests::harness::archive::{Archive, COMMITS};
 use tests::harness::cases::check;
 use tests::harness::cluster::STEADY_MS;
 use tests::harness::files::copy;
-use tests::harness::server::binary;
+use tests::harness::server::{binary, ctl};
 use tests::harness::{Cluster, Value};
 
 const NODES: usize = 3;
@@ -33,6 +33,12 @@ fn an_earlier_cluster_opens_whole_and_takes_writes() {
         let mut cluster = Cluster::prepare(NODES, &["--election-timeout-ms", STEADY_MS]).unwrap();
         for place in 0..NODES {
             copy(&archive.path(&format!("node-{}", place + 1)), cluster.directory(place)).unwrap();
+            // Since 0.2.0 a node refuses a copy of its directory.
+            if *commit != "553194d" {
+                let (is_done, said) =
+                    ctl(&["moved".as_ref(), cluster.directory(place).as_os_str()]).unwrap();
+                assert!(is_done, "{said}");
+            }
         }
         let leader = start(&mut cluster);
         archive.replay("before", leader).unwrap();

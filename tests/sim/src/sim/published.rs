@@ -1,4 +1,4 @@
-//! The bounds of `server/src/limits.rs` that are about publishing and subscribing.
+//! The bounds of `server/base/src/limits.rs` that are about publishing and subscribing.
 
 use server::limits::{
     ANNOUNCED_BYTES_MAX, DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX,

@@ -94,7 +94,7 @@ fn member_case(port: &mut Port, random: &mut Random) {
     }
 }
 
-/// As in `server/src/mesh/kinds.rs`.
+/// As in `server/core/src/mesh/kinds.rs`.
 fn body(kind: u8, random: &mut Random) -> Vec<u8> {
     let numbers = |all: &[u64]| all.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<u8>>();
     let address = [4, 10, 0, 0, 4, 1, 2];

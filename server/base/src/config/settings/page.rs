@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::{Setting, TOPICS, rows};
 
-const BEGIN: &str = "<!-- made from server/src/config/settings/rows.rs -->\n";
+const BEGIN: &str = "<!-- made from server/base/src/config/settings/rows.rs -->\n";
 const END: &str = "<!-- end -->\n";
 
 /// A bar would end the cell.
