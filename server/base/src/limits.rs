@@ -1,5 +1,6 @@
 //! The server's bounds, each with its reason and what happens at it. Where a client can see one,
-//! it is Redis's. Those that a core keeps for itself are filled by `tests/sim/src/sim/bounds.rs` and
+//! it is Redis's. Those that a core keeps for itself are filled by `tests/sim/src/sim/bounds.rs`
+//! and
 //! `log_bounds.rs`, those between nodes by `tests/sim/src/cluster_sim/bounds.rs`.
 
 use engine::settings::EntryLimits;
@@ -453,8 +454,8 @@ pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 /// Default of `catch-up-memory-bytes`: bytes of a group's entries that are kept in memory for
 /// replicas that lack them: some seconds of writes. Older ones are read from the log. As many more
 /// may be committed and not yet applied by a follower, which otherwise keeps its leader waiting. At
-/// the least a message's worth. Filled in `tests/sim/src/cluster_sim/bounds.rs`; other simulations of a
-/// cluster run with far less.
+/// the least a message's worth. Filled in `tests/sim/src/cluster_sim/bounds.rs`; other simulations
+/// of a cluster run with far less.
 pub const CATCH_UP_MEMORY_BYTES: usize = replication::group::restart::KEPT_BYTES;
 pub const CATCH_UP_MEMORY_BYTES_MIN: u64 = 1 << 20;
 

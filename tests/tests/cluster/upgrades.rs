@@ -35,8 +35,12 @@ fn an_earlier_cluster_opens_whole_and_takes_writes() {
             copy(&archive.path(&format!("node-{}", place + 1)), cluster.directory(place)).unwrap();
             // Since 0.2.0 a node refuses a copy of its directory.
             if *commit != "553194d" {
-                let (is_done, said) =
-                    ctl(&["moved".as_ref(), cluster.directory(place).as_os_str()]).unwrap();
+                let (is_done, said) = ctl(&[
+                    "moved".as_ref(),
+                    "--yes-the-original-is-stopped-for-good".as_ref(),
+                    cluster.directory(place).as_os_str(),
+                ])
+                .unwrap();
                 assert!(is_done, "{said}");
             }
         }

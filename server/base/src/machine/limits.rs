@@ -10,8 +10,8 @@ pub const DESCRIPTORS_LINKS_CORE: u64 = 64;
 
 /// File operations under way a core (writes, syncs, segments in preparation, one removal, one side
 /// operation). The log keeps two to four writes in flight, 16 at most: `crate::limits` shows that
-/// there are always free slots, and `tests/sim/src/sim/log_bounds.rs` that no more are asked for. So a
-/// lack of them is a leak, and ends the process.
+/// there are always free slots, and `tests/sim/src/sim/log_bounds.rs` that no more are asked for.
+/// So a lack of them is a leak, and ends the process.
 pub const FILE_OPERATIONS_MAX: usize = 64;
 
 /// Longest silence after which TCP may be told to probe: Linux's `MAX_TCP_KEEPIDLE`.

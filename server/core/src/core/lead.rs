@@ -62,7 +62,10 @@ impl Core {
 
     /// As `on_coordinator_message`, with what follows for clients.
     pub(crate) fn on_coordinator_message(&mut self, word: CoordinatorMessage) {
-        let ends = matches!(word, CoordinatorMessage::Ended { period } if self.replication.leadership.is_in(period));
+        let ends = match word {
+            CoordinatorMessage::Ended { period } => self.replication.leadership.is_in(period),
+            _ => false,
+        };
         let transfers = matches!(word, CoordinatorMessage::HandOver(Step::Transfer { .. }));
         self.replication.on_coordinator_message(&mut self.context, &mut self.store, word);
         if ends {

@@ -1,5 +1,5 @@
-//! The bounds of `server/base/src/limits.rs` that hold between nodes: each is filled, what comes more
-//! waits as its comment says, and goes on once there is room. Those of one node are in
+//! The bounds of `server/base/src/limits.rs` that hold between nodes: each is filled, what comes
+//! more waits as its comment says, and goes on once there is room. Those of one node are in
 //! `sim::bounds`.
 
 use server::limits::{
