@@ -219,6 +219,7 @@ impl Entry {
     }
 
     /// Replaces the value by a string as SET stores it, in place where it fits; the expiry stays.
+    #[inline(always)]
     pub fn set_string(&mut self, value: &[u8]) -> Replaced {
         match (parse_i64(value), self.kind()) {
             (Some(integer), Kind::Integer) => {

@@ -104,6 +104,7 @@ impl ThinBytes {
     ///
     /// # Panics
     /// When the range is not within the bytes, or the result would pass 4 GiB.
+    #[inline(always)]
     pub fn splice(&mut self, range: Range<usize>, parts: &[&[u8]]) {
         let len = self.len();
         assert!(range.start <= range.end && range.end <= len, "a range outside the bytes");

@@ -45,6 +45,7 @@ pub enum Next {
 impl Ahead {
     /// Reads from `bytes`, at the start of a command, up to `commands_max` commands. Returns where
     /// the commands end and what follows.
+    #[inline(always)]
     pub fn read(
         &mut self,
         parser: &mut Parser,

@@ -127,6 +127,7 @@ impl Replies {
     /// Ends the reply that `begin` started at `start`: it waits for this entry too. Returns where
     /// it begins now, for the next thing that it waits for.
     #[must_use]
+    #[inline(always)]
     pub fn hold_from(&mut self, start: usize, hold: Hold) -> usize {
         if self.held.back().is_some_and(|held| held.hold == hold) {
             return start;

@@ -186,6 +186,7 @@ impl Core {
             || connection.replies.expected_answers() > 0 && is_taken(Point::ClientSlow)
     }
 
+    #[inline]
     pub(crate) fn is_core_pressed(&self) -> bool {
         let Core { context, store, memory, checkpoints, replication, .. } = self;
         let queued_bytes = store.log.as_ref().map_or(0, LogWriter::queued_bytes);
