@@ -118,7 +118,7 @@ def failover_ms(nodes: list[Node], count: int, stack: ExitStack) -> float:
     deadline = time.monotonic() + PATIENCE_S
     while not nodes[1].ask("ROLE").startswith("master"):
         if time.monotonic() > deadline:
-            sys.exit("the lead is not handed over")
+            sys.exit("leadership transfer failed")
         nodes[0].ask("FAILOVER", "TO", "127.0.0.1", nodes[1].port)
     began = time.perf_counter()
     write_once(clients)

@@ -120,10 +120,10 @@ impl NotApplied {
         let version = self.version;
         match version < self.applied.least {
             true => format!(
-                "Start the program before it {place}, raise the version (quoring-ctl \
+                "Start the previous release {place}, raise the version (quoring-ctl \
                  raise-version), and only then this one"
             ),
-            false => format!("Start one that applies {version} {place}"),
+            false => format!("Start a binary that supports {version} {place}"),
         }
     }
 }
@@ -133,7 +133,7 @@ impl fmt::Display for NotApplied {
         let NotApplied { version, applied } = self;
         write!(
             f,
-            "version {version} of the cluster, and this program applies {applied}. {}",
+            "version {version} of the cluster, and this binary supports {applied}. {}",
             self.remedy("instead")
         )
     }
@@ -154,6 +154,6 @@ mod tests {
         assert!(range.contains(Version(2)) && range.contains(Version(0x0103)));
         assert!(!range.contains(Version(1)) && !range.contains(Version(0x0104)));
         let say = |version| NotApplied::check(range, Version(version)).unwrap_err().to_string();
-        assert!(say(1).contains("the program before it") && say(300).contains("applies 300"));
+        assert!(say(1).contains("the previous release") && say(300).contains("supports 300"));
     }
 }

@@ -34,7 +34,7 @@ fn begin_log() -> Result<(), StartError> {
     let value = std::env::var_os("QUORING_LOG").map(|value| value.to_string_lossy().into_owned());
     let filter: Targets = log_targets(log_filter(value.as_deref())?)
         .parse()
-        .map_err(|error| format!("QUORING_LOG cannot be understood: {error}"))?;
+        .map_err(|error| format!("invalid QUORING_LOG: {error}"))?;
     // The library would report a line that cannot be written by `eprintln!`, which panics then.
     let output =
         tracing_subscriber::fmt::layer().with_writer(LogOutput::default).log_internal_errors(false);
@@ -59,7 +59,7 @@ fn start(flags: Flags) -> Result<(), StartError> {
     if config.disable_thp
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {
-        tracing::warn!("transparent huge pages stay on, writes may be slow at times: {error}");
+        tracing::warn!("cannot disable transparent huge pages, which may add latency: {error}");
     }
     if let Ok(least) = std::env::var(rehearsal::VARIABLE) {
         return Ok(rehearsal::run(&config, &least)?);

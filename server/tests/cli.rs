@@ -44,10 +44,10 @@ fn an_unknown_name_in_the_file_is_refused() {
     let path = directory.path().join("quoring.toml");
     std::fs::write(&path, "prot = 1\n").unwrap();
     let said = refused(&["--config", path.to_str().unwrap()]);
-    assert!(said.contains("no setting 'prot'; is 'port' meant?"), "{said}");
+    assert!(said.contains("unknown setting 'prot'; did you mean 'port'?"), "{said}");
     std::fs::write(&path, "port = 0\nmaxclient = 5\n").unwrap();
     let said = refused(&["--config", path.to_str().unwrap()]);
-    assert!(said.contains("no setting 'maxclient'; is 'maxclients' meant?"), "{said}");
+    assert!(said.contains("unknown setting 'maxclient'; did you mean 'maxclients'?"), "{said}");
     std::fs::write(&path, "port = 'many'\n").unwrap();
     let said = refused(&["--config", path.to_str().unwrap()]);
     assert!(said.contains("port 'many': argument couldn't be parsed into an integer"), "{said}");

@@ -145,7 +145,7 @@ fn a_log_cut_short_is_sound_and_a_damaged_checkpoint_is_found() {
     let (code, said) = verify(directory.path());
     let name = newest.file_name().unwrap().to_str().unwrap();
     assert_eq!(code, 1, "{said}");
-    assert!(said.contains(&format!("DAMAGED: checkpoints/{name}: damaged at byte ")), "{said}");
+    assert!(said.contains(&format!("DAMAGED: checkpoints/{name}: corrupt at byte ")), "{said}");
 }
 
 /// MSET of keys on two cores: each log has its part, and names the other's.
@@ -187,9 +187,9 @@ fn damage_is_found_with_file_and_offset() {
     header[20] ^= 1;
     std::fs::write(&path, &header).unwrap();
     let (code, said) = verify(directory.path());
-    assert!(code == 1 && said.contains("its header is damaged"), "{said}");
+    assert!(code == 1 && said.contains("its header is corrupt"), "{said}");
     let (code, said) = ctl(&["log", path.to_str().unwrap()]);
-    assert!(code == 1 && said.contains("its header is damaged"), "{said}");
+    assert!(code == 1 && said.contains("its header is corrupt"), "{said}");
 
     std::fs::write(&path, &sound).unwrap();
     std::fs::remove_dir_all(directory.path().join("core-0")).unwrap();
@@ -311,7 +311,7 @@ fn status_tells_of_a_running_server_and_why_it_cannot() {
     assert!(text.contains("% of 1.0 GiB") && !text.contains("none since the start"), "{text}");
 
     let (code, text) = ctl(&["status", "--port", &port]);
-    assert!(code == 2 && text.contains("wants a password"), "{text}");
+    assert!(code == 2 && text.contains("requires a password"), "{text}");
     let (code, text) = ctl(&["status", "--port", &port, "--password", "wrong"]);
     assert!(code == 2 && text.contains("WRONGPASS"), "{text}");
     server.stop().unwrap();
@@ -340,7 +340,7 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
         assert_eq!((code, said.as_str()), (0, "OK\n"));
     }
     let (code, said) = ctl(&["raise-version", "9", "--at", &at]);
-    assert!(code == 2 && said.contains("applies versions 1 to 8, not 9"), "{said}");
+    assert!(code == 2 && said.contains("supports versions 1 to 8, not 9"), "{said}");
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn a_majority_is_given_up_only_on_purpose_and_by_a_node_of_a_cluster() {
     let directory = written("1", true);
     let path = directory.path().to_str().unwrap();
     let (code, said) = ctl(&["force-quorum", path]);
-    assert!(code == 2 && said.contains("gives up on a majority"), "{said}");
+    assert!(code == 2 && said.contains("forcing a quorum loses"), "{said}");
     let (code, said) = ctl(&["force-quorum", path, "--yes-i-accept-losing-acknowledged-writes"]);
     assert!(code == 2 && said.contains(path), "{said}");
     let (code, said) = ctl(&["add-node"]);
@@ -387,7 +387,7 @@ fn a_token_is_read_from_a_file_and_one_that_older_programs_lack_is_given_on_purp
     let shown = folder.path().to_str().unwrap();
     let sure = "--yes-all-nodes-run-this-program";
     let (code, text) = ctl(&["token", shown]);
-    assert!(code == 2 && text.contains("an older program formed") && text.contains(sure), "{text}");
+    assert!(code == 2 && text.contains("an older binary formed") && text.contains(sure), "{text}");
     let (code, text) = ctl(&["token", shown, sure]);
     assert!(code == 2 && text.contains("8 characters or more"), "{text}");
     let file = files.path().join("token");

@@ -99,7 +99,7 @@ fn what_a_repair_costs_is_said_and_done_on_purpose_only() {
         (|path| std::fs::write(path, "").unwrap(), "what the log of core 1 had from 0000"),
         (
             |path| OpenOptions::new().write(true).open(path).unwrap().set_len(8192).unwrap(),
-            "what was written behind byte 8192 of",
+            "what was written after byte 8192 of",
         ),
     ];
     for (harm, cost) in harms {
@@ -134,7 +134,7 @@ fn a_segment_without_its_records_is_no_short_file() {
     server.kill().unwrap();
     OpenOptions::new().write(true).open(&next).unwrap().set_len(4096).unwrap();
     let (code, said) = ctl(&["repair", directory.path().to_str().unwrap()]);
-    assert!(code == 2 && said.contains("what was written behind byte 4096 of"), "{code}: {said}");
+    assert!(code == 2 && said.contains("what was written after byte 4096 of"), "{code}: {said}");
 }
 
 /// Keys of one round, all written by one MSET: several lie on either core.

@@ -155,11 +155,11 @@ impl Loader {
     /// The shard, once all blocks were taken in: as it was after `index`.
     pub fn finish(mut self, index: u64) -> Result<Box<Shard>, LoadError> {
         if !self.unfinished.is_empty() {
-            return Err(LoadError::Incomplete { what: "a value is not whole" });
+            return Err(LoadError::Incomplete { what: "incomplete value" });
         }
         for (database, keys) in self.shard.databases.iter().zip(self.contents.keys) {
             if database.len() as u64 != keys {
-                return Err(LoadError::Incomplete { what: "keys are missing, or there are more" });
+                return Err(LoadError::Incomplete { what: "key count mismatch" });
             }
         }
         if self.shard.system.records.revision() < self.shard.system.records.count() as u64 {
@@ -221,7 +221,7 @@ impl Loader {
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
         match database.table.probe(hash, entry.key()) {
             Probe::Vacant(vacant) => vacant.insert(entry),
-            Probe::Occupied(_) => return Err(self.wrong(offset, "a key stands twice")),
+            Probe::Occupied(_) => return Err(self.wrong(offset, "duplicate key")),
         };
         database.entry_bytes += bytes;
         if let Some(at_ms) = expires_at_ms {
@@ -265,4 +265,4 @@ impl Loader {
     }
 }
 
-const NO_BEGIN: &str = "a piece of a value that did not begin";
+const NO_BEGIN: &str = "value fragment without a start";

@@ -146,8 +146,8 @@ impl Parts {
     }
 }
 
-const TOO_MANY: PartsError = PartsError::Wrong("a value has more elements than it said");
-const TWICE: PartsError = PartsError::Wrong("an element or a piece stands twice");
+const TOO_MANY: PartsError = PartsError::Wrong("a value has more elements than declared");
+const TWICE: PartsError = PartsError::Wrong("duplicate element or fragment");
 const TRAILING: PartsError = PartsError::Wrong("a piece has more bytes than elements");
 
 /// What takes elements in any order.

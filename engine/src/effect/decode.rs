@@ -26,7 +26,8 @@ impl std::fmt::Display for DecodeError {
         match self {
             DecodeError::NewerVersion { version } => write!(
                 f,
-                "effects have format version {version}; this program knows up to {FORMAT_VERSION}"
+                "effects have format version {version}; this binary supports up to \
+                 {FORMAT_VERSION}"
             ),
             DecodeError::UnknownKind { kind, offset } => {
                 write!(f, "unknown kind of effect {kind} at byte {offset} of the entry")

@@ -40,7 +40,7 @@ pub fn header(input: &mut Input<'_>) -> Result<u16> {
     match digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok()) {
         Some(version) if is_known(version) => Ok(version),
         Some(version) => Err(RdbError::UnknownVersion(version)),
-        None => Err(RdbError::Malformed("header: this is no RDB file")),
+        None => Err(RdbError::Malformed("header: this is not an RDB file")),
     }
 }
 

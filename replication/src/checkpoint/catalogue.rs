@@ -91,18 +91,18 @@ impl std::fmt::Display for Unusable {
         match self {
             Unusable::Newer { name, version } => write!(
                 f,
-                "{name} has format version {version}, which this program does not know: start a \
+                "{name} has format version {version}, which this binary does not know: start a \
                  newer one"
             ),
             Unusable::Version { name, error } => {
-                write!(f, "{name} is of {error}. Nothing was changed")
+                write!(f, "{name} requires {error}. Nothing was changed")
             }
             Unusable::Key { name, error } => write!(f, "{name}: {error}. Nothing was changed"),
             Unusable::Missing { index, log_first, damaged } => {
                 write!(
                     f,
-                    "entries {} to {} of the shard are in no sound checkpoint and no more in the \
-                     log",
+                    "entries {} to {} of the shard are in no valid checkpoint and no longer in \
+                     the log",
                     index.0,
                     log_first.0.saturating_sub(1)
                 )?;

@@ -120,21 +120,21 @@ impl std::fmt::Display for FileError {
         match self {
             FileError::Newer { version } => write!(
                 f,
-                "it has format version {version}; this program knows up to {VERSION_LONG_GROUP}: \
-                 start a newer one"
+                "it has format version {version}; this binary supports up to \
+                 {VERSION_LONG_GROUP}: start a newer one"
             ),
-            FileError::Version(error) => write!(f, "it is of {error}"),
-            FileError::Damaged { offset, what } => write!(f, "damaged at byte {offset}: {what}"),
+            FileError::Version(error) => write!(f, "it requires {error}"),
+            FileError::Damaged { offset, what } => write!(f, "corrupt at byte {offset}: {what}"),
             FileError::Cipher { offset, error } => write!(f, "at byte {offset}: {error}"),
             FileError::Foreign { found } => write!(
                 f,
-                "it is of cluster {:032x}, node {}, shard {}, index {}: it belongs elsewhere",
+                "it belongs to cluster {:032x}, node {}, shard {}, index {}: the file is misplaced",
                 found.cluster, found.node, found.shard.0, found.index.0
             ),
             FileError::Contents { block, offset, message } => write!(
                 f,
-                "all its checksums hold, but block {block} at byte {offset} does not make a \
-                 shard: {message}"
+                "checksums match, but block {block} at byte {offset} has invalid shard data: \
+                 {message}"
             ),
             FileError::Read { offset, message } => {
                 write!(f, "cannot read it at byte {offset}: {message}")
@@ -287,7 +287,7 @@ pub(super) fn decode_label(page: &[u8; PAGE_BYTES]) -> Result<Option<Label>, Fil
 
 fn check_header(page: &[u8; PAGE_BYTES]) -> Result<(), FileError> {
     if page[..8] != MAGIC[..] || crc32c::crc32c(&page[..CHECKSUM_AT]) != u32_at(page, CHECKSUM_AT) {
-        return Err(FileError::Damaged { offset: 0, what: "this is no header of a checkpoint" });
+        return Err(FileError::Damaged { offset: 0, what: "invalid checkpoint header" });
     }
     Ok(())
 }
@@ -305,10 +305,10 @@ pub fn decode_summary(
     check_version(u32_at(header, 8))?;
     let contents_len = usize::from(u16::from_le_bytes([header[14], header[15]]));
     if contents_len > CONTENTS_BYTES_MAX {
-        return damaged(14, "the contents are longer than they can be");
+        return damaged(14, "the contents exceed the maximum length");
     }
     let Some(group) = decode_group(header, contents_len) else {
-        return damaged(GROUP_LEN_AT as u64, "what is said of the group is malformed");
+        return damaged(GROUP_LEN_AT as u64, "malformed Raft group metadata");
     };
     let crc = crc32c::crc32c_append(crc32c::crc32c(&header[12..64]), &trailer[..CHECKSUM_AT]);
     if trailer[..8] != END_MAGIC[..] || crc != u32_at(trailer, CHECKSUM_AT) {

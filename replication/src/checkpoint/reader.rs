@@ -79,7 +79,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
             summary,
         };
         if reader.summary.has_group_block {
-            let (offset, what) = (PAGE_BYTES as u64, "what is said of the group is malformed");
+            let (offset, what) = (PAGE_BYTES as u64, "malformed Raft group metadata");
             let group = reader.next_payload()?.and_then(OfGroup::decode);
             reader.summary.group = group.ok_or(FileError::Damaged { offset, what })?;
         }
@@ -108,7 +108,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         let damaged = |what| Err(FileError::Damaged { offset: self.offset, what });
         let checks = !is_planted(Fault::BlocksUnchecked);
         if checks && block_crc(self.start_crc, fixed, stored) != header.crc {
-            return damaged("the checksum of the block does not hold");
+            return damaged("block checksum mismatch");
         }
         if header.previous_crc != self.previous_crc || u64::from(header.number) != self.blocks + 1 {
             return damaged("the block does not follow the one before");
@@ -141,7 +141,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         let left = self.summary.end - self.offset;
         header
             .filter(|header| (BLOCK_HEADER_BYTES + header.stored_bytes) as u64 <= left)
-            .ok_or(FileError::Damaged { offset: self.offset, what: "this is no block" })
+            .ok_or(FileError::Damaged { offset: self.offset, what: "invalid block header" })
     }
 
     fn check_end(&mut self) -> Result<(), FileError> {
@@ -161,7 +161,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
             None => Ok(()),
             Some(at) => Err(FileError::Damaged {
                 offset: end + at as u64,
-                what: "there is something behind the last block",
+                what: "trailing data after the last block",
             }),
         }
     }

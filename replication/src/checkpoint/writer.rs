@@ -226,11 +226,11 @@ impl CheckpointWriter {
         self.busy = false;
         let Err(errno) = result else { return self.advance() };
         let what = match self.step {
-            Step::Create => "cannot make the checkpoint's file",
+            Step::Create => "cannot create the checkpoint file",
             Step::Write => "cannot write the checkpoint",
-            Step::Sync | Step::Hold => "cannot bring the checkpoint to stable storage",
-            Step::Rename => "cannot give the checkpoint its name",
-            Step::SyncDirectory => "cannot bring the checkpoint's name to stable storage",
+            Step::Sync | Step::Hold => "cannot sync the checkpoint",
+            Step::Rename => "cannot rename the checkpoint",
+            Step::SyncDirectory => "cannot sync the checkpoint directory",
             // A start removes what stays behind.
             Step::Remove | Step::Over => return self.end_abandoned(),
         };

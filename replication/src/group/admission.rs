@@ -43,7 +43,7 @@ impl Group {
             return Ok(false);
         }
         if message.term == 0 || message.from == raft.id || message.to != raft.id {
-            return Err(GroupError("it is of no node's replica, or for another one".into()));
+            return Err(GroupError("invalid sender or recipient".into()));
         }
         // It is behind: whatever it says is only answered with this node's term.
         if message.term < raft.term {
@@ -61,7 +61,7 @@ impl Group {
             | MessageType::MsgRequestPreVoteResponse
             | MessageType::MsgHeartbeatResponse
             | MessageType::MsgTimeoutNow => None,
-            other => Some(format!("{other:?} is nothing that nodes say to each other")),
+            other => Some(format!("unexpected message type {other:?}")),
         };
         match why {
             None => Ok(true),
@@ -108,8 +108,8 @@ impl Group {
         let (index, own) = (message.index, log.term(message.index).unwrap_or(0));
         (index == log.committed && own != message.log_term).then(|| {
             format!(
-                "entry {index} is committed here in term {own}, and node {}, which leads, has it \
-                 in term {}: one of the two has the directory of another time",
+                "entry {index} is committed here in term {own}, and leader {} has it in term {}: \
+                 one of the two has a stale data directory",
                 message.from, message.log_term
             )
         })
@@ -119,8 +119,8 @@ impl Group {
         let last = self.raft.raft.raft_log.last_index();
         (self.role() == Role::Leader && !message.reject && message.index > last).then(|| {
             format!(
-                "node {} has entry {}, and this node, which leads, none behind {last}: one of the \
-                 two has the directory of another time",
+                "node {} has entry {}, and this leader's log ends at {last}: one of the two has \
+                 a stale data directory",
                 message.from, message.index
             )
         })
@@ -133,5 +133,5 @@ fn contradiction_of_members(message: &Message) -> Option<String> {
     let voters = || state.voters.iter().chain(&state.voters_outgoing);
     let twice = state.learners.iter().any(|learner| voters().any(|voter| voter == learner));
     (state.voters.is_empty() || twice)
-        .then(|| format!("a checkpoint's members cannot be: {state:?}"))
+        .then(|| format!("invalid membership in a checkpoint: {state:?}"))
 }

@@ -189,13 +189,13 @@ impl Group {
     /// Stands for election at once. The crate asks only at its own elections whether it may.
     pub fn campaign(&mut self) -> Result<(), GroupError> {
         if !self.raft.raft.promotable() {
-            return Err(GroupError("it has no vote in the group".into()));
+            return Err(GroupError("this node is not a voter".into()));
         }
         if self.installing.is_some() {
             return Err(GroupError("a checkpoint is being installed".into()));
         }
         if self.promise.holds() {
-            return Err(GroupError("the own vote is promised".into()));
+            return Err(GroupError("the leader's lease has not expired".into()));
         }
         let result = self.raft.campaign();
         self.settle();

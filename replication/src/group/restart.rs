@@ -37,26 +37,27 @@ impl std::fmt::Display for Contradiction {
         match self {
             Contradiction::Gap { shard, expected, found } => write!(
                 f,
-                "entry {} of shard {} is in a log, but entry {} is in none and in no sound \
-                 checkpoint; a file is missing, damaged or from another time. Nothing was changed",
+                "entry {} of shard {} is in a log, but entry {} is in none and in no valid \
+                 checkpoint; a file is missing, corrupt or from another time. Nothing was \
+                 changed",
                 found.0, shard.0, expected.0
             ),
             Contradiction::Replaces { shard, index, term } => write!(
                 f,
                 "a record of term {} would replace entry {} of shard {}, which had been decided, \
-                 or follow one of a later term; the logs are not of one directory. Nothing was \
-                 changed",
+                 or follow one of a later term; the logs come from different directories. \
+                 Nothing was changed",
                 term.0, index.0, shard.0
             ),
             Contradiction::LacksBase { shard, index } => write!(
                 f,
-                "shard {} goes on behind a checkpoint at entry {} that came from another node, and \
-                 no sound checkpoint reaches it. Nothing was changed",
+                "shard {} continues after a checkpoint at entry {} that came from another node, \
+                 and no valid checkpoint reaches it. Nothing was changed",
                 shard.0, index.0
             ),
             Contradiction::Version { shard, index, error } => write!(
                 f,
-                "entry {} of shard {} is of {error}. Nothing was changed",
+                "entry {} of shard {} requires {error}. Nothing was changed",
                 index.0, shard.0
             ),
         }
@@ -359,7 +360,7 @@ mod tests {
         // The file that had it may be a checkpoint: that its log is whole does not help then.
         let gap = restart(0, vec![entry(2, 1, 0)]).err().unwrap();
         assert!(matches!(gap, Contradiction::Gap { .. }), "{gap}");
-        assert!(gap.to_string().contains("entry 1 is in none and in no sound checkpoint"), "{gap}");
+        assert!(gap.to_string().contains("entry 1 is in none and in no valid checkpoint"), "{gap}");
     }
 
     /// Entries 3 and 4 of the first leader were replaced; the checkpoint is as of the second one's.

@@ -263,7 +263,7 @@ fn who_has_no_vote_stands_for_no_election() {
     let start = GroupStart { base, applied, ..GroupStart::default() };
     let mut group = Group::new(own, CONFIG, start, 7).unwrap();
     let term = group.term();
-    assert!(group.campaign().unwrap_err().0.contains("no vote"));
+    assert!(group.campaign().unwrap_err().0.contains("not a voter"));
     assert_eq!((group.role(), group.term()), (Role::Follower, term));
 }
 

@@ -124,8 +124,8 @@ impl Question {
     pub fn differs_in_token(&self, cluster: [u8; 16], own: &str) -> Option<String> {
         (self.cluster != cluster).then(|| {
             format!(
-                "{own} was started with another --cluster-token than this machine: start this one \
-                 with that of the others, or correct its --join"
+                "{own} was started with another --cluster-token than this machine: start this \
+                 one with the cluster's value, or correct its --join"
             )
         })
     }
@@ -161,7 +161,7 @@ impl Question {
         checked.err().map(|error| {
             let NotApplied { version, applied } = error;
             let remedy = error.remedy("here");
-            format!("the cluster has version {version}, this program applies {applied}. {remedy}")
+            format!("the cluster has version {version}, this binary supports {applied}. {remedy}")
         })
     }
 }
@@ -274,7 +274,7 @@ mod tests {
         let welcomes = [welcome, newer].map(Answer::Welcome);
         assert_eq!(welcomes[0].encode().len() + 2, welcomes[1].encode().len());
         assert_eq!(question.lacks_version(Version(4)), None);
-        assert!(question.lacks_version(Version(5)).is_some_and(|why| why.contains("applies 5")));
+        assert!(question.lacks_version(Version(5)).is_some_and(|why| why.contains("supports 5")));
         let others = [
             Answer::Wait("soon".into()),
             Answer::Cluster([8; 16]),

@@ -164,39 +164,43 @@ impl LinkError {
 impl std::fmt::Display for LinkError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            LinkError::NoHello => f.write_str("the other side is no node of Quoring"),
+            LinkError::NoHello => f.write_str("the peer is not a Quoring node"),
             LinkError::NotForMe { wanted } => {
-                write!(f, "the other side looks for node {wanted} here, and this is another one")
+                write!(
+                    f,
+                    "the peer expects node {wanted} at this address; check the peer addresses"
+                )
             }
             LinkError::OtherNode { node } => {
-                write!(f, "the other side is node {node}; our list of addresses is old")
+                write!(f, "the peer is node {node}; the address list is outdated")
             }
             LinkError::OtherLink { link } => write!(f, "there is no link {link} here"),
             LinkError::UnknownNode { node } => {
-                write!(f, "the other side is node {node}, of which this node does not know")
+                write!(f, "the peer is node {node}, which is not a known member")
             }
             LinkError::WrongWay { node } => {
                 write!(
                     f,
-                    "node {node} waits for this node to connect, which looks for it there too"
+                    "simultaneous connection with node {node}; this node's attempt takes \
+                     precedence"
                 )
             }
             LinkError::NoCommonVersion { least, most } => write!(
                 f,
-                "the other side speaks versions {least} to {most} of the protocol, this one {} \
-                 to {}; upgrade one release at a time",
+                "the peer speaks versions {least} to {most} of the protocol, this one {} to {}; \
+                 upgrade one release at a time",
                 VERSIONS.start(),
                 VERSIONS.end()
             ),
             LinkError::SameNode { node } => {
-                write!(f, "the other side says that it is node {node}, as this one is")
+                write!(f, "the peer claims this node's id, {node}")
             }
             LinkError::PerhapsTwin { node } => write!(
                 f,
-                "node {node} comes anew while its link stands; it is let in once that has broken"
+                "node {node} is still connected; it can reconnect once that connection closes"
             ),
             LinkError::TooLong { bytes } => write!(f, "a frame claims {bytes} bytes"),
-            LinkError::Damaged => f.write_str("a frame is damaged"),
+            LinkError::Damaged => f.write_str("a frame is corrupt"),
             _ => self.say_what_to_do(f),
         }
     }
@@ -208,66 +212,63 @@ impl LinkError {
         match self {
             LinkError::OtherFoundation { node } => write!(
                 f,
-                "node {node} is of another cluster than this node: each was formed by itself, or \
-                 a first start of one had lost its directory. If they should be of one, stop the \
-                 one that is wrong, and start it with an empty directory; if not, correct the \
-                 addresses in --nodes or --join"
+                "node {node} belongs to another cluster (cluster id mismatch). Correct the \
+                 addresses in --nodes or --join, or restart the wrong node with an empty \
+                 directory"
             ),
             LinkError::Unproven { node } => {
                 match node {
                     Some(node) => write!(f, "node {node}")?,
-                    None => f.write_str("a machine that asks to become a node")?,
+                    None => f.write_str("a joining node")?,
                 }
                 f.write_str(
-                    " does not prove that it has the --cluster-token: its program is older than \
-                     this cluster. Start it with an empty directory and the program of the others",
+                    " does not prove that it has the --cluster-token: its binary is older than \
+                     this cluster. Start it with an empty directory and the same binary as its \
+                     peers",
                 )
             }
             LinkError::OtherCluster { node } | LinkError::OtherToken { node } => {
                 match node {
                     Some(node) => write!(f, "node {node}")?,
-                    None => f.write_str("a machine that asks to become a node")?,
+                    None => f.write_str("a joining node")?,
                 }
                 f.write_str(
-                    " was started with another --cluster-token than this node, so it is of \
-                     another cluster. If they should be of one, stop the one that is wrong, and \
-                     start it with an empty directory and the token of the others; if not, \
-                     correct the addresses in --nodes or --join",
+                    " was started with another --cluster-token than this node. Correct the \
+                     addresses in --nodes or --join, or restart the wrong node with an empty \
+                     directory and the cluster's token",
                 )
             }
             LinkError::OtherShards { node, shards, own } => write!(
                 f,
                 "the directory of node {node} has {shards} shards, this node's has {own}: all \
-                 nodes of a cluster need the same number. During a split that passes. Else \
-                 stop the one that is wrong, and start \
-                 it with an empty directory and --shards of the others, if it never took part"
+                 nodes of a cluster need the same number. This is temporary during a split. \
+                 Otherwise stop the misconfigured node, and start it with an empty directory and \
+                 --shards of the others, if it never joined"
             ),
             LinkError::OtherTimeout { node, timeout_ms, own_ms } => write!(
                 f,
                 "node {node} was started with --election-timeout-ms {timeout_ms}, this node with \
-                 {own_ms}: all nodes of a cluster need the same. Stop the one that is wrong, and \
-                 start it with that of the others; to change it, stop all nodes, then start all \
-                 with the new one"
+                 {own_ms}: all nodes of a cluster need the same. Stop the misconfigured node, \
+                 and start it with the cluster's value; to change it, stop all nodes, then start \
+                 all with the new one"
             ),
             LinkError::Removed { node } => {
                 write!(f, "node {node} says that this node was removed from the cluster")
             }
             LinkError::RemovedNode { node } => write!(
                 f,
-                "node {node} was removed from the cluster; it takes no part. To use the machine \
-                 again, start it with an empty directory and --join"
+                "node {node} was removed from the cluster. To use the machine again, start it \
+                 with an empty directory and --join"
             ),
             LinkError::OtherEpoch { node, epoch, own } if epoch < own => write!(
                 f,
-                "node {node} was left behind when a survivor of the cluster went on alone \
-                 (force-quorum): what it has may not be what the cluster has. Stop it, and start \
-                 it with an empty directory and --join"
+                "node {node} was excluded by force-quorum, and its data may have diverged. \
+                 Restart it with an empty directory and --join"
             ),
             LinkError::OtherEpoch { node, .. } => write!(
                 f,
-                "this node was left behind: node {node} is of the cluster that a survivor of this \
-                 one went on as, alone (force-quorum). Stop this node, and start it with an empty \
-                 directory and --join"
+                "this node was excluded by force-quorum, according to node {node}. Restart it \
+                 with an empty directory and --join"
             ),
             _ => self.fmt_of_directory(f),
         }
@@ -279,25 +280,21 @@ impl LinkError {
         match self {
             LinkError::OtherDirectory { node } => write!(
                 f,
-                "node {node} has come with another data directory than the one that it is known \
-                 by here: it was wiped, or another node goes by its number. It may have forgotten \
-                 what it had voted for and acknowledged, so it takes no part; the others go on. \
-                 Stop it, and start it with the directory that it had. If that is lost, take the \
-                 node out (quoring-ctl remove-node {node}), and start it with an empty directory \
-                 and --join"
+                "node {node} is rejected: it connected with another data directory (wiped, or a \
+                 duplicate node id). Restart it with its original directory. If that is lost, \
+                 remove the node (quoring-ctl remove-node {node}), and start it with an empty \
+                 directory and --join"
             ),
             LinkError::KnownByOther { node } => write!(
                 f,
-                "node {node} knows this node by another data directory: this one is new, or not \
-                 its own. Without what it had voted for and acknowledged this node takes no part \
-                 in the cluster. Stop it, and start it with the directory that it had. If that is \
-                 lost, take this node out (quoring-ctl remove-node, said to another one), and \
-                 start it with an empty directory and --join"
+                "this node is rejected: node {node} knows it by another data directory. Restart \
+                 it with its original directory. If that is lost, remove this node (quoring-ctl \
+                 remove-node, on another node), and start it with an empty directory and --join"
             ),
             LinkError::NotNoted { node } => write!(
                 f,
-                "by which data directory node {node} is known cannot be written to this node's \
-                 node.toml; see that the directory can be written to"
+                "cannot record the directory id of node {node} in node.toml; check that the data \
+                 directory is writable"
             ),
             _ => self.fmt_of_starts(f),
         }
@@ -305,44 +302,41 @@ impl LinkError {
 }
 
 /// The ways out for who has an old directory, or a copy.
-const OLD_DIRECTORY: &str = "Stop it. If the directory that this node had last is there, start it \
-                             with that; if not, take the node out (quoring-ctl remove-node) and \
-                             start it with an empty directory and --join. To look into the old \
-                             one: quoring-ctl detach DIR";
+const OLD_DIRECTORY: &str = "Restart it with its latest data directory. If that is lost, remove \
+                             the node (quoring-ctl remove-node) and start it with an empty \
+                             directory and --join. To inspect the old one: quoring-ctl detach \
+                             DIR";
 
 impl LinkError {
     fn fmt_of_starts(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::EarlierStart { node } => write!(
                 f,
-                "node {node} has come with a copy of its data directory, or an old state of it: \
-                 that directory was started since, which this one does not know. It lacks what \
-                 node {node} has voted for and acknowledged since, so it takes no part; the \
-                 others go on. {OLD_DIRECTORY}"
+                "node {node} is rejected: its data directory is stale (a copy), and \
+                 may lack votes and acknowledged writes. {OLD_DIRECTORY}"
             ),
             LinkError::StartedSince { node } => write!(
                 f,
-                "this data directory is a copy, or an old state: node {node} knows of a later \
-                 start of this node. It lacks what this node has voted for and acknowledged \
-                 since, so it takes no part in the cluster. {OLD_DIRECTORY}"
+                "this node is rejected: its data directory is a stale copy, and node {node} has \
+                 seen a later start. {OLD_DIRECTORY}"
             ),
             LinkError::Twin { node } => write!(
                 f,
-                "a second process has come as node {node}, with a copy of its data directory, \
-                 while the first one is linked and answers. The second one is refused. Stop it; \
-                 to look into the copy: quoring-ctl detach DIR"
+                "a second process connected as node {node}, with a copy of its data directory, \
+                 while the first one is still connected. The second one is refused. Stop it; to \
+                 inspect the copy: quoring-ctl detach DIR"
             ),
             LinkError::TwinLinked { node } => write!(
                 f,
                 "another process runs as this node, with the original of this data directory or \
-                 another copy: node {node} is linked with it, and refuses this one. Stop this \
-                 server; to look into its directory: quoring-ctl detach DIR"
+                 another copy: node {node} is connected to it, and refuses this one. Stop this \
+                 server; to inspect its directory: quoring-ctl detach DIR"
             ),
             LinkError::Outdated { node } => write!(
                 f,
-                "the data directory of node {node} is older than what that node had confirmed, as \
-                 it says itself: it takes no part; the others go on. Stop it, take the node out \
-                 (quoring-ctl remove-node {node}), and start it with an empty directory and --join"
+                "node {node} is rejected: its data directory is stale and lacks acknowledged \
+                 writes. Stop it, remove the node (quoring-ctl remove-node {node}), and start it \
+                 with an empty directory and --join"
             ),
             _ => self.fmt_of_versions(f),
         }
@@ -354,16 +348,16 @@ impl LinkError {
         match self {
             LinkError::CannotApply { node, error } => write!(
                 f,
-                "the cluster has version {}, and the program of node {node} applies {}: node \
-                 {node} takes no part. {}",
+                "the cluster has version {}, and the binary of node {node} supports {}: node \
+                 {node} is excluded. {}",
                 error.version,
                 error.applied,
                 error.remedy("there")
             ),
             LinkError::MustApply { node, error } => write!(
                 f,
-                "the cluster has version {}, as node {node} says, and this program applies {}: \
-                 this node takes no part. {}",
+                "the cluster has version {}, as node {node} says, and this binary supports {}: \
+                 this node is excluded. {}",
                 error.version,
                 error.applied,
                 error.remedy("here")
@@ -372,8 +366,8 @@ impl LinkError {
                 f,
                 "the directory of node {node} was made for a cluster that begins with version \
                  {founded}, this node's with {own}: they were first started with different \
-                 programs. Stop the one that is wrong, and start it with an empty directory and \
-                 the program of the others, if it never took part"
+                 binaries. Stop the misconfigured node, and start it with an empty directory and \
+                 the same binary as its peers, if it never joined"
             ),
             _ => self.fmt_of_encryption(f),
         }
@@ -387,24 +381,24 @@ impl LinkError {
                     None => f.write_str("a machine")?,
                 }
                 f.write_str(
-                    " speaks without encryption, which only older programs may, until the cluster \
-                     has version 5. Start it with the program of the others. If it has that, see \
-                     that nothing between the machines ends or changes TLS",
+                    " connected without encryption, which is allowed only for older binaries \
+                     before cluster version 5. Upgrade it, or check that no proxy between the \
+                     nodes terminates TLS",
                 )
             }
             LinkError::OtherKey { node } => write!(
                 f,
-                "node {node} has come with another key than the one that the roster pins for it: \
-                 its node.key was lost or replaced, or someone else speaks in its name. It takes \
-                 no part. Stop it, and put its node.key back. If that is lost, take the node out \
-                 (quoring-ctl remove-node {node}), and start it with an empty directory and --join"
+                "node {node} connected with another key than its pinned key: its node.key was \
+                 lost or replaced, or it is being impersonated. It is excluded. Stop it, and put \
+                 its node.key back. If that is lost, remove the node (quoring-ctl remove-node \
+                 {node}), and start it with an empty directory and --join"
             ),
             LinkError::KnownByOtherKey { node } => write!(
                 f,
                 "node {node} knows this node by another key: node.key in the data directory was \
                  lost or replaced. Stop this node, and put its node.key back. If that is lost, \
-                 take this node out (quoring-ctl remove-node, said to another one), and start it \
-                 with an empty directory and --join"
+                 remove this node (quoring-ctl remove-node, on another node), and start it with \
+                 an empty directory and --join"
             ),
             _ => Ok(()),
         }

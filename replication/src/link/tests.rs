@@ -147,8 +147,8 @@ fn programs_that_apply_the_clusters_version_agree() {
     let behind = Hello { applied: range(1, 2), ..one };
     assert!(raised.agree(&behind).is_ok() && behind.agree(&raised).is_ok());
     let text = LinkError::CannotApply { node: 1, error }.to_string();
-    assert!(text.contains("node 1 applies 1 to 1: node 1 takes no part."), "{text}");
-    assert!(text.ends_with("Start one that applies 2 there"), "{text}");
+    assert!(text.contains("node 1 supports 1 to 1: node 1 is excluded."), "{text}");
+    assert!(text.ends_with("Start a binary that supports 2 there"), "{text}");
 }
 
 /// A hello is read in pieces, an older one once its beginning is there, and what a later one says

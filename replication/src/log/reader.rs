@@ -128,7 +128,7 @@ impl LogReader {
                 _ => {
                     let block = self.at.next_multiple_of(BLOCK_BYTES as u64);
                     if block == self.at {
-                        return Err(self.fail("no record of the log is there"));
+                        return Err(self.fail("no log record found"));
                     }
                     used += (block - self.at) as usize;
                     self.at = block;
@@ -193,7 +193,7 @@ fn entry_of(header: &RecordHeader, payload: &[u8]) -> Result<Entry, &'static str
     let content = Content::decode(kind, participants, (shard, index), payload);
     let content = content.map_err(|_| "an entry is malformed")?;
     let placed = Placed { incarnation, shard, index, term, decided, content };
-    from_record(&placed).ok_or("a record is no entry")
+    from_record(&placed).ok_or("a record is not an entry")
 }
 
 #[cfg(test)]

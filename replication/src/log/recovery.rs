@@ -141,30 +141,31 @@ impl std::fmt::Display for RecoveryError {
             RecoveryError::Read { file, message } => write!(f, "cannot read {file}: {message}"),
             RecoveryError::Corrupt { file, offset, lsn, durable } => write!(
                 f,
-                "{file} is corrupt at offset {offset}: record {lsn} is damaged, but records up to \
-                 {durable} had been acknowledged. Nothing was changed. Restore the file from a \
-                 backup, or take the node out of its cluster (remove-node) and have an empty one \
-                 join; of a lone server, `quoring-ctl repair DIR` says what it costs to go on \
-                 without"
+                "{file} is corrupt at offset {offset}: record {lsn} is corrupt, but records up \
+                 to {durable} had been acknowledged. Nothing was changed. Restore the file from \
+                 a backup, or remove the node of its cluster (remove-node) and join an empty \
+                 one; on a standalone server, `quoring-ctl repair DIR` reports what a repair \
+                 would lose"
             ),
             RecoveryError::DamagedHeader { file } => write!(
                 f,
-                "{file} is corrupt at offset 0: its header is damaged. Nothing was changed. \
-                 Restore the file from a backup; of a lone server, `quoring-ctl repair DIR` says \
-                 what it costs to go on without"
+                "{file} is corrupt at offset 0: its header is corrupt. Nothing was changed. \
+                 Restore the file from a backup; on a standalone server, `quoring-ctl repair \
+                 DIR` reports what a repair would lose"
             ),
             RecoveryError::WrongSize { file, size, whole } => write!(
                 f,
                 "{file} is corrupt at offset {}: it has {size} bytes, but its header says \
-                 {whole}. Nothing was changed. `quoring-ctl repair DIR` gives it its full length \
-                 if that costs nothing, or says what it costs",
+                 {whole}. Nothing was changed. `quoring-ctl repair DIR` restores its length, or \
+                 reports what would be lost",
                 size.min(whole)
             ),
             RecoveryError::Missing { file } => {
                 write!(
                     f,
-                    "{file} is missing, but later segments are there. Restore the file; of a lone \
-                     server, `quoring-ctl repair DIR` says what it costs to go on without"
+                    "{file} is missing, but later segments are there. Restore the file; on a \
+                     standalone server, `quoring-ctl repair DIR` reports what a repair would \
+                     lose"
                 )
             }
             RecoveryError::Foreign { file, found } => write!(
@@ -175,8 +176,8 @@ impl std::fmt::Display for RecoveryError {
             ),
             RecoveryError::UnknownVersion { file, version } => write!(
                 f,
-                "{file} has format version {version}, which this program does not know; start \
-                 one that does"
+                "{file} has format version {version}, which this binary does not know; start one \
+                 that does"
             ),
             RecoveryError::Cipher { file, offset, error } => {
                 write!(f, "{file}, record at offset {offset}: {error}. Nothing was changed")

@@ -93,11 +93,11 @@ impl<'a> Content<&'a [u8]> {
         match kind {
             RecordKind::Void => match payload.try_into() {
                 Ok(from) => Ok(Content::Void { from: Index(u64::from_le_bytes(from)) }),
-                Err(_) => Err("a void of another length".into()),
+                Err(_) => Err("invalid length of a void record".into()),
             },
             RecordKind::Change => Ok(Content::Change { payload }),
             RecordKind::Marker if participants == 0 && payload.is_empty() => Ok(Content::Marker),
-            RecordKind::Marker => Err("a marker with more than itself".into()),
+            RecordKind::Marker => Err("trailing data in a marker".into()),
             RecordKind::Members | RecordKind::Base => {
                 let members = Members::decode(payload).ok_or("a malformed list of members")?;
                 Ok(Content::Members { members, installed: kind == RecordKind::Base })
@@ -110,13 +110,13 @@ impl<'a> Content<&'a [u8]> {
                 let transaction = Transaction::decode(payload, participants)
                     .ok_or("the transaction of an entry is malformed")?;
                 if transaction.index_in(shard) != Some(index) {
-                    return Err("an entry is no part of its own transaction".into());
+                    return Err("an entry is not part of its own transaction".into());
                 }
                 let payload = &payload[Transaction::encoded_bytes(participants)..];
                 Ok(Content::Entry { transaction: Some(transaction), payload })
             }
             RecordKind::Seal | RecordKind::Release | RecordKind::Vote => {
-                Err("a record that says nothing of a shard's entries".into())
+                Err("unexpected record type".into())
             }
         }
     }
@@ -155,25 +155,25 @@ impl std::fmt::Display for Contradiction {
                  {} of shard {} that belongs to it is in no log; a log file is missing or from \
                  another time. Nothing was changed. If this is a copy, was it made while the \
                  server ran? Copy the directory of a server that is stopped, or an atomic \
-                 snapshot. `quoring-ctl repair DIR` says what it costs to go on without",
+                 snapshot. `quoring-ctl repair DIR` reports what a repair would lose",
                 index.0, shard.0, missing_index.0, missing.0
             ),
             Contradiction::VoidsDecided { shard, index, from } => write!(
                 f,
                 "record {} of shard {} voids its entries from {} on, which had been \
-                 acknowledged; the logs are not of one directory. Nothing was changed. Restore \
-                 the directory from a backup",
+                 acknowledged; the logs come from different directories. Nothing was changed. \
+                 Restore the directory from a backup",
                 index.0, shard.0, from.0
             ),
             Contradiction::OutOfOrder { shard, index, expected } => write!(
                 f,
-                "there is entry {} of shard {}, but entry {} is in no log and in no sound \
-                 checkpoint; a file is missing, damaged or from another time",
+                "there is entry {} of shard {}, but entry {} is in no log and in no valid \
+                 checkpoint; a file is missing, corrupt or from another time",
                 index.0, shard.0, expected.0
             ),
             Contradiction::OfGroup { shard } => write!(
                 f,
-                "a log has records of a group of nodes for shard {}, but this node has no peers",
+                "a log has Raft records for shard {}, but this node has no peers",
                 shard.0
             ),
         }

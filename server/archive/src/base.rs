@@ -95,7 +95,7 @@ impl Bases {
         }
         if let Some((name, bytes)) = &upload.unsent {
             if !object::create(store, name, bytes)? {
-                let error = format!("the store has other bytes as {name}");
+                let error = format!("object {name} has different content in the store");
                 *self = Bases::default();
                 return Err(error);
             }

@@ -122,7 +122,7 @@ impl Head {
         let head: Head = fetch_head(store, &name)?;
         match head.catalogue.object == number && head.is_sound() {
             true => Ok(head),
-            false => Err(format!("the head of {name} has impossible numbers")),
+            false => Err(format!("invalid numbers in the header of {name}")),
         }
     }
 

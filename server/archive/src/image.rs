@@ -52,5 +52,5 @@ impl ImageReader {
 }
 
 fn damage(shard: u16, error: impl std::fmt::Display) -> String {
-    format!("the checkpoint of shard {shard} is damaged: {error}")
+    format!("the checkpoint of shard {shard} is corrupt: {error}")
 }

@@ -12,7 +12,7 @@ pub const MAGIC: &[u8] = b"QUORARC1";
 pub const MAGIC_ENCRYPTED: &[u8] = b"QUORARCE";
 
 /// In every error for bytes that are no whole object.
-pub const DAMAGED: &str = "is damaged";
+pub const DAMAGED: &str = "is corrupt";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

@@ -19,8 +19,7 @@ pub fn settle_io(asked: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
         Ok(()) => Ok(Io::Uring),
         Err(error) if asked.is_none() && error.is_lack_of_io_uring() => {
             tracing::warn!(
-                "epoll and threads do the work of io_uring: every promise holds, a write costs \
-                 about a quarter more processor time. {error}"
+                "falling back to epoll: same guarantees, about 25% more CPU per write. {error}"
             );
             Ok(Io::Epoll)
         }

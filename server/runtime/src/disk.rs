@@ -56,7 +56,7 @@ impl DataLock {
             move |error| RuntimeError::File { what, path, error }
         };
         make_directory(directory).map_err(|error| RuntimeError::File {
-            what: "cannot make the data directory (--dir)",
+            what: "cannot create the data directory (--dir)",
             path: std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned()),
             error,
         })?;
@@ -195,7 +195,7 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
     for directory in directories {
         for SegmentFile { path, .. } in list_segments(directory)? {
             let fail = |error| {
-                let what = "the process before still writes to";
+                let what = "the previous process is still writing to";
                 RuntimeError::File { what, path: path.clone(), error }
             };
             let file = File::open(&path).map_err(fail)?;
@@ -212,7 +212,7 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
                 if !is_told && since.elapsed() > Duration::from_secs(1) {
                     is_told = true;
                     let file = path.display();
-                    tracing::warn!(%file, "waits for writes of the process before");
+                    tracing::warn!(%file, "waiting for the previous process to finish its writes");
                 }
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -381,7 +381,7 @@ pub fn create_segment(
         }
         Ok(())
     };
-    let what = "cannot make the log segment";
+    let what = "cannot create the log segment";
     create().map_err(|error| RuntimeError::File { what, path: temporary.clone(), error })
 }
 

@@ -118,7 +118,7 @@ impl<M: Drives> Driver<M> {
         let drained = self.drain();
         if !matches!(drained, Ok(true)) {
             // The kernel may still use what this core owns: better lost than freed under it.
-            tracing::error!(core = self.core.0, "operations are under way that do not end");
+            tracing::error!(core = self.core.0, "timeout waiting for pending I/O operations");
             std::mem::forget(self);
         }
         result

@@ -123,9 +123,9 @@ impl fmt::Display for RuntimeError {
             Self::Listen { address, error } => write!(f, "cannot listen on {address}: {error}"),
             Self::Accept { error } => write!(f, "cannot accept connections any more: {error}"),
             Self::Cores { asked, max } => {
-                write!(f, "{asked} cores asked for: a process has 1 to {max}")
+                write!(f, "{asked} cores requested: --cores must be 1 to {max}")
             }
-            Self::Affinity { error } => write!(f, "cannot read or set processors: {error}"),
+            Self::Affinity { error } => write!(f, "cannot read or set CPU affinity: {error}"),
             Self::Thread { core, error } => {
                 write!(f, "cannot start the thread of core {}: {error}", core.0)
             }

@@ -475,7 +475,7 @@ fn open_directory(directory: &Path, direct: bool) -> Result<(OwnedFd, bool), Run
         let path = directory.to_owned();
         move |error| RuntimeError::File { what, path, error }
     };
-    fs::create_dir_all(directory).map_err(fail("cannot make the directory"))?;
+    fs::create_dir_all(directory).map_err(fail("cannot create the directory"))?;
     let fd = File::open(directory).map_err(fail("cannot open the directory"))?;
     if let Some(parent) = directory.parent() {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };

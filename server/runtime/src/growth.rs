@@ -18,20 +18,21 @@ pub fn prepare_growth(Preparation { order, listen }: &Preparation) -> Result<Pre
     };
     for address in bind.iter().map(|ip| SocketAddr::new(*ip, *port)) {
         try_port_for_nodes(address).map_err(|error| {
-            format!("cannot listen for nodes on {address}: {error}. Name another --peer-port")
+            format!("cannot listen for peers on {address}: {error}. Name another --peer-port")
         })?;
     }
     Ok(Prepared { key, address: Some(SocketAddr::new(own, *port)) })
 }
 
-const LOOPBACK_ONLY: &str = "this server listens on loopback only, where no other machine reaches \
-    it. Restart it with another bind. For a trial on one machine say --advertise 127.0.0.1";
+const LOOPBACK_ONLY: &str = "this server listens on loopback only, where no other machine \
+                             reaches it. Restart it with another bind. For a trial on one \
+                             machine pass --advertise 127.0.0.1";
 
 fn bound_address(bind: &[IpAddr]) -> Result<IpAddr, String> {
     match bind.iter().find(|ip| !ip.is_loopback()) {
         None => Err(LOOPBACK_ONLY.into()),
         Some(ip) if ip.is_unspecified() => Err(format!(
-            "this server listens on {ip}: say with --advertise by which address others reach it"
+            "this server listens on {ip}: set --advertise to an address that peers can reach"
         )),
         Some(ip) => Ok(*ip),
     }
@@ -41,7 +42,7 @@ fn bound_address(bind: &[IpAddr]) -> Result<IpAddr, String> {
 fn advertised_address(name: &str, bind: &[IpAddr]) -> Result<IpAddr, String> {
     let name = name.trim_start_matches('[').trim_end_matches(']');
     let found = (name, 0).to_socket_addrs();
-    let found = found.map_err(|error| format!("--advertise has no address: {error}"))?;
+    let found = found.map_err(|error| format!("cannot resolve --advertise: {error}"))?;
     // Many systems have their own name at a loopback address.
     let means_loopback = name == "localhost" || name.parse::<IpAddr>().is_ok();
     let is_served = |ip: &IpAddr| {
@@ -52,12 +53,14 @@ fn advertised_address(name: &str, bind: &[IpAddr]) -> Result<IpAddr, String> {
         }
     };
     let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-    found.iter().copied().find(is_served).ok_or_else(|| match bind.iter().all(IpAddr::is_loopback) {
-        true => LOOPBACK_ONLY.into(),
-        false => format!(
-            "--advertise leads to {found:?}, where others do not reach a server that listens on \
-             {bind:?}. Name its address"
-        ),
+    found.iter().copied().find(is_served).ok_or_else(|| {
+        match bind.iter().all(IpAddr::is_loopback) {
+            true => LOOPBACK_ONLY.into(),
+            false => format!(
+                "--advertise resolves to {found:?}, where peers cannot reach a server that listens \
+             on {bind:?}. Name its address"
+            ),
+        }
     })
 }
 
@@ -70,7 +73,7 @@ mod tests {
         for (bind, name, expected) in [
             ("127.0.0.1 10.0.0.1", None, Ok("10.0.0.1")),
             ("127.0.0.1 ::1", None, Err("loopback only")),
-            ("0.0.0.0", None, Err("say with --advertise")),
+            ("0.0.0.0", None, Err("set --advertise")),
             ("0.0.0.0", Some("10.0.0.1"), Ok("10.0.0.1")),
             ("172.17.0.2", Some("10.0.0.1"), Ok("10.0.0.1")),
             ("::", Some("[fd00::1]"), Ok("fd00::1")),

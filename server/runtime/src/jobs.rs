@@ -74,7 +74,7 @@ impl Jobs {
             tracing::warn!(
                 core = core.0,
                 waiting,
-                "no thread for a side job, which waits: {error}"
+                "cannot start a thread; background job delayed: {error}"
             );
         }
     }
@@ -119,7 +119,7 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
         match Builder::new().spawn_scoped(scope, move || take(&taker)()) {
             Ok(thread) => return thread,
             Err(error) if !std::mem::replace(&mut warned, true) => {
-                tracing::warn!("no thread to be had, waiting for one: {error}");
+                tracing::warn!("cannot start a thread; retrying: {error}");
             }
             Err(_) => {}
         }

@@ -61,7 +61,7 @@ impl Listeners {
             Ok(listeners) => self.list.extend(listeners),
             Err(error) => tracing::error!(
                 core = self.core.0,
-                "cannot listen for nodes on {addresses:?}: {error}. Repeat quoring-ctl grow"
+                "cannot listen for peers on {addresses:?}: {error}. Repeat quoring-ctl grow"
             ),
         }
     }
@@ -135,7 +135,7 @@ impl Listeners {
         match socket::judge_accept(-completion.result) {
             AcceptFailure::Again => Ok(None),
             AcceptFailure::Later => {
-                tracing::warn!(core = self.core.0, %error, "accepting again in a moment");
+                tracing::warn!(core = self.core.0, %error, "cannot accept a connection; retrying");
                 self.retry_ns = Some(timer::monotonic_ns() + ACCEPT_BACKOFF_NS);
                 Ok(None)
             }

@@ -40,14 +40,14 @@ pub fn output_of(line: &str, bytes_max: usize, time_max: Duration) -> Result<Vec
     while output.is_ok() && Instant::now() < deadline {
         match child.try_wait().map_err(|error| error.to_string())? {
             Some(status) if status.success() => return output.map_err(|error| error.to_string()),
-            Some(status) => return Err(format!("it ends with {status}")),
+            Some(status) => return Err(format!("it exited with {status}")),
             None => std::thread::sleep(Duration::from_millis(2)),
         }
     }
     // It may have ended since.
     let _ = (kill_process_group(Pid::from_child(&child), Signal::KILL), child.wait());
     Err(match output {
-        Ok(_) => format!("it does not end within {} s", time_max.as_secs()),
+        Ok(_) => format!("it timed out after {} s", time_max.as_secs()),
         Err(error) => format!("cannot read its output: {error}"),
     })
 }
@@ -117,8 +117,8 @@ mod tests {
         assert_eq!(run("echo key", 60_000), Ok(b"key\n".to_vec()));
         assert!(run("echo key; exit 3", 60_000).unwrap_err().contains("status: 3"));
         assert!(run("yes", 60_000).unwrap_err().contains("more than 100 bytes"));
-        assert!(run("sleep 60", 50).unwrap_err().contains("does not end"));
-        assert!(run("exec >&-; sleep 60", 50).unwrap_err().contains("does not end"));
+        assert!(run("sleep 60", 50).unwrap_err().contains("timed out"));
+        assert!(run("exec >&-; sleep 60", 50).unwrap_err().contains("timed out"));
     }
 
     #[test]

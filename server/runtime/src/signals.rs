@@ -95,12 +95,12 @@ fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
             Ok(_) => {}
             Err(rustix::io::Errno::INTR) => continue,
             Err(error) => {
-                tracing::error!("signals are heard no more, SHUTDOWN still works: {error}");
+                tracing::error!("signal handling failed; use SHUTDOWN to stop the server: {error}");
                 return;
             }
         }
         let Some(cores) = cores.get() else {
-            tracing::info!("asked to stop before it was ready: ending at once");
+            tracing::info!("shutdown requested during startup: exiting immediately");
             end_process(0);
         };
         match asked {
@@ -112,7 +112,7 @@ fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
             }
             Some(first) if first.elapsed() < SAME_REQUEST_MAX => {}
             Some(_) => {
-                tracing::warn!("asked to stop again: ending at once");
+                tracing::warn!("second shutdown signal: exiting immediately");
                 end_process(1);
             }
         }

@@ -30,7 +30,7 @@ pub fn tell_stopping() {
 
 fn warn(told: std::io::Result<()>) {
     if let Err(error) = told {
-        tracing::warn!("the supervisor at NOTIFY_SOCKET cannot be told: {error}");
+        tracing::warn!("cannot notify the supervisor at NOTIFY_SOCKET: {error}");
     }
 }
 

@@ -68,12 +68,12 @@ fn are_pinned(cores: usize, processors: usize) -> bool {
     match cores.cmp(&processors) {
         std::cmp::Ordering::Equal => return true,
         std::cmp::Ordering::Greater => {
-            tracing::warn!(cores, processors, "more cores than processors: not pinned");
+            tracing::warn!(cores, processors, "threads not pinned: more cores than CPUs");
         }
         std::cmp::Ordering::Less => tracing::info!(
             cores,
             processors,
-            "fewer cores than processors: not pinned; start it with taskset to say which are its"
+            "threads not pinned: fewer cores than CPUs; use taskset to assign CPUs"
         ),
     }
     false
@@ -246,7 +246,11 @@ impl<T: Send> CoreThread<T> {
             && let Err(error) = processors::pin_thread(processor)
         {
             // systemd's `SystemCallFilter=~@resources` forbids it.
-            tracing::warn!(core = core.0, processor, "not pinned, may be slower at times: {error}");
+            tracing::warn!(
+                core = core.0,
+                processor,
+                "thread not pinned, which may add latency: {error}"
+            );
         }
         let machine = make_machine(core).map_err(|error| RuntimeError::Machine { core, error })?;
         let driver = Driver::new(&config, core, machine, mesh, listeners, shared)?;

@@ -83,7 +83,9 @@ pub fn ask(
             let found = found.ok_or_else(|| AskError::Refused(format!("{name} has no cluster")))?;
             Ok(Reply::Welcome(found, welcome))
         }
-        Answer::Cluster(_) => Err(AskError::Refused(format!("{name} was asked something else"))),
+        Answer::Cluster(_) => {
+            Err(AskError::Refused(format!("{name} answered a different request")))
+        }
     }
 }
 
@@ -101,8 +103,8 @@ fn talk(
         ErrorKind::TimedOut | ErrorKind::WouldBlock => refused("did not answer in time"),
         ErrorKind::InvalidData => AskError::Refused(format!("{name}: {error}")),
         _ => refused(
-            "ends the connection without an answer: it is no node, or its program is older than \
-             this one; then start the same program on all, the others first",
+            "closed the connection without a reply: it is not a Quoring node, or runs an older \
+             binary. Check the address, or upgrade it first",
         ),
     };
     let mut found = name.to_socket_addrs().map_err(unreached)?;
@@ -120,9 +122,9 @@ fn talk(
     call.say(&caller).map_err(silent)?;
     let called = call.read_next().map_err(silent)?;
     let other = Greeting::decode(Side::Called, &called);
-    let other = other.ok_or_else(|| refused("is no node: see that the address is right"))?;
+    let other = other.ok_or_else(|| refused("is not a Quoring node: check the address"))?;
     if binding.is_none() && own.encrypts && other.encrypts {
-        return Err(refused("can encrypt, but a connection with TLS was ended; it is tried again"));
+        return Err(refused("supports TLS, but closed the TLS connection; retrying"));
     }
     let (key, proven) = match other.kind {
         Kind::HashedId => (None, Key::of_hashed_id(token.hashed_id.to_le_bytes())),
@@ -134,12 +136,12 @@ fn talk(
     if exchange.key_of_called(&proof).is_none() {
         let who = if other.node > 0 { format!("node {}", other.node) } else { name.to_owned() };
         return Err(AskError::Refused(format!(
-            "{who} was started with another --cluster-token than this machine: start this one with \
-             that of the others, or correct its --join or --nodes"
+            "{who} was started with another --cluster-token than this machine: start this one \
+             with the cluster's value, or correct its --join or --nodes"
         )));
     }
     let answer = Answer::decode(&call.read_rest().map_err(silent)?);
-    Ok((key, answer.ok_or_else(|| refused("gives an answer that cannot be read"))?))
+    Ok((key, answer.ok_or_else(|| refused("sent an invalid reply"))?))
 }
 
 /// What somebody has asked who connected here.
@@ -172,7 +174,7 @@ pub fn hear_as(
         let Some(caller) = take(&mut session.received) else { return Ok(Asked::More) };
         let Some(call) = Greeting::decode(Side::Caller, &caller) else {
             if Question::decode(&caller).is_some() {
-                let why = "its program is newer than this one: start the same on all machines";
+                let why = "its binary is newer than this one: start the same on all machines";
                 session.say(&Answer::Wait(why.into()).encode())?;
             }
             return Ok(Asked::Nothing);

@@ -54,7 +54,7 @@ pub fn settle_cluster(
         let asking = std::thread::Builder::new().name("founding".into());
         asking.spawn(move || others.into_iter().map(ask).collect())
     };
-    let why = "waits for its cluster: until all that --nodes names have started for the first time";
+    let why = "waits for its cluster: every node in --nodes must start once";
     let told = format!("This node {why}");
     let (mut next_ask, mut round, mut said) = (Instant::now(), None, None);
     let found = loop {

@@ -75,8 +75,8 @@ pub fn await_cluster(
     let address = host.look_up(&join.named)?;
     if address.ip().is_unspecified() {
         return Err(format!(
-            "others cannot reach this node at {address}: say by which name or address they do, \
-             with --advertise"
+            "peers cannot reach this node at {address}: set --advertise to a reachable name or \
+             address"
         )
         .into());
     }
@@ -93,8 +93,8 @@ pub fn await_cluster(
     tracing::info!(
         address = %clients.address()?,
         peers = %address,
-        "waits for its cluster: until a node of it answers, or `quoring-ctl init` is given to one \
-         of those that wait"
+        "waits for its cluster: no member has answered yet. For a new cluster, run `quoring-ctl \
+         init`"
     );
     supervisor::tell_waiting("waits for its cluster: quoring-ctl init");
     let (mut next_ask, mut round) = (Instant::now(), None::<Round>);
@@ -115,7 +115,7 @@ pub fn await_cluster(
         }
         if let Some(identity) = &joining.formed {
             Identity { keyring, ..identity.clone() }.create(&config.dir)?;
-            tracing::info!(node = identity.node, cluster = ?identity.voters, "it is a node now");
+            tracing::info!(node = identity.node, cluster = ?identity.voters, "joined the cluster");
             return Ok(());
         }
         std::thread::sleep(LOOK_PERIOD);
@@ -206,8 +206,8 @@ impl Joining<'_> {
         self.strangers.retain(|_, at| at.elapsed() < MET_MAX);
         reasons.extend(self.strangers.keys().map(|address| {
             format!(
-                "{address} asks here, and was started with another --cluster-token than this \
-                 machine: start the one that is wrong with that of the others"
+                "{address} tried to join, but was started with another --cluster-token than this \
+                 machine: start the misconfigured node with the cluster's value"
             )
         }));
         let said = reasons.join("; ");
@@ -269,12 +269,15 @@ impl Joining<'_> {
         let missing: Vec<&String> = self.join.named.iter().filter(|name| !there(name)).collect();
         if self.met.is_empty() && !missing.is_empty() && !self.said.is_empty() {
             // A cluster may have answered that has no place for this machine.
-            return Err(format!("no other machine waits here. What they say: {}", self.said));
+            return Err(format!(
+                "no other node is waiting to form a cluster. Peer status: {}",
+                self.said
+            ));
         }
         if !missing.is_empty() {
             let missing = missing.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(format!(
-                "{missing} of --join have not asked here yet: start them, with the same --join, \
+                "{missing} of --join have not connected yet: start them, with the same --join, \
                  or leave them out of it on all"
             ));
         }
@@ -292,7 +295,7 @@ impl Joining<'_> {
         all.sort_unstable_by_key(|(at, _)| *at);
         let numbered = || (1..).zip(&all);
         let own = numbered().find(|(_, (at, _))| *at == self.own.address);
-        let node = own.map(|(node, _)| node).ok_or("this node is not among them")?;
+        let node = own.map(|(node, _)| node).ok_or("this node is not an initial member")?;
         let directories = all.iter().map(|(_, directory)| *directory);
         Ok(Identity {
             cluster: u128::from_le_bytes(id_of_founders(directories)),
@@ -326,8 +329,8 @@ impl Joining<'_> {
         match all.iter().find(|(_, applied)| !applied.contains(version)) {
             None => Ok(version),
             Some((at, applied)) => Err(format!(
-                "the program at {at} applies versions {applied} of a cluster, another one no more \
-                 than {version}: start all with the same program"
+                "the binary at {at} supports versions {applied} of a cluster, another one no \
+                 more than {version}: start all with the same binary"
             )),
         }
     }

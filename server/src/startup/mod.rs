@@ -166,7 +166,7 @@ fn open_directory(
     }
     wiped::check(config, &mut reception, tls.nodes.as_ref())?;
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
-    tracing::info!(address = %reception.address()?, "listens, and loads its data");
+    tracing::info!(address = %reception.address()?, "listening; loading data");
     let hearing = reception.hear_meanwhile();
     let mut prepared = Prepared::from_directory(config)?;
     if lock.is_copy() && !config.is_member() {
@@ -199,9 +199,8 @@ fn adopt_copy(lock: &mut DataLock, directory: &Path, tails: &[Tail]) -> Result<(
 fn warn_of_torn_copy(tails: &[Tail]) {
     if may_be_torn(tails) {
         tracing::warn!(
-            "the directory is a copy, and its server had not been stopped: if that ran while it \
-             was copied, shards are of different moments, and writes are missing that came before \
-             others that are there"
+            "the data directory is a copy of a server that had not been stopped: unless the copy \
+             was atomic, shards may be inconsistent and writes missing"
         );
     }
 }
@@ -269,7 +268,7 @@ fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
         files.and_then(|files| files.last()).map_or(0, |file| file.number)
     };
     match newest.missing(last) {
-        Some(missing) => Err(format!("stopped, but the log is not whole: {missing}").into()),
+        Some(missing) => Err(format!("stopped, but the log is incomplete: {missing}").into()),
         None => Ok(()),
     }
 }
@@ -297,8 +296,8 @@ fn warn_of_torn_ends(tails: &[Tail]) {
                 file,
                 offset,
                 record,
-                "the log's last record is not whole, and was cut: a write that a crash has torn \
-                 and nobody was told of; or it was damaged since"
+                "truncated an incomplete last log record: an unacknowledged write torn by a \
+                 crash, or later corruption"
             );
         }
     }
@@ -310,8 +309,8 @@ fn warn_of_unread_data(config: &Config) {
         let directory = config.dir.display();
         tracing::warn!(
             %directory,
-            "there are data in the directory, which a server with `durability none` does not read: \
-             it begins empty, and leaves them as they are"
+            "`durability none` ignores the existing data in the data directory: starting empty, \
+             and leaving the files unchanged"
         );
     }
 }
@@ -354,10 +353,15 @@ impl Prepared {
             config.lone_address = own_address::of_node(config);
         }
         if identity.origin.detached {
-            tracing::info!("the directory is of no cluster any more: it was detached from one");
+            tracing::info!("the data directory was detached from its cluster; running standalone");
         } else if identity.epoch > 0 {
             let (node, epoch, lost) = (identity.node, identity.epoch, &identity.lost);
-            tracing::warn!(node, epoch, ?lost, "went on without a majority once: these are lost");
+            tracing::warn!(
+                node,
+                epoch,
+                ?lost,
+                "quorum was forced earlier; these nodes were excluded"
+            );
         }
         space::fit_to_volume(config)?;
         // Nodes of a cluster order keys alike: a SCAN goes on where another one has come to lead.
@@ -424,7 +428,7 @@ fn settle_election_timeout(
         tracing::info!(
             before_ms,
             now_ms,
-            "the election timeout is shorter than before: this start waits for the longer one once"
+            "election timeout was lowered; waiting once for the previous timeout"
         );
         std::thread::sleep(rest);
     }

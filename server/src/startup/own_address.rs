@@ -17,7 +17,7 @@ impl OwnAddress {
     /// What the name leads to; if that is a loopback address and another machine is `named`, the
     /// address from which this one connects there.
     pub fn look_up(&self, named: &[String]) -> Result<SocketAddr> {
-        let nowhere = || Error::new(ErrorKind::NotFound, format!("{} has no address", self.name));
+        let nowhere = || Error::new(ErrorKind::NotFound, format!("cannot resolve {}", self.name));
         let own = (self.name.as_str(), self.port).to_socket_addrs()?.next().ok_or_else(nowhere)?;
         if !own.ip().is_loopback() {
             return Ok(own);

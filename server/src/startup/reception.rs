@@ -76,7 +76,7 @@ impl Reception {
             let mut reception = self;
             while !ended.load(Ordering::Acquire) {
                 if let Err(error) = reception.hear(&progress::text(), |_| None) {
-                    tracing::warn!("clients have to wait until it is ready: {error}");
+                    tracing::warn!("cannot answer clients during startup: {error}");
                     break;
                 }
                 std::thread::sleep(LOOK_PERIOD);

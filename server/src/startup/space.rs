@@ -33,7 +33,7 @@ impl Needs {
 /// refused where it does not; one that has worked is opened all the same.
 pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
     let directory = config.dir.clone();
-    let fail = |error| format!("cannot see how much space {} has: {error}", directory.display());
+    let fail = |error| format!("cannot read the free space of {}: {error}", directory.display());
     let available_bytes = volume_of(&directory).map_err(fail)?.available_bytes;
     let own_bytes = bytes_of(&directory)?;
     let room_bytes = available_bytes.saturating_add(own_bytes);

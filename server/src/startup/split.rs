@@ -28,14 +28,17 @@ pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, Start
     }
     // Its flags are from before the split, which an order has brought about.
     if asked < has && identity.is_member() && config.archive.policy.parent.starts_with("a split") {
-        tracing::warn!("--shards {asked} is not obeyed: the cluster was split into {has}");
+        tracing::warn!("--shards {asked} is ignored: the cluster was split into {has}");
         return Ok(has);
     }
     let copy = format!(
         "For {asked} shards, copy the keys by quoring-ctl export --format redis-8.8 and import"
     );
     let reason = if identity.is_member() && asked > has {
-        format!("It is of a cluster's node. All split together: quoring-ctl split --shards {asked}")
+        format!(
+            "It belongs to a cluster node. Split the whole cluster: quoring-ctl split \
+                 --shards {asked}"
+        )
     } else if identity.is_member() {
         format!("Shards are split, and never merged. {copy} to a new cluster")
     } else if identity.is_grouped() {
@@ -52,8 +55,8 @@ pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, Start
         reason
     };
     Err(format!(
-        "{} has {has} shards, which cannot be changed to {asked}. {reason}. To go on as before, \
-         leave out --shards or start with --shards {has}",
+        "{} has {has} shards, which cannot be changed to {asked}. {reason}. To keep them, leave \
+         out --shards or start with --shards {has}",
         config.dir.display()
     )
     .into())
@@ -66,7 +69,7 @@ pub fn run(
     old: Recovered,
     shard_count: usize,
 ) -> Result<(Identity, Recovered), StartError> {
-    tracing::info!(from = identity.shards, to = shard_count, "the shards are split first, once");
+    tracing::info!(from = identity.shards, to = shard_count, "splitting the shards before startup");
     let settings = &config.engine_settings();
     let split = Split { directory: &config.dir, identity, settings, shard_count };
     let new = split.run(&mut RealDisk::default(), old, crate::process::give_back)?;
@@ -77,7 +80,7 @@ pub fn run(
 /// Whether a start with these settings would come as far as the split. Changes nothing.
 pub fn probe(config: &Config) -> Result<(), StartError> {
     if config.archive.is_on() {
-        return Err("its settings have got an archive since it started".into());
+        return Err("an archive was configured since it started".into());
     }
     encryption::protect_memory(config)?;
     TlsStart::load(config)?;
@@ -95,7 +98,7 @@ pub fn start_again_if_due(
     if !is_due || notes.is_stop_asked.load(Ordering::Relaxed) || signals.leave_pending() {
         return Ok(());
     }
-    Err(format!("cannot start again for the split: {}", notes.restart.run()).into())
+    Err(format!("cannot restart for the split: {}", notes.restart.run()).into())
 }
 
 /// An archive has one number of shards. Without this check the server would run without a backup.

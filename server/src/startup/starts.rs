@@ -77,7 +77,7 @@ pub fn deal_out(
                 group.lost = config.cluster.as_ref().map_or(Vec::new(), |of| of.lost.clone());
                 if let Some(cluster) = config.cluster.as_ref().filter(|of| lacks(of, &group)) {
                     let core = id;
-                    tracing::error!(core, shard, "this node went on alone, and lacks the shard");
+                    tracing::error!(core, shard, "this node lacks the shard after force-quorum");
                     keep_leaderless(cluster, &mut group);
                 }
                 Some((shard, group))

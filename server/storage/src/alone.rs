@@ -23,11 +23,13 @@ pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
     let lock = DataLock::acquire(directory)?;
     let mut identity = Identity::load(directory)?;
     if !identity.is_grouped() {
-        return Err("the directory is that of a node without a cluster: it is alone already".into());
+        return Err(
+            "the data directory belongs to a standalone server: there is no quorum to force".into(),
+        );
     }
     leave_others(&mut identity);
     let next = identity.epoch.checked_add(1);
-    identity.epoch = next.ok_or("this has been done 255 times")?;
+    identity.epoch = next.ok_or("quorum was already forced 255 times, which is the limit")?;
     // An old state is what there is.
     identity.origin.outdated = false;
     if lock.is_copy() {
@@ -51,7 +53,7 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     let lock = DataLock::acquire(directory)?;
     let was = Identity::load(directory)?;
     if !was.is_grouped() || was.origin.detached {
-        return Err("the directory is that of a server of its own already".into());
+        return Err("the directory belongs to a standalone server already".into());
     }
     let mut identity = Identity { directory: new_directory()?, ..was.clone() };
     leave_others(&mut identity);
@@ -72,12 +74,12 @@ pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
     let mut lock = DataLock::acquire(directory)?;
     let identity = Identity::load(directory)?;
     if !identity.is_member() && !lock.is_copy() && copies::id_of(directory)?.is_empty() {
-        return Err("the directory is that of a server of its own, which starts anywhere".into());
+        return Err("the directory belongs to a standalone server, which starts anywhere".into());
     }
     if identity.origin.outdated {
-        return Err("the directory is older than what its node had confirmed: it cannot be that \
-                    node's any more"
-            .into());
+        return Err(
+            "the data directory is stale: it lacks acknowledged writes and cannot rejoin".into()
+        );
     }
     // Written here, the file is the original.
     if identity.is_member() {
@@ -100,19 +102,18 @@ pub fn replace_token(
     let lock = DataLock::acquire(directory)?;
     let mut identity = Identity::load(directory)?;
     if !identity.is_member() {
-        return Err("the directory is that of a server of its own: it needs no token".into());
+        return Err("the directory belongs to a standalone server: it needs no token".into());
     }
     // Written anew, a copy would pass for the original.
     identity.check_origin(directory)?;
     identity.unlock(keyring)?;
     if identity.keys.is_none() && id_of_token(token)? == identity.cluster {
-        return Err("this is the token that its files tell: name another one".into());
+        return Err("this token can be recovered from the cluster's files: choose another".into());
     }
     let of_id = || Key::of_hashed_id(identity.cluster.to_le_bytes()).into();
     let keys = identity.keys.unwrap_or_else(of_id);
     let keys = keys.replaced_by(newest).ok_or(
-        "it was replaced several times already, and not all nodes have shown that they have the \
-         newest one. Give them all the same, and start them, before the next one",
+        "too many unfinished token rotations. Give all nodes the same token and start them first",
     )?;
     identity.keys = Some(keys);
     identity.create(directory)?;
@@ -178,7 +179,7 @@ mod tests {
         let of_id = Key::of_hashed_id(cluster.to_le_bytes());
         assert!(replace("short").is_err());
         let why = replace("the first one").unwrap_err().to_string();
-        assert!(why.contains("name another one"), "{why}");
+        assert!(why.contains("choose another"), "{why}");
         assert_eq!(replace("a mistake").unwrap(), Keys::of([of("a mistake"), of_id]));
         for _ in 0..2 {
             let keys = Keys::of([of("the second one"), of("a mistake"), of_id]);
@@ -187,7 +188,7 @@ mod tests {
         }
         replace("the third one").unwrap();
         let why = replace("the fourth one").unwrap_err().to_string();
-        assert!(why.contains("Give them all the same"), "{why}");
+        assert!(why.contains("Give all nodes the same"), "{why}");
         detach(folder.path()).unwrap();
         assert!(replace("the fourth one").unwrap_err().to_string().contains("needs no token"));
     }

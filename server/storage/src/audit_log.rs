@@ -102,7 +102,7 @@ impl Writer {
         let file = self.path.display();
         match (std::mem::replace(&mut self.has_failed, result.is_err()), result) {
             (false, Err(error)) => tracing::error!("the audit log {file} drops lines: {error}"),
-            (true, Ok(())) => tracing::info!("the audit log {file} is written again"),
+            (true, Ok(())) => tracing::info!("the audit log {file} is writable again"),
             _ => {}
         }
     }

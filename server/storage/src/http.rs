@@ -271,7 +271,7 @@ fn explain(error: Error, Url { host, .. }: &Url) -> Failure {
         Error::Io(error)
             if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) =>
         {
-            format!("{host} broke off the connection")
+            format!("{host} closed the connection")
         }
         error => format!("{host}: {}", error.into_io()),
     })

@@ -43,8 +43,10 @@ pub fn start(path: &Path) -> Result<Arc<Keyring>, String> {
                 continue;
             }
             match present.clone().and_then(|bytes| load(&path, &bytes, &shared)) {
-                Ok(()) => tracing::info!("the issuers of tokens are read anew"),
-                Err(why) => tracing::warn!("the issuers of tokens stay as they are: {why}"),
+                Ok(()) => tracing::info!("token issuers reloaded"),
+                Err(why) => {
+                    tracing::warn!("cannot reload token issuers; keeping the previous ones: {why}")
+                }
             }
             known = present;
         }
@@ -57,7 +59,7 @@ fn load(path: &Path, bytes: &[u8], keyring: &Keyring) -> Result<(), String> {
     let text = str::from_utf8(bytes).map_err(|_| format!("{file} is not UTF-8"))?;
     let Issuers { jwt, iam } = Issuers::parse(text).map_err(|why| format!("{file}: {why}"))?;
     if iam.is_some() && path.metadata().is_ok_and(|it| it.permissions().mode() & 0o007 != 0) {
-        tracing::warn!("everybody on this machine may read the secrets in {file}: chmod o= {file}");
+        tracing::warn!("{file} has secrets and is world-readable: chmod o= {file}");
     }
     let (before, mut trust) = (keyring.trust(), Trust { iam, ..Trust::default() });
     let folder = path.parent().unwrap_or(path);
@@ -117,7 +119,7 @@ fn tell_keys(issuer: &str, cache: &KeyCache) {
             tracing::warn!(issuer, kept = kids.len(), "cannot fetch the keys of an issuer: {why}");
         }
         (None, kids) if kids.is_empty() => tracing::warn!(issuer, "{NO_KEYS}"),
-        (None, kids) => tracing::info!(issuer, ?kids, "has the keys of an issuer"),
+        (None, kids) => tracing::info!(issuer, ?kids, "fetched the keys of a token issuer"),
     }
 }
 
@@ -248,5 +250,5 @@ fn bounded(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), String> {
     let thread = std::thread::Builder::new().name("issuers".into()).spawn(work);
-    thread.map(drop).map_err(|error| format!("no thread for the issuers of tokens: {error}"))
+    thread.map(drop).map_err(|error| format!("cannot start the token issuer thread: {error}"))
 }

@@ -145,7 +145,7 @@ impl KnownPeers for Noted {
             return Ok(());
         };
         self.note(|identity| identity.keys = Some(keys.newest.into()))?;
-        tracing::info!("all nodes have the new token: the one before holds no more");
+        tracing::info!("cluster token rotation complete; the old token is no longer valid");
         Ok(())
     }
 }

@@ -53,9 +53,9 @@ impl Newest {
             return Ok(());
         }
         Err(format!(
-            "{} has files of different times: was a backup copied over what was there? Nothing was \
-             changed. Copy the backup into an empty directory. If there is none any more, \
-             `quoring-ctl repair` goes on with what is there",
+            "{} has files of different times: was a backup copied over what was there? Nothing \
+             was changed. Copy the backup into an empty directory. If there is none any more, \
+             `quoring-ctl repair` keeps the remaining data",
             directory.display()
         )
         .into())
@@ -68,11 +68,11 @@ impl Newest {
         let (core, segment) = self.segments.iter().find(gone)?;
         let file = file_name(*segment);
         Some(format!(
-            "core-{core}/{file} is missing, or empty, and the log of core {core} had been going on \
-             there: what it had is acknowledged. Nothing was changed. Bring the file back; if this \
-             is a copy, was it made while the server ran? A lone server goes on without what is \
-             lost after `quoring-ctl repair`; take a cluster's node out (remove-node), and have an \
-             empty one join"
+            "core-{core}/{file} is missing, or empty, and the log of core {core} had \
+             acknowledged writes in it. Nothing was changed. Restore the file; if this is a \
+             copy, was it made while the server ran? A standalone server starts without the lost \
+             writes after `quoring-ctl repair`; in a cluster, remove the node (remove-node), and \
+             join an empty one"
         ))
     }
 
@@ -87,12 +87,12 @@ impl Newest {
         let Some((core, record)) = self.shortened(tails).first().copied() else { return Ok(()) };
         let tail = &tails[usize::from(core)];
         Err(format!(
-            "core-{core}/{} is older than it was: the log of core {core} had gone on to record {}, \
-             and ends with record {}. What it had is acknowledged. Was an older file copied over a \
-             newer one, or a backup not to its end? Nothing was changed. Bring the newer file \
-             back, or copy the whole backup into an empty directory. A lone server goes on without \
-             what is lost after `quoring-ctl repair`; take a cluster's node out (remove-node), and \
-             have an empty one join",
+            "core-{core}/{} is stale: the log of core {core} had reached record {}, and ends \
+             with record {}. Acknowledged writes are missing. Was an older file copied over a \
+             newer one, or a backup restored partially? Nothing was changed. Restore the newer \
+             file, or copy the whole backup into an empty directory. A standalone server starts \
+             without the lost writes after `quoring-ctl repair`; in a cluster, remove the node \
+             (remove-node), and join an empty one",
             file_name(tail.segment),
             record.0,
             tail.last_lsn.0
@@ -121,9 +121,9 @@ impl Newest {
         Err(format!(
             "{DIRECTORY}/{} and the logs are of different times: it has shard {} up to entry {}, \
              and the logs never went further than entry {}. Was a backup copied over what was \
-             there, or not to its end? Nothing was changed. Copy the backup into an empty \
-             directory, whole. If there is none any more, `quoring-ctl repair` goes on with what \
-             is there",
+             there, or restored partially? Nothing was changed. Copy the backup into an empty \
+             directory, whole. If there is none any more, `quoring-ctl repair` keeps the \
+             remaining data",
             file_name_of(shard, index),
             shard.0,
             index.0,

@@ -118,7 +118,7 @@ fn read_log(
         if batch.is_full() {
             wanted = sender.send(std::mem::take(&mut batch).close()).is_ok();
         }
-        if wanted { Ok(()) } else { Err("nobody takes its entries".into()) }
+        if wanted { Ok(()) } else { Err("the log replay has stopped".into()) }
     });
     match tail {
         _ if !wanted => Ok(None),

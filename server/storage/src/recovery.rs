@@ -129,10 +129,10 @@ fn check_logs_there(directory: &Path, cores: &[PathBuf]) -> Result<(), StartErro
         return Ok(());
     }
     Err(format!(
-        "{} has checkpoints, and no log (core-*/*.log): it is missing, with what was written since \
-         the checkpoints. Nothing was changed. Bring the files back; if this is a copy, were they \
-         left out? A lone server goes on without them after `quoring-ctl repair`; take a cluster's \
-         node out (remove-node), and have an empty one join",
+        "{} has checkpoints, and no log (core-*/*.log): it is missing, with what was written \
+         since the checkpoints. Nothing was changed. Restore the files; if this is a copy, were \
+         they left out? A standalone server starts without them after `quoring-ctl repair`; in a \
+         cluster, remove the node (remove-node), and join an empty one",
         directory.display()
     )
     .into())
@@ -144,9 +144,9 @@ pub fn check_released(tails: &[Tail], bases: &Bases) -> Result<(), StartError> {
         let base = bases.index(*shard);
         if base < *last {
             return Err(format!(
-                "entries {} to {} of shard {} are in no log any more, and no sound checkpoint has \
-                 them; restore the directory from a backup, but that of a cluster's node never: \
-                 take the node out (remove-node), and have an empty one join",
+                "entries {} to {} of shard {} are in no log any more, and no valid checkpoint \
+                 has them; restore a standalone server from a backup. In a cluster, never do \
+                 that: remove the node (remove-node), and join an empty one",
                 base.0 + 1,
                 last.0,
                 shard.0

@@ -133,7 +133,7 @@ impl Damaged<'_> {
             format!("what {DIRECTORY}/{name} has beyond the logs, which are of another time")
         }));
         if newest.mixed || !newest.shards_beyond(&tails, &bases.indexes()).is_empty() {
-            costs.push("what does not fit together: files of different times are there".into());
+            costs.push("inconsistent data: files of different times are there".into());
         }
         if costs.is_empty() && lacks_logs(directory, cores)? {
             costs.push("what was written since the checkpoints: there is no log".into());
@@ -204,7 +204,7 @@ impl Damaged<'_> {
         for file in self.short {
             if file.may_have_ended_later(tails)? {
                 costs.push(format!(
-                    "what was written behind byte {} of {}",
+                    "what was written after byte {} of {}",
                     file.there_bytes,
                     file.path.display()
                 ));
@@ -225,7 +225,7 @@ impl Damaged<'_> {
         for (core, _) in newest.shortened(tails) {
             if !salvage.is_some_and(|salvage| salvage.is_cut(core)) {
                 let last = tails[usize::from(core)].last_lsn.0;
-                costs.push(format!("what the log of core {core} had behind record {last}"));
+                costs.push(format!("what the log of core {core} had after record {last}"));
             }
         }
         Ok((costs, unneeded))
@@ -242,16 +242,16 @@ fn check_accepted(costs: &[String], is_member: bool, accepts_loss: bool) -> Resu
     let whole = costs.join(", and ");
     if !costs.is_empty() && is_member {
         return Err(format!(
-            "{whole} is lost: the node may have confirmed it to others, so it cannot go on \
-             without. Take the node out (quoring-ctl remove-node), and start it with an empty \
+            "{whole} is lost: the node may have acknowledged it to peers, so it cannot be \
+             repaired. Remove the node (quoring-ctl remove-node), and start it with an empty \
              directory and --join"
         )
         .into());
     }
     if !costs.is_empty() && !accepts_loss {
         return Err(format!(
-            "to go on costs {whole}: acknowledged writes may be among it. If the files are \
-             nowhere, and no backup is better, say --yes-i-accept-losing-acknowledged-writes"
+            "a repair loses {whole}: acknowledged writes may be among it. If neither the files \
+             nor a better backup exist, pass --yes-i-accept-losing-acknowledged-writes"
         )
         .into());
     }

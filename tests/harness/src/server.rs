@@ -110,7 +110,12 @@ impl Server {
 
     /// Starts it where something holds it up while it loads its data.
     pub fn start_loading(directory: &Path, arguments: &[&str]) -> Result<Server> {
-        Server::start_until(Command::new(binary()?), directory, arguments, "loads its data")
+        Server::start_until(
+            Command::new(binary()?),
+            directory,
+            arguments,
+            "listening; loading data",
+        )
     }
 
     /// Starts it where it may have to wait for others that are started next.

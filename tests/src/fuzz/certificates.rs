@@ -133,7 +133,7 @@ mod tests {
             der[at - 9] -= more as u8;
             der[at - more..at + usual.len()].copy_from_slice(numbers);
             let read = read_pair(folder.path(), CERTIFICATE.as_bytes(), &with_der(pem, &der));
-            assert!(read.as_ref().unwrap_err().contains("absurd"), "{read:?}");
+            assert!(read.as_ref().unwrap_err().contains("cost is too high"), "{read:?}");
         }
     }
 }

@@ -24,7 +24,7 @@ fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
     operator.await_reply(&format!("NODES REMOVE {}", other + 1), "OK").unwrap();
     // The groups change their members after that reply. The checkpoint stays slow until then.
     let server = cluster.servers[leader].as_ref().unwrap();
-    let said = server.await_line("a checkpoint restarts", WAIT_MAX);
+    let said = server.await_line("restarting a checkpoint", WAIT_MAX);
     assert!(said.is_some(), "the change has not met a checkpoint");
     assert_eq!(operator.run("CONFIG SET checkpoint-bytes-per-second 0").unwrap(), Value::ok());
     assert_eq!(saver.read().unwrap(), Value::ok());

@@ -126,7 +126,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_runs() {
     let said = twin.await_line("another process runs as this node", WAIT_MAX);
     assert!(said.is_some_and(|line| line.contains("quoring-ctl detach")));
     // The first of them that refuses it tells it to end its links.
-    let refused = "a second process has come as node 1";
+    let refused = "a second process connected as node 1";
     let since = Instant::now();
     let brief = Duration::from_millis(100);
     while [1, 2].iter().all(|place| scene.server(*place).await_line(refused, brief).is_none()) {
@@ -166,14 +166,14 @@ fn last_nights_directory_is_refused_in_the_nodes_own_place() {
     scene.cluster.start_node(place).unwrap();
     // Whoever speaks with it after it knows hears so from itself.
     for other in others {
-        scene.await_line(other, "it takes no part; the others go on");
+        scene.await_line(other, "is rejected: its data directory is stale");
     }
-    scene.await_line(place, "knows of a later start of this node");
+    scene.await_line(place, "has seen a later start");
     scene.write(3);
     // However often it is started.
     scene.cluster.stop(place).unwrap();
     let error = scene.cluster.start_node(place).unwrap_err().to_string();
-    assert!(error.contains("older than what that node had confirmed"), "{error}");
+    assert!(error.contains("is a stale data directory"), "{error}");
     // With the directory that it had last it is itself again.
     scene.exchange(place, &copy);
     scene.cluster.start_node(place).unwrap();
@@ -195,15 +195,15 @@ fn a_node_that_lacks_what_it_had_confirmed_takes_no_part_and_does_not_abort() {
     scene.exchange(place, &copy);
     adopt_moved(scene.cluster.directory(place)).unwrap();
     scene.cluster.start_node(place).unwrap();
-    scene.await_line(place, "is older than what the node had confirmed");
-    scene.await_line(scene.leader, "is older than what that node had confirmed");
+    scene.await_line(place, "this node's data directory is stale");
+    scene.await_line(scene.leader, "its data directory is stale and lacks");
     scene.write(50);
     let mut client = scene.server(place).client().unwrap();
     let reply = client.run("SET a 51").unwrap();
     assert!(matches!(&reply, Value::Error(error) if error.contains("READONLY")), "{reply:?}");
     scene.cluster.stop(place).unwrap();
     let error = scene.cluster.start_node(place).unwrap_err().to_string();
-    assert!(error.contains("older than what that node had confirmed"), "{error}");
+    assert!(error.contains("is a stale data directory"), "{error}");
     assert!(adopt_moved(scene.cluster.directory(place)).is_err());
     // The one of before is the node's own still, unless somebody has taken the copy for the node.
     scene.exchange(place, &copy);
@@ -278,10 +278,10 @@ fn what_a_restart_is_told_otherwise_is_named() {
     assert_eq!(mode(), 0o600);
     let said = server.said_at_start();
     assert!(
-        said.contains("--cluster-token is not the token that the data directory has"),
+        said.contains("--cluster-token differs from the token in the data directory"),
         "{said}"
     );
-    assert!(said.contains("the other nodes look for this one at another port"), "{said}");
+    assert!(said.contains("peer port mismatch"), "{said}");
     let moved = format!("{}=127.0.0.1:{port}", place + 1);
     let before = format!("--peer-port {}", scene.cluster.peer_port(place));
     assert!(said.contains(&moved) && said.contains(&before), "{said}");

@@ -298,7 +298,7 @@ fn refusals_change_nothing_and_the_token_is_shown_nowhere() {
 
     (0..2).for_each(|_| assert_eq!(run_in_time(&mut client, &grow(&port)), Value::ok()));
     refused(&mut client, "NODES GROW another-token", "with another token");
-    refused(&mut client, "CONFIG SET durability interval", "stable storage");
+    refused(&mut client, "CONFIG SET durability interval", "durability sync only");
     let mut shown = client.run("SLOWLOG GET -1").unwrap().flat();
     assert!(shown.contains("GROW"), "{shown}");
     converse(&mut client, "ECHO finished");

@@ -229,10 +229,11 @@ fn sigterm_of_the_leader_hands_over() {
         // Twice, as `timeout` and other wrappers do.
         server.signal(libc::SIGTERM);
         server.signal(libc::SIGINT);
-        let said = server.await_line("handed over", WAIT_MAX).expect("it says what becomes of it");
+        let said =
+            server.await_line("leadership transfer", WAIT_MAX).expect("it says what becomes of it");
         server.await_end().unwrap();
         load.addresses.lock().unwrap().retain(|other| *other != address);
-        !said.contains("is not handed over")
+        !said.contains("leadership transfer failed")
     });
 }
 
@@ -255,7 +256,7 @@ fn failover_hands_over_and_clients_stay() {
             }
             if info.contains("role:master")
                 && info.contains("state:no-failover")
-                && info.contains("in time")
+                && info.contains("timeout waiting for")
             {
                 // Held up for a second: nothing has changed, and it may be told again.
                 let again = client.run("FAILOVER").unwrap();

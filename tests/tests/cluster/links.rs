@@ -77,7 +77,9 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
 
     proxy.flip_a_bit();
     cluster.ask(&format!("SET flipped {value}"))?;
-    let said = |place| server(&cluster, place).await_line("changed on its way", WAIT_MAX / 600);
+    let said = |place| {
+        server(&cluster, place).await_line("a TLS record was corrupted in transit", WAIT_MAX / 600)
+    };
     assert!((0..3).cycle().take(600).find_map(said).is_some(), "no node has noticed");
     cluster.await_equal()?;
     assert_eq!(cluster.ask("GET flipped")?.flat(), value);
@@ -146,7 +148,7 @@ fn links_are_plain_with_older_programs_alone_and_never_after_the_raise() -> Resu
     stream.set_read_timeout(Some(WAIT_MAX))?;
     stream.write_all(&hello.encode())?;
     assert_eq!(stream.read(&mut [0])?, 0);
-    await_line(server(&cluster, 1), "node 1 speaks without encryption");
+    await_line(server(&cluster, 1), "node 1 connected without encryption");
     Ok(())
 }
 
@@ -162,7 +164,7 @@ fn node_with_another_key_is_refused_until_its_own_is_back() -> Result<()> {
     (0..3).try_for_each(|place| cluster.start_node(place))?;
     await_line(server(&cluster, 1), "knows this node by another key");
     for place in [0, 2] {
-        await_line(server(&cluster, place), "node 2 has come with another key than the one");
+        await_line(server(&cluster, place), "node 2 connected with another key than its pinned");
     }
     assert_eq!(cluster.ask("SET without 1")?, Value::ok());
     cluster.await_info(1, |info| info.matches("link=down").count() == 2)?;

@@ -270,7 +270,9 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
         let server = cluster.servers[place].as_ref().unwrap();
         server.await_line("force-quorum", WAIT_MAX)
     };
-    assert!(said(other).is_some_and(|line| line.contains("this node was left behind")));
+    assert!(
+        said(other).is_some_and(|line| line.contains("this node was excluded by force-quorum"))
+    );
     // Nor does it serve what it has, or help to elect another leader.
     let (began, mut reader) = (Instant::now(), cluster.reader(other).unwrap());
     let refusal = "READONLY This node was left behind when a survivor of the cluster went on \
@@ -402,8 +404,8 @@ fn another_token_is_named_on_both_sides() {
         [joining(0, "the one token", &addresses[1]), joining(1, "the other token", &addresses[0])];
     for (own, other) in [(0, 1), (1, 0)] {
         let told = format!("{} was started with another", addresses[other]);
-        let heard = format!("{} asks here, and was", addresses[other]);
-        await_line(&waiting[own], &[&told, "start this one with that", &heard]);
+        let heard = format!("{} tried to join, but was", addresses[other]);
+        await_line(&waiting[own], &[&told, "start this one with the cluster's", &heard]);
     }
     drop(waiting);
     let nodes = format!("1={},2={}", addresses[2], addresses[3]);
@@ -421,11 +423,11 @@ fn another_token_is_named_on_both_sides() {
     let other = ["--cores", "1", "--cluster-token", "the other token", "--node", "2", "--nodes"];
     let other = [&other[..], &[&nodes, "--peer-port", &port]].concat();
     let second = Server::start_waiting(directories[3].path(), &other).unwrap();
-    await_line(&second, &["node 1 was started with another", "start this one with that"]);
+    await_line(&second, &["node 1 was started with another", "start this one with the cluster's"]);
     let what = "node 2 was started with another --cluster-token than this node";
-    await_line(&first, &[what, "with an empty directory and the token of the others"]);
+    await_line(&first, &[what, "with an empty directory and the cluster's token"]);
     drop(second);
     let asker = joining(0, "the other token", &addresses[2]);
-    await_line(&asker, &["node 1 was started with another", "start this one with that"]);
-    await_line(&first, &["a machine that asks to become a node was started", &addresses[0]]);
+    await_line(&asker, &["node 1 was started with another", "start this one with the cluster's"]);
+    await_line(&first, &["a joining node was started", &addresses[0]]);
 }

@@ -168,5 +168,5 @@ fn machine_that_cannot_read_the_archive_is_refused() {
     };
     cluster.ask_until(0, "INFO", is_ready).unwrap();
     join_until(&cluster, &wrong, "cannot read the cluster's archive");
-    let _joiner = join_until(&cluster, &right, "it is a node now");
+    let _joiner = join_until(&cluster, &right, "joined the cluster");
 }

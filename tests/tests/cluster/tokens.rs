@@ -26,7 +26,7 @@ fn a_token_is_replaced_node_by_node_and_the_one_before_ends_with_the_last() {
         cluster.start_node(place).unwrap();
         let said = cluster.servers[place].as_ref().unwrap().said_at_start();
         assert!(
-            said.contains("--cluster-token is not the token that the data directory"),
+            said.contains("--cluster-token differs from the token in the data directory"),
             "{said}"
         );
         assert!(said.contains("quoring-ctl token DIR"), "{said}");
@@ -36,7 +36,7 @@ fn a_token_is_replaced_node_by_node_and_the_one_before_ends_with_the_last() {
         assert_eq!(cluster.ask(&format!("SET with:{place} 1")).unwrap(), Value::ok());
     }
     for server in cluster.servers.iter().flatten() {
-        await_line(server, "all nodes have the new token: the one before holds no more");
+        await_line(server, "cluster token rotation complete; the old token is no longer valid");
     }
     for place in 0..3 {
         let keys = identity_of(cluster.directory(place)).unwrap().keys.unwrap();

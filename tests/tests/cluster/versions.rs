@@ -71,10 +71,10 @@ fn a_new_cluster_has_the_newest_version_and_none_goes_beyond_its_programs() {
     for place in 0..3 {
         let mut client = client(&cluster, place);
         let why = error(&mut client, &format!("NODES RAISE-VERSION {beyond}"));
-        let expected = format!("applies versions {} to {NEWEST}, not {beyond}", Version::OLDEST);
-        assert!(why.contains(&expected) && why.contains("Start it with one that does"), "{why}");
+        let expected = format!("supports versions {} to {NEWEST}, not {beyond}", Version::OLDEST);
+        assert!(why.contains(&expected) && why.contains("Start it with a newer binary"), "{why}");
         let why = error(&mut client, "NODES RAISE-VERSION 1");
-        assert!(why.contains(&format!("has version {NEWEST}, and none is ever lowered")), "{why}");
+        assert!(why.contains(&format!("has version {NEWEST}, which cannot be lowered")), "{why}");
         for wrong in ["x", "-1", "65536", "1 2"] {
             let why = error(&mut client, &format!("NODES RAISE-VERSION {wrong}"));
             assert!(why.contains("RAISE-VERSION and the version"), "{why}");
@@ -120,8 +120,8 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     assert_eq!(Hello::decode(&answer).unwrap().version, NEWEST);
     assert_eq!(stream.read(&mut answer).unwrap(), 0, "it is closed then");
     let what = format!(
-        "the cluster has version {NEWEST}, and the program of node {} applies 1 to 1: node {} \
-         takes no part. Start one that applies {NEWEST} there",
+        "the cluster has version {NEWEST}, and the binary of node {} supports 1 to 1: \
+         node {} is excluded. Start a binary that supports {NEWEST} there",
         other + 1,
         other + 1
     );
@@ -164,7 +164,7 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
     // What the program of one that is down applies is not known.
     let away = (leader + 1) % 3;
     cluster.kill(away).unwrap();
-    let unknown = format!("node {} is not linked", away + 1);
+    let unknown = format!("node {} is not connected", away + 1);
     for place in (0..3).filter(|place| *place != away) {
         let fits = |info: &str| info.contains("link=down,applies=unknown");
         cluster.await_info(place, fits).unwrap();
@@ -232,7 +232,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     let mut cluster = of_the_first_version();
     (0..3).for_each(|place| cluster.start_node_by(place, older()).unwrap());
     let said = cluster.servers[0].as_ref().unwrap().said_at_start();
-    assert!(said.contains("an older program formed this cluster, and made its id of"), "{said}");
+    assert!(said.contains("an older binary derived this cluster's id"), "{said}");
     let mut written = 0;
     let mut write = |cluster: &Cluster| {
         for _ in 0..50 {
@@ -259,7 +259,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
         let leader = cluster.leader().unwrap();
         cluster.await_links(leader).unwrap();
         let why = refusal(&cluster, "NODES RAISE-VERSION 2");
-        assert!(why.contains("applies versions 1 to 1, not 2"), "{why}");
+        assert!(why.contains("supports versions 1 to 1, not 2"), "{why}");
     }
     // Until then the program before can be started again, on any node.
     cluster.stop(1).unwrap();
@@ -278,7 +278,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     cluster.stop(other).unwrap();
     cluster.start_node_by(other, older()).unwrap();
     let server = cluster.servers[other].as_ref().unwrap();
-    let what = "this program applies 1 to 1: this node takes no part. Start one that applies 2";
+    let what = "this binary supports 1 to 1: this node is excluded. Start a binary that supports 2";
     assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
     cluster.kill(other).unwrap();
     cluster.start_node(other).unwrap();
@@ -314,7 +314,7 @@ fn a_machine_joins_a_cluster_that_an_older_program_formed_and_its_token_is_repla
     replace_token(folder.path(), token).unwrap();
     let joined = Server::start(folder.path(), &["--cores", "1"]).unwrap();
     for server in cluster.servers.iter().flatten().chain([&joined]) {
-        let what = "all nodes have the new token: the one before holds no more";
+        let what = "cluster token rotation complete; the old token is no longer valid";
         assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
     }
     cluster.await_equal().unwrap();

@@ -27,9 +27,9 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
         assert!(said.is_some(), "node {} does not say: {what}", from + 1);
     };
     let number = wiped + 1;
-    names(leader, &format!("node {number} has come with another data directory"));
-    names(third, &format!("node {number} has come with another data directory"));
-    names(wiped, "knows this node by another data directory");
+    names(leader, &format!("node {number} is rejected: it connected with another data"));
+    names(third, &format!("node {number} is rejected: it connected with another data"));
+    names(wiped, "knows it by another data directory");
     assert_eq!(client.run("SET a 2").unwrap(), Value::ok(), "two of three go on");
     // Without the third one there is no majority: the wiped one is not counted, nor does it vote.
     cluster.kill(third).unwrap();
@@ -100,7 +100,7 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
     }
     launch(&mut cluster, 2);
     cluster.await_ready().unwrap();
-    let what = "knows this node by another data directory";
+    let what = "knows it by another data directory";
     for place in 0..2 {
         let server = cluster.servers[place].as_ref().unwrap();
         assert!(server.await_line(what, WAIT_MAX).is_some());

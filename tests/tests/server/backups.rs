@@ -103,7 +103,7 @@ fn a_copy_without_its_logs_is_refused_and_served_from_checkpoints_after_a_repair
 
 #[test]
 fn a_copy_of_a_running_server_is_warned_of_once() {
-    const WARNING: &str = "shards are of different moments";
+    const WARNING: &str = "shards may be inconsistent";
     let backup = Backup::new("2");
     let server = backup.start("data");
     write(&server, "tonight");
@@ -128,7 +128,11 @@ fn a_copy_of_a_stopped_server_that_has_had_more_cores_is_sound() {
     Server::start(&data, &["--cores", "1"]).unwrap().stop().unwrap();
     copy(&data, &backup).unwrap();
     let server = Server::start(&backup, &["--cores", "1"]).unwrap();
-    assert!(!server.said_at_start().contains("different moments"), "{}", server.said_at_start());
+    assert!(
+        !server.said_at_start().contains("shards may be inconsistent"),
+        "{}",
+        server.said_at_start()
+    );
     assert_eq!(read(&server), ["today"]);
 }
 
@@ -137,7 +141,7 @@ fn data_that_a_server_without_durability_leaves_unread_are_named() {
     let backup = Backup::new("1");
     let server = Server::start(&backup.path("data"), &["--durability", "none"]).unwrap();
     let said = server.said_at_start();
-    assert!(said.contains("there are data in the directory"), "{said}");
+    assert!(said.contains("ignores the existing data"), "{said}");
     assert_eq!(server.client().unwrap().run("DBSIZE").unwrap(), Value::Integer(0));
     server.stop().unwrap();
     assert_eq!(read(&backup.start("data")), ["today"]);

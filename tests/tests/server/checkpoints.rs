@@ -146,7 +146,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
     // Without any the log does not reach back far enough: refused, not begun anew.
     std::fs::remove_dir_all(directory.path().join("checkpoints")).unwrap();
     let said = Server::refuses(directory.path(), &ONE_CORE).unwrap();
-    assert!(said.contains("no sound checkpoint") || said.contains("no log has entry"), "{said}");
+    assert!(said.contains("no valid checkpoint") || said.contains("no log has entry"), "{said}");
 }
 
 /// SAVE is for what was written before it, though a checkpoint is under way that began earlier.

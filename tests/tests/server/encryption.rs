@@ -127,7 +127,7 @@ fn starts_without_the_key_name_it_and_change_nothing() {
     fs::rename(&copy, &away).unwrap();
     fs::write(&keys, fs::read_to_string(&away).unwrap().replace("serial = ", "serial = 1"))
         .unwrap();
-    assert!(refusal(KEY).contains("keys.toml is damaged"));
+    assert!(refusal(KEY).contains("keys.toml is corrupt"));
     fs::remove_file(&keys).unwrap();
     for flags in ["", KEY] {
         assert!(refusal(flags).contains("Restore the keys.toml") && !keys.exists());
@@ -143,7 +143,7 @@ fn key_encrypting_key_is_replaced_while_running_and_by_a_restart() {
     let flags = format!("{KEY} --archive @archive --encryption-rotate-every 1s");
     let server = site.start("data", &flags).unwrap();
     server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
-    assert!(server.await_line("a new data key", std::time::Duration::from_secs(60)).is_some());
+    assert!(server.await_line("data key rotated", std::time::Duration::from_secs(60)).is_some());
     let digest = fill(&server);
     server.stop().unwrap();
 
@@ -267,7 +267,7 @@ fn plain_directory_is_encrypted_by_a_start_even_if_that_is_interrupted() {
     for (path, suffix) in [(segment, ".encrypted"), (checkpoint, ".new")] {
         let obstacle = format!("{}{suffix}", path.display());
         fs::create_dir(&obstacle).unwrap();
-        assert!(site.refuses("data", KEY).unwrap().contains("goes on from here"));
+        assert!(site.refuses("data", KEY).unwrap().contains("resumes from here"));
         fs::remove_dir(obstacle).unwrap();
     }
     assert!(site.ctl(&format!("verify @data {KEY}"), false).contains("interrupted"));

@@ -135,7 +135,7 @@ fn a_second_signal_ends_at_once_unless_it_follows_the_first_closely() {
     // That second begins when the server hears the request, which may be late.
     let says_so = (0..300).any(|_| {
         server.signal(libc::SIGTERM);
-        let line = "asked to stop again: ending at once";
+        let line = "second shutdown signal: exiting immediately";
         server.await_line(line, Duration::from_millis(200)).is_some()
     });
     assert!(says_so);
@@ -150,7 +150,7 @@ fn a_start_that_may_not_pin_its_threads_says_so_and_goes_on() {
     forbid(&mut command, libc::SYS_sched_setaffinity);
     let server = Server::start_by(command, directory.path(), &[]).unwrap();
     let said = server.said_at_start();
-    assert!(said.contains("not pinned, may be slower at times"), "{said}");
+    assert!(said.contains("thread not pinned, which may add latency"), "{said}");
     check(&mut server.client().unwrap(), "SET key value", Value::ok());
     server.stop().unwrap();
 }

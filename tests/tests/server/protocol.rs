@@ -306,7 +306,7 @@ fn a_server_stops_though_a_client_reads_nothing() {
             std::thread::yield_now();
         }
         server.signal(libc::SIGTERM);
-        let said = server.await_line("the server stops, and the client has read nothing", WAIT_MAX);
+        let said = server.await_line("disconnected at shutdown: it read nothing", WAIT_MAX);
         assert!(said.is_some(), "{cores} cores");
         server.await_end().unwrap();
     }

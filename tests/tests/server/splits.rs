@@ -183,7 +183,7 @@ fn a_checkpoint_that_is_lost_after_a_split_refuses_the_start() {
     server.stop().unwrap();
     site.start("data", "--shards 4").unwrap().kill().unwrap();
     std::fs::remove_file(site.path("data/checkpoints/0003-0000000000000001.ckpt")).unwrap();
-    check_says(&site.refuses("data", "").unwrap(), &["shard 3", "no sound checkpoint"]);
+    check_says(&site.refuses("data", "").unwrap(), &["shard 3", "no valid checkpoint"]);
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn whatever_of_io_uring_is_forbidden_a_start_goes_on_without() {
         forbid(&mut command, call);
         let server = Server::start_by(command, directory.path(), &["--cores", "1"]).unwrap();
         let said = server.said_at_start().to_owned();
-        assert!(said.contains("epoll and threads do the work of io_uring"), "{said}");
+        assert!(said.contains("falling back to epoll"), "{said}");
         server.stop().unwrap();
     }
 }
@@ -78,8 +78,8 @@ fn a_log_level_that_is_none_is_refused() {
     };
     let data = directory.path().join("data");
     let said = Server::refuses_by(run("verbose"), &data, &["--cores", "1"]).unwrap();
-    let expected = "QUORING_LOG has 'verbose', which is no level: it is one of off, error, warn, \
-                    info, debug, trace, or PART=LEVEL";
+    let expected = "QUORING_LOG has 'verbose', which is not a level: use one of off, error, warn, \
+                info, debug, trace, or PART=LEVEL";
     assert!(said.contains(expected), "{said}");
     assert!(!data.exists());
     let server = Server::start_by(run("warn,server=info,quoring=info"), &data, &["--cores", "1"]);
@@ -160,8 +160,13 @@ fn a_start_waits_for_writes_of_the_process_before() {
         let mut next = give_key(&mut command).stderr(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(next.stderr.take().unwrap()).lines();
         let mut said = lines.by_ref().map_while(Result::ok);
-        let first = said.find(|line| line.contains("waits for writes") || line.contains("ready"));
-        assert!(first.as_ref().is_some_and(|line| line.contains("waits for writes")), "{first:?}");
+        let first = said.find(|line| {
+            line.contains("waiting for the previous process") || line.contains("ready")
+        });
+        assert!(
+            first.as_ref().is_some_and(|line| line.contains("waiting for the previous process")),
+            "{first:?}"
+        );
         drop(written);
         assert!(said.any(|line| line.contains("ready")), "it goes on");
         next.kill().unwrap();

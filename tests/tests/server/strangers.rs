@@ -143,7 +143,7 @@ fn many_strangers_get_few_lines_in_the_log() {
             if line.contains("DEBUG LOG") {
                 break line;
             }
-            lines += usize::from(line.contains("it speaks HTTP"));
+            lines += usize::from(line.contains("received an HTTP request"));
         };
         // Ten a core and minute.
         assert!((1..=40).contains(&lines), "{lines} lines");
@@ -214,7 +214,7 @@ fn a_file_with_secrets_that_everybody_may_read_is_warned_of() {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
         let server = Server::start(&data, &arguments).unwrap();
         let said = server.said_at_start();
-        assert_eq!(said.contains("may read the secrets in"), warns, "{said}");
+        assert_eq!(said.contains("is world-readable"), warns, "{said}");
         assert!(!said.contains("secret\""), "{said}");
         server.stop().unwrap();
     }

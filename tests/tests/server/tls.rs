@@ -235,7 +235,7 @@ fn unusable_files_and_settings_refuse_the_start() -> Result<()> {
     for (flags, cause) in [
         ("--tls-cert-file=", "needs tls-cert-file"),
         ("--tls-cert-file @none", "cannot read"),
-        ("--tls-cert-file @", "no regular file"),
+        ("--tls-cert-file @", "not a regular file"),
         ("--tls-cert-file @der", "no certificate in PEM form"),
         ("--tls-cert-file @short", "cut short"),
         ("--tls-key-file @client.key", "not that of the first certificate"),
@@ -302,13 +302,13 @@ fn certificates_are_replaced_whole_or_not_at_all() -> Result<()> {
     assert_eq!(set(&format!("{all} tls-auto-reload-interval 1")), "OK");
     assert_eq!(admits(), [false, true]);
 
-    secured.logs("was replaced");
+    secured.logs("configuration reloaded");
     let put_back = |file| std::fs::rename(secured.ca.path(file), next.path(file));
     put_back("server.crt")?;
-    secured.logs("stays as it was");
+    secured.logs("TLS reload failed");
     assert_eq!(admits(), [false, true]);
     put_back("ca.crt").and_then(|()| put_back("server.key"))?;
-    secured.logs("was replaced");
+    secured.logs("configuration reloaded");
     assert_eq!(admits(), [true, false]);
     assert_eq!(client.run("CONFIG GET timeout")?.flat(), "timeout 0");
     Ok(())
@@ -375,7 +375,7 @@ fn unfinished_handshakes_are_bounded_in_number_size_and_time() -> Result<()> {
         assert!(Instant::now() < deadline, "too many handshakes stay");
         std::thread::sleep(Duration::from_millis(5));
     }
-    secured.logs("too many TLS handshakes");
+    secured.logs("too many pending TLS handshakes");
     let mut client = secured.client("client")?;
     assert_has(client.run("INFO clients")?.flat(), "connected_clients:1\r");
     drop(silent);

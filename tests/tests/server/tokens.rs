@@ -93,8 +93,8 @@ fn refusals_have_their_reason_in_the_logs_and_no_token_anywhere() {
     let with = |changes| key.token("app", changes);
     let cases = [
         (with(json!({"exp": now_s - 7000})), "expired", "expired 70"),
-        (with(json!({"iat": now_s + 7099})), "not-yet-valid", "begins in 70"),
-        (with(json!({"nbf": now_s + 7099})), "not-yet-valid", "a clock is off"),
+        (with(json!({"iat": now_s + 7099})), "not-yet-valid", "not valid for another 70"),
+        (with(json!({"nbf": now_s + 7099})), "not-yet-valid", "clock skew"),
         (with(json!({"exp": null})), "malformed", "no exp"),
         (with(json!({"aud": "shop"})), "wrong-audience", "'shop', not 'quoring'"),
         (with(json!({"aud": null})), "wrong-audience", "'null'"),
@@ -124,7 +124,7 @@ fn refusals_have_their_reason_in_the_logs_and_no_token_anywhere() {
     }
     server.signal(libc::SIGTERM);
     shown.extend(std::iter::from_fn(|| server.await_line("", WAIT_MAX)));
-    assert!(shown.contains("a login is refused: it expired 70"), "{shown}");
+    assert!(shown.contains("authentication failed: it expired 70"), "{shown}");
     shown += &std::fs::read_to_string(files.path("audit")).unwrap();
     assert!(!shown.contains("eyJ") && !shown.contains("example+key"), "{shown}");
 }
@@ -187,7 +187,7 @@ fn keys_are_discovered_rotated_and_kept_while_the_issuer_is_away() {
 
     // The first login with a new key waits for it. Others with unknown keys cause no fetch.
     let server = files.start(&APP);
-    server.await_line("has the keys", WAIT_MAX).unwrap();
+    server.await_line("fetched the keys", WAIT_MAX).unwrap();
     let mut client = server.client().unwrap();
     files.write("bearer", "second\n");
     issuer.served().key_set = Some(SigningKey::new(2).key_set());
@@ -214,7 +214,7 @@ fn changed_files_hold_at_once_and_broken_ones_change_nothing() {
     let auth = |key| format!("AUTH app {}", SigningKey::new(key).token("app", json!({})));
     files.write("keys.json", &format!("\u{feff}{}\r\n", SigningKey::new(2).key_set()));
     files.write("issuers.toml", "[jwt.idp");
-    server.await_line("stay as they are", WAIT_MAX).unwrap();
+    server.await_line("cannot reload token issuers", WAIT_MAX).unwrap();
     let mut client = server.client().unwrap();
     client.await_reply(&auth(2), "OK").unwrap();
     converse(&mut client, &format!("{} => {WRONG}", auth(1)));

@@ -15,7 +15,7 @@ use crate::workload::Settings;
 pub struct Options {
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// The server; of several addresses the leader is used, also after a failover
+    /// Server address; given several, the client follows the leader across failovers
     #[arg(long, value_name = "HOST:PORT,…", default_value = "127.0.0.1:6379")]
     #[arg(value_delimiter = ',')]
     pub at: Vec<String>,
@@ -45,14 +45,14 @@ pub struct Options {
     /// Clients, each with a connection to each node that it needs
     #[arg(long, short, default_value_t = 50, value_parser = parse_up_to::<100_000>)]
     pub clients: u32,
-    /// Operations that a client has under way
+    /// Operations in flight per client
     #[arg(long, short = 'P', default_value_t = 1)]
     #[arg(value_parser = parse_up_to::<10_000>)]
     pub pipeline: u32,
-    /// Threads; one a processor if left out, or for half of them if the server is on this machine
+    /// Number of threads [default: one per CPU, or half as many if the server is local]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1024))]
     pub threads: Option<u32>,
-    /// A stage for each: `max` is a closed loop; 20000, 20k or 50% of the last `max` an open one
+    /// One stage per rate: `max` is closed-loop; 20000, 20k or 50% of the last `max` is open-loop
     #[arg(long, value_name = "RATE,…", default_value = "max", value_delimiter = ',')]
     #[arg(value_parser = parse_rate)]
     pub rate: Vec<Rate>,
@@ -62,13 +62,13 @@ pub struct Options {
     /// Load before each stage that is not measured
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_time)]
     pub warm_up: Duration,
-    /// An operation fails after so long without an answer
+    /// Timeout of an operation
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub timeout: Duration,
     /// The seed of keys and values
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// By what sockets are used; uring if left out, or epoll where io_uring is forbidden
+    /// I/O backend [default: uring, or epoll where io_uring is forbidden]
     #[arg(long, env = "QUORING_IO")]
     pub io: Option<Io>,
     /// The run's name in reports; the server's name and version if left out

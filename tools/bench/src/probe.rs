@@ -103,7 +103,7 @@ impl Control {
         for (place, greeting) in access.greeting.iter().enumerate() {
             match control.call(greeting).context(hint)? {
                 Value::Error(error) if error.starts_with("NOAUTH") => {
-                    bail!("it wants a password: set QUORING_PASSWORD, or give --password")
+                    bail!("it requires a password: set QUORING_PASSWORD, or give --password")
                 }
                 Value::Error(error) if is_refusal(&error, place + 1 == access.greeting.len()) => {
                     bail!(error)

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 /// A line of a reply; a longer one is of another protocol.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-const FOREIGN: &str = "the reply is not in the protocol of Redis";
+const FOREIGN: &str = "the reply is not valid RESP";
 
 pub fn write_head(out: &mut Vec<u8>, mark: u8, count: usize) {
     out.push(mark);

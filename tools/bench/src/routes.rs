@@ -90,8 +90,11 @@ pub fn slot_of(key: &[u8]) -> usize {
 
 /// IPv4 first: a server on `localhost` often listens there alone.
 fn resolve(host: &str, port: &str) -> Result<SocketAddr> {
-    let port: u16 = port.parse().context("the port is no number up to 65535")?;
-    (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6).context("it has no address")
+    let port: u16 = port.parse().context("the port must be a number up to 65535")?;
+    (host, port)
+        .to_socket_addrs()?
+        .min_by_key(SocketAddr::is_ipv6)
+        .context("cannot resolve the host name")
 }
 
 #[cfg(test)]

@@ -220,7 +220,10 @@ impl Crew<'_> {
     /// The sum of all threads' tallies.
     fn carry_out(&self, task: Task, title: &str) -> Result<Tally> {
         self.shared.swept.store(0, Ordering::Relaxed);
-        self.tasks.iter().try_for_each(|thread| thread.send(task)).context("a thread has ended")?;
+        self.tasks
+            .iter()
+            .try_for_each(|thread| thread.send(task))
+            .context("a worker thread has exited")?;
         let is_terminal = std::io::stderr().is_terminal();
         let period = Duration::from_millis(if is_terminal { 250 } else { 1_000 });
         let show = |line: &str| {
@@ -235,7 +238,7 @@ impl Crew<'_> {
             match self.reports.recv_timeout(period) {
                 Ok(report) => tallies.push(report.inspect_err(|_| show(""))?),
                 Err(RecvTimeoutError::Timeout) => show(&format!("{title}{}", self.progress(task))),
-                Err(RecvTimeoutError::Disconnected) => bail!("a thread has ended"),
+                Err(RecvTimeoutError::Disconnected) => bail!("a worker thread has exited"),
             }
         }
         show("");

@@ -25,10 +25,10 @@ pub struct Settings {
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     #[serde(default, deserialize_with = "read_count")]
     keys: Option<u64>,
-    /// Beginning of each key; bench: unless the workload says otherwise
+    /// Key prefix [default: the workload's, or bench:]
     #[arg(long)]
     prefix: Option<String>,
-    /// Choice of keys; uniform unless the workload says otherwise
+    /// Key distribution [default: the workload's, or uniform]
     #[arg(long)]
     distribution: Option<Distribution>,
     /// Skew of zipfian and latest, between 0 and 1; 0.99 if left out
@@ -38,7 +38,7 @@ pub struct Settings {
     #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     #[serde(default, deserialize_with = "read_share")]
     hot_keys: Option<f64>,
-    /// Share of the operations that go to them; 80% if left out
+    /// Share of the operations that use hot keys [default: 80%]
     #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     #[serde(default, deserialize_with = "read_share")]
     hot_operations: Option<f64>,

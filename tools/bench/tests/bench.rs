@@ -225,7 +225,7 @@ fn large_values_pass_tls_and_a_login_also_without_io_uring() {
     let at = format!("--at 127.0.0.1:{} --cacert @ca.crt", port.number);
     let at = ca.words(&format!("{at} --cert @client.crt --key @client.key")).join(" ");
     let (code, said) = finish(&mut program(&at));
-    assert!(code == 2 && said.contains("wants a password"), "{said}");
+    assert!(code == 2 && said.contains("requires a password"), "{said}");
     for is_forbidden in [false, true] {
         let more = "--user default --password secret --verify --keys 4 --value-size 1mb-6mb -c 2";
         let mut command = program(&format!("{at} {more} {SHORT}"));

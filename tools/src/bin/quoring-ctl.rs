@@ -7,8 +7,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use base::config::archive::parse_duration;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tools::ctl::archive::location::Location;
+use tools::ctl::client::Server;
 use tools::ctl::encryption::KeyFlags;
 use tools::ctl::shards::{self, Change, Patience};
 use tools::ctl::{
@@ -19,7 +20,7 @@ use tools::ctl::{
 #[global_allocator]
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
-/// Looks at a server or its data directory; forms and changes clusters
+/// Administer Quoring servers, clusters, backups and data directories
 #[derive(Parser)]
 #[command(name = "quoring-ctl", version)]
 struct Flags {
@@ -34,7 +35,7 @@ enum Action {
         /// Segments, or directories of them (core-0)
         #[arg(required = true)]
         paths: Vec<PathBuf>,
-        /// Show keys and values whole
+        /// Do not truncate keys and values
         #[arg(long)]
         full: bool,
         #[command(flatten)]
@@ -61,27 +62,27 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
-    /// Bring back a moment of an archive, as a new directory or into a running server
+    /// Restore a point in time from an archive, into a new directory or a running server
     Restore {
         #[command(flatten)]
         options: restore::Options,
         #[command(flatten)]
         at: At,
     },
-    /// Bring back the keys that FLUSHALL or FLUSHDB has removed, and keep all later writes
+    /// Restore the keys that FLUSHALL or FLUSHDB deleted, keeping all later writes
     UndoFlush {
         #[command(flatten)]
         options: undo_flush::Options,
         #[command(flatten)]
         at: At,
     },
-    /// Look after an archive
+    /// List, verify, mark or expire an archive
     #[command(subcommand)]
     Archive(ArchiveAction),
-    /// Change the keys of a running node's encryption at rest
+    /// Rotate or rewrap a running node's encryption keys
     #[command(subcommand)]
     Encryption(EncryptionAction),
-    /// Say how a running server is
+    /// Show the health of a running server
     Status {
         #[command(flatten)]
         at: At,
@@ -91,22 +92,22 @@ enum Action {
         #[arg(long, hide = true)]
         port: Option<u16>,
     },
-    /// Exit with 0 if clients are served at this node, else say why not
+    /// Exit with 0 if the node serves clients; otherwise print the reason
     Ready(At),
-    /// Form a cluster of the machines that wait for one (--join); say it to one of them
+    /// Form a cluster from nodes started with --join; run it against one of them
     Init(At),
-    /// Make a running lone server the first node of a cluster, which machines with --join enter
+    /// Convert a running standalone server into the first node of a cluster
     Grow {
         #[command(flatten)]
         options: grow::Options,
         #[command(flatten)]
         at: At,
     },
-    /// Say who is in the cluster
+    /// List the cluster's members
     Nodes(At),
-    /// Say how a node comes into the cluster: its machine adds itself
+    /// Explain how to add a node with --join
     AddNode,
-    /// Take a node out of the cluster; say it to any node that stays
+    /// Remove a node from the cluster; run it against any remaining node
     RemoveNode {
         node: u64,
         #[command(flatten)]
@@ -114,7 +115,7 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
-    /// Have a node lead nothing
+    /// Transfer leadership away from a node, and keep it from being elected
     Drain {
         node: u64,
         #[command(flatten)]
@@ -122,7 +123,7 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
-    /// Let a node lead again
+    /// Allow a drained node to become leader again
     Undrain {
         node: u64,
         #[command(flatten)]
@@ -130,44 +131,44 @@ enum Action {
     },
     #[command(flatten)]
     Shard(ShardAction),
-    /// Give a cluster more shards; all its nodes start again, and load their data twice
+    /// Increase the number of shards; all nodes restart and load their data twice
     Split {
         #[command(flatten)]
         options: tools::ctl::split::Options,
         #[command(flatten)]
         at: At,
     },
-    /// Let the nodes use what newer programs can, once all run such ones; there is no way back
+    /// Raise the cluster version after upgrading all nodes; irreversible
     RaiseVersion {
-        /// The newest that the leading node's program applies, if left out
+        /// Target version [default: the newest that the leader supports]
         version: Option<u16>,
         #[command(flatten)]
         at: At,
     },
-    /// Let the node of this directory go on without the others, which are lost for good
+    /// Recover from permanent quorum loss with one surviving node; may lose writes
     ForceQuorum {
         /// The --dir of the survivor, whose server is stopped
         directory: PathBuf,
         #[arg(long)]
         yes_i_accept_losing_acknowledged_writes: bool,
     },
-    /// Make a server of its own out of a copy of a node's directory, with the data that it has
+    /// Convert a copy of a node's data directory for use by a standalone server
     Detach {
         /// The --dir of the copy, whose server is stopped
         directory: PathBuf,
     },
-    /// Say that a directory was copied here to move it: it takes over as node and in the archive
+    /// Confirm that a copied data directory replaces its original
     Moved {
         /// The --dir of the copy, whose server is stopped
         directory: PathBuf,
         #[arg(long)]
         yes_the_original_is_stopped_for_good: bool,
     },
-    /// Give a node another token of its cluster: one node after the other, while service goes on
+    /// Rotate the cluster token, one stopped node at a time
     Token {
         /// The node's --dir, whose server is stopped
         directory: PathBuf,
-        /// Where the new token is, on one line; standard input if left out
+        /// File with the new token on one line [default: standard input]
         #[arg(long)]
         file: Option<PathBuf>,
         #[arg(long)]
@@ -175,7 +176,7 @@ enum Action {
         #[command(flatten)]
         key: KeyFlags,
     },
-    /// Let a server start again whose logs lack their ends, and say what that costs
+    /// Repair a corrupt or truncated log, and report what is lost
     Repair {
         /// The server's --dir, while it is stopped
         directory: PathBuf,
@@ -184,14 +185,14 @@ enum Action {
         #[command(flatten)]
         key: KeyFlags,
     },
-    /// Make a login that may do everything during a node's next start
+    /// Create a full-access login for a node's next start
     Rescue {
         /// The node's --dir
         directory: PathBuf,
         #[command(flatten)]
         key: KeyFlags,
     },
-    /// Say whether every log of a data directory is sound
+    /// Check a data directory for corruption
     Verify {
         /// The server's --dir
         directory: PathBuf,
@@ -207,13 +208,13 @@ enum ShardAction {
     Leaders(LeadersAction),
     /// Show each shard's leader and replicas, and each node's share
     Shards(At),
-    /// Move a replica of a shard, or its lead
+    /// Move a shard's replica or leadership to another node
     MoveShard {
         shard: u16,
-        /// The node that gives up its replica; the lead moves if left out
+        /// Node to move the replica from; omit it to transfer leadership
         #[arg(long, value_name = "NODE")]
         from: Option<u64>,
-        /// The node that gets the replica, or the lead
+        /// Node that receives the replica or the leadership
         #[arg(long, value_name = "NODE")]
         to: u64,
         #[command(flatten)]
@@ -221,7 +222,7 @@ enum ShardAction {
         #[command(flatten)]
         at: At,
     },
-    /// Start or stop the balancing of leads and replicas, or list its next moves
+    /// Turn leader and replica balancing on or off, or list its next moves
     Balance {
         #[arg(value_parser = ["on", "off"], required_unless_present = "dry_run")]
         state: Option<String>,
@@ -279,9 +280,9 @@ impl ShardAction {
 
 #[derive(Subcommand)]
 enum EncryptionAction {
-    /// Make a new data key for what the node writes from now on
+    /// Create a new data key for future writes
     Rotate(At),
-    /// Wrap the data keys of the node and its archive by the present --encryption-key
+    /// Rewrap the data keys of the node and its archive with the current --encryption-key
     Rewrap(At),
 }
 
@@ -289,11 +290,11 @@ enum EncryptionAction {
 enum ArchiveAction {
     /// Show the restorable ranges, their gaps, and the marks
     List(Location),
-    /// Show the bases and the newest cut too
+    /// Like list, plus the base backups and the latest restore point
     Describe(Location),
-    /// Check every object, and restore the newest cut in memory
+    /// Check every object, and restore the latest point in memory
     Verify(Location),
-    /// Name this moment of a running server, and wait until it is restorable
+    /// Create a named restore point, and wait until it is archived
     Mark {
         #[command(flatten)]
         location: Location,
@@ -303,11 +304,11 @@ enum ArchiveAction {
     },
     /// Have a node restore the archive and compare it with its own data
     Rehearse(At),
-    /// Remove what is older than the window, as a running server does by itself
+    /// Delete history older than the retention window, as a running server does
     Expire {
         #[command(flatten)]
         location: Location,
-        /// Such as 7d [default: the server's archive-window]
+        /// Retention window, such as 7d [default: the server's archive-window]
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         window: Option<u64>,
         /// Allow a shorter window than the server's
@@ -339,7 +340,7 @@ const AT_DEFAULT: &str = "127.0.0.1:6379";
 /// A running server.
 #[derive(clap::Args)]
 struct At {
-    /// Its port for clients, as HOST:PORT
+    /// Client address of the server, as HOST:PORT
     #[arg(long, default_value = AT_DEFAULT, env = "QUORING_AT")]
     at: String,
     /// The user to log in as, if not `default`
@@ -354,26 +355,51 @@ struct At {
 }
 
 impl At {
-    fn server(self) -> anyhow::Result<status::Server> {
+    fn server(self) -> anyhow::Result<Server> {
         // A variable that is set to nothing says nothing.
         let at = if self.at.is_empty() { AT_DEFAULT } else { &self.at };
-        let (host, port) = at.rsplit_once(':').context("--at is HOST:PORT")?;
-        let port = port.parse().context("--at is HOST:PORT")?;
+        let (host, port) = at.rsplit_once(':').context("--at must be HOST:PORT")?;
+        let port = port.parse().context("--at must be HOST:PORT")?;
         // An address of IPv6 is in brackets.
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let given = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let password = self.password.or_else(|| given("QUORING_PASSWORD"));
         let password = password.or_else(|| given("QUORING_REQUIREPASS"));
         let user = self.user.filter(|name| !name.is_empty());
-        Ok(status::Server { host: host.into(), port, user, password, tls: self.tls.connector()? })
+        Ok(Server { host: host.into(), port, user, password, tls: self.tls.connector()? })
     }
 }
 
 /// Bytes shown of a key or value, unless `--full`.
 const SHOWN_BYTES_MAX: usize = 64;
 
+/// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Status", &["status", "ready", "nodes", "shards"]),
+    ("Cluster", &["init", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
+    ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
+    ("Backup", &["archive", "restore", "undo-flush"]),
+    ("Migration", &["import", "export", "migrate"]),
+    ("Security", &["encryption", "token", "rescue"]),
+    ("Recovery", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
+];
+
+/// The parser, with grouped help: clap has only one heading for all subcommands.
+fn command() -> clap::Command {
+    let command = Flags::command();
+    let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
+    for (title, names) in GROUPS {
+        template += &format!("\n{title} commands:\n");
+        for name in names {
+            let about = command.find_subcommand(name).and_then(clap::Command::get_about);
+            template += &format!("  {name:<15}{}\n", about.cloned().unwrap_or_default());
+        }
+    }
+    command.help_template(template + "\nOptions:\n{options}")
+}
+
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let flags = Flags::from_arg_matches(&command().get_matches()).unwrap_or_else(|it| it.exit());
     let mut out = BufWriter::new(std::io::stdout().lock());
     let result = run(flags.action, &mut out);
     let result = result.and_then(|sound| Ok(out.flush().map(|()| sound)?));
@@ -443,4 +469,19 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<std::io::Error>();
     io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn help_lists_every_command_once() {
+        let mut command = command();
+        let help = command.render_help().to_string();
+        let names = command.get_subcommands().map(clap::Command::get_name);
+        for name in names.filter(|name| *name != "help") {
+            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
+        }
+    }
 }

@@ -151,7 +151,7 @@ pub fn expire(
         let window_ms = window_ms.unwrap_or(catalogue.window_ms);
         ensure!(
             window_ms >= catalogue.window_ms || force,
-            "the archive's window is {}. --force gives up the rest of it for good",
+            "the archive's window is {}. --force permanently deletes the rest of it",
             duration_text(catalogue.window_ms)
         );
         let count = catalogue.expire(window_ms);
@@ -177,14 +177,14 @@ pub fn expire(
             return list(&catalogue, out).map(|_| true);
         }
     }
-    bail!("the server wrote each next object first; try again")
+    bail!("conflict with the server's uploads; try again")
 }
 
 /// A reader without the right to write goes on without one.
 pub fn hold(store: &Arc<dyn ObjectStore>, base: &Base) -> Option<Hold> {
     Hold::take(store, base)
         .inspect_err(|error| {
-            eprintln!("warning: nothing keeps the base from expiring meanwhile: {error}")
+            eprintln!("warning: cannot protect the base backup from expiry: {error}")
         })
         .ok()
 }

@@ -14,10 +14,10 @@ use super::{owner, parallel};
 
 #[derive(clap::Args, Default)]
 pub struct Destination {
-    /// Make this new data directory, for `quoring --dir`
+    /// Create this data directory, for `quoring --dir`
     #[arg(long, value_name = "DIRECTORY")]
     pub dir: Option<PathBuf>,
-    /// Its shards: at most so many cores hold keys [default: the archive's, or the processors here]
+    /// Number of shards in the new directory [default: the archive's, or one per CPU]
     #[arg(long, requires = "dir", value_parser = clap::value_parser!(u16).range(1..=SHARDS_MAX))]
     pub shards: Option<u16>,
 }

@@ -9,7 +9,7 @@ use base::config::encryption::{Encryption, KeySource};
 use replication::cipher::Keyring;
 use runtime::secrets::forbid_core_dumps;
 
-use super::status::{Server, command};
+use super::client::{Server, command};
 
 #[derive(clap::Args, Clone, Default)]
 pub struct KeyFlags {

@@ -24,8 +24,8 @@ use engine::rdb::Format;
 use engine::rdb::writer::{Counts, FileWriter};
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::client::{Server, UNEXPECTED};
 use super::masters::are_spread;
-use super::status::Server;
 use draft::Draft;
 use session::{Refusal, Session};
 
@@ -47,10 +47,10 @@ pub struct Options {
     /// of streams
     #[arg(long, default_value = "redis-7.2", value_parser = parse_format)]
     format: Format,
-    /// Fetch at most so many megabytes a second
+    /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
-    /// Only these shards, by number and with commas: for a cluster that has lost others
+    /// Comma-separated shards to export, for a cluster that has lost the others
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     only_shards: Vec<usize>,
 }
@@ -79,7 +79,7 @@ struct BrokenOff;
 
 impl std::fmt::Display for BrokenOff {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the transfer broke off")
+        f.write_str("the transfer was interrupted")
     }
 }
 
@@ -95,7 +95,7 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     let name = options.file.display();
     ensure!(options.file != Path::new("-"), "an export cannot go to standard output: name a file");
     let path = options.file.canonicalize().or_else(|_| std::path::absolute(&options.file))?;
-    ensure!(!path.exists() || path.is_file(), "{name} is no regular file");
+    ensure!(!path.exists() || path.is_file(), "{name} is not a regular file");
     let folder = path.parent().unwrap_or(Path::new("/"));
     let mut draft = Draft::create(folder).with_context(|| format!("cannot write {name}"))?;
     // Flattened, since a broken pipe to the server must not pass for one of standard output.
@@ -140,7 +140,7 @@ fn write(options: &Options, server: &Server, file: &mut File) -> Result<Counts> 
             attempts < ATTEMPTS_MAX,
             "{error:#}; that was attempt {attempts}: if leads move, run quoring-ctl balance off"
         );
-        eprintln!("beginning again: {error:#}");
+        eprintln!("retrying: {error:#}");
         attempts += 1;
         file.set_len(0)?;
         file.rewind()?;
@@ -207,7 +207,7 @@ impl Output<'_> {
             Ok(file.write_all(&writer.take())?)
         })?;
         let found = writer.counts.written + writer.counts.expired;
-        ensure!(found == expected, "the server announced other keys");
+        ensure!(found == expected, "the exported keys differ from those that the server announced");
         shards.into_iter().for_each(|shard| is_taken[shard] = true);
         Ok(())
     }
@@ -231,10 +231,10 @@ fn begin(session: &mut Session) -> Result<Begun> {
         }
         std::thread::sleep(RETRY_PAUSE);
     };
-    let [id, at_ms, shards @ ..] = &words[..] else { bail!(session::UNEXPECTED) };
+    let [id, at_ms, shards @ ..] = &words[..] else { bail!(UNEXPECTED) };
     let decode = |shard: &Vec<u8>| (!shard.is_empty()).then(|| Contents::decode(shard)).transpose();
     let shards = shards.iter().map(decode).collect::<Result<_, _>>()?;
-    let at_ms = parse_i64(at_ms).context(session::UNEXPECTED)?;
+    let at_ms = parse_i64(at_ms).context(UNEXPECTED)?;
     Ok(Begun { id: String::from_utf8(id.clone())?, at_ms, shards })
 }
 
@@ -264,7 +264,7 @@ fn fetch(
         }
         let Some(mut next) = line.pop_front() else { return Ok(()) };
         let reply = session.read().context(BrokenOff)?;
-        let [state, bytes] = &reply[..] else { bail!(session::UNEXPECTED) };
+        let [state, bytes] = &reply[..] else { bail!(UNEXPECTED) };
         unanswered -= 1;
         next.read_count += 1;
         next.block.extend_from_slice(bytes);
@@ -272,7 +272,7 @@ fn fetch(
             b"part" => {}
             b"block" => on_block(&mut next.values, &std::mem::take(&mut next.block))?,
             b"end" => continue,
-            _ => bail!(session::UNEXPECTED),
+            _ => bail!(UNEXPECTED),
         }
         line.push_back(next);
         if let Some(rate) = megabytes_per_second {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use super::client::{Server, command};
 use super::nodes::tell;
-use super::status::{Server, command};
 use super::token::read_token;
 
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
@@ -17,16 +17,16 @@ const VOTERS: usize = 3;
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Name or address by which other nodes reach the server; where it listens if left out
+    /// Host name or address advertised to peers [default: the listen address]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
-    /// The server's port for nodes; its own setting (16379) if left out
+    /// Port for peer connections [default: the server's peer-port, 16379]
     #[arg(long, value_name = "PORT")]
     peer_port: Option<u16>,
     /// File with the cluster's token; QUORING_CLUSTER_TOKEN, or else standard input, if left out
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Wait so long until three nodes vote; 0: return once the server takes others in
+    /// Time to wait for three voters; 0: return once other nodes can join
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
 }

@@ -7,11 +7,10 @@
 //! - `pipeline`: a connection. `routes`: all of them.
 //! - `progress`: the note from which an import resumes.
 //! - `offline`: into a new directory instead. `stores`: files in S3.
-//! - `aof`: append-only files. `replay`, over a `link`: commands that must not be repeated.
+//! - `aof`: append-only files. `replay`: commands that must not be repeated.
 
 mod aof;
 mod commands;
-pub mod link;
 mod offline;
 pub(super) mod pipeline;
 mod progress;
@@ -31,16 +30,18 @@ use engine::limits::DATABASE_COUNT;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
 
+pub use super::client as link;
+use super::client::{self, Server};
 use super::destination::Destination;
 use super::masters::{Masters, are_spread};
-use super::status::{self, Info, Server};
+use super::status::Info;
 use commands::Arrival;
 use pipeline::{Moved, Pipeline};
 use progress::Progress;
 use routes::Routes;
 use source::{Entry, Source, Unreadable};
 
-pub(super) const RESUME: &str = "--resume goes on from there";
+pub(super) const RESUME: &str = "--resume continues from there";
 
 /// Without progress between them. One leads from a follower to the leader, and each hand-over adds
 /// one.
@@ -67,16 +68,16 @@ pub struct Options {
     /// Import into a server that has keys; keys of the same name are replaced
     #[arg(long)]
     replace: bool,
-    /// Go on where an interrupted import of this file stopped
+    /// Resume an interrupted import of this file
     #[arg(long)]
     resume: bool,
     /// Leave out values of modules, unknown commands, and databases above 15
     #[arg(long)]
     skip_unsupported: bool,
-    /// Send at most so many megabytes a second
+    /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
-    /// The note that --resume reads [default: FILE.progress]
+    /// Progress file for --resume [default: FILE.progress]
     #[arg(long, value_name = "PATH")]
     progress_file: Option<PathBuf>,
     #[command(flatten)]
@@ -158,7 +159,7 @@ fn load(
     let local = options.file.file_name().filter(|_| stores::is_remote(&options.file));
     let name = local.map_or(&*options.file, Path::new).display();
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
-    let info = Info::parse(&status::command(server, &["INFO"])?);
+    let info = Info::parse(&client::command(server, &["INFO"])?);
     let mut progress = Progress::new(path, contents.checksum, info.data_id()?);
     // An empty server has none of what the note counts as done.
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
@@ -206,12 +207,12 @@ fn load(
 /// Refuses the port of a core, which shows only a part of the keys.
 pub(super) fn has_keys(server: &Server) -> Result<bool> {
     ensure!(
-        !status::command(server, &["INFO", "cluster"])?.contains("quoring_at_core_port:1"),
+        !client::command(server, &["INFO", "cluster"])?.contains("quoring_at_core_port:1"),
         "this is the port of one core: give --at the node's own port"
     );
     let masters = if are_spread(server)? { Masters::ask(server)? } else { Masters::alone(server) };
     masters.servers.iter().try_fold(false, |has_keys, master| {
-        Ok(has_keys || status::command(master, &["INFO", "keyspace"])?.contains("keys="))
+        Ok(has_keys || client::command(master, &["INFO", "keyspace"])?.contains("keys="))
     })
 }
 

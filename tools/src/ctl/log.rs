@@ -173,9 +173,9 @@ impl Printer<'_> {
                 self.sound = false;
                 let what = match error {
                     HeaderError::Blank => "its header is blank".to_owned(),
-                    HeaderError::Damaged => "its header is damaged".to_owned(),
+                    HeaderError::Damaged => "its header is corrupt".to_owned(),
                     HeaderError::UnknownVersion(version) => {
-                        format!("format version {version} needs another program")
+                        format!("format version {version} needs another binary")
                     }
                 };
                 writeln!(self.out, "{shown}: {what}")?;

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use engine::slot::slot_of;
 
-use super::import::link::{Link, UNEXPECTED, Value};
-use super::status::{Info, Server, command};
+use super::client::{Link, Server, UNEXPECTED, Value, command};
+use super::status::Info;
 
 /// An answer of CLUSTER SLOTS. It may be out of date at once.
 pub struct Masters {

@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use engine::rdb::file::Record;
 
-use super::import::link::Link;
+use super::client::{self, Link, Server};
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::{has_keys, source::skip_value, stores::spool_file};
 use super::masters::require_together;
-use super::status::{self, Info, Server};
+use super::status::Info;
 use super::unfinished;
 use feed::Feed;
 pub use options::Options;
@@ -92,7 +92,7 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     if !options.scan || !options.snapshot.is_empty() {
         spool_file(&options.stores.spool)?;
     }
-    let target = Info::parse(&status::command(server, &["INFO"])?);
+    let target = Info::parse(&client::command(server, &["INFO"])?);
     let check_shard = |shard: &mut Shard| {
         let mut link = shard.connect()?;
         let info = shard::info(&mut link, "default")?;
@@ -151,7 +151,7 @@ impl<W: Write> Migration<'_, W> {
             let name = path.display().to_string();
             ensure!(
                 Some(source.property("ctime").context(name.clone())?) > subscribed_at_s,
-                "{name} is no snapshot from after this start, so changes would be missing"
+                "{name} is not a snapshot from after this start, so changes would be missing"
             );
             let loaded = source.read("loading", skip_value, |entry| {
                 scans.iter_mut().for_each(|scan| scan.on_loaded(entry));
@@ -211,7 +211,7 @@ impl<W: Write> Migration<'_, W> {
                 primary.ask(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).context("CLIENT PAUSE")?;
             }
         }
-        ensure!(self.catch_up(DRAIN_MAX, replay)?, "the last writes of the source do not arrive");
+        ensure!(self.catch_up(DRAIN_MAX, replay)?, "timeout waiting for the source's last writes");
         self.feeds.iter_mut().try_for_each(|feed| feed.complete(replay))?;
         let (found, mut expected) = (replay.lasting_keys()?, 0);
         for (shard, primary) in self.shards.iter().zip(&mut self.primaries) {

@@ -1,6 +1,7 @@
 //! `quoring-ctl`: looks at a data directory or a running server, and changes who is in a cluster.
 //!
 //! - [`log`]: prints what lies in segments. [`verify`]: says whether a directory is sound.
+//! - [`client`]: the RESP client.
 //! - [`effects`]: effects as a person reads them.
 //! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
 //! - [`shards`]: spread leaders, and moves of shards. [`masters`]: the way to each leader.
@@ -14,6 +15,7 @@
 //! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
 
 pub mod archive;
+pub mod client;
 pub mod cluster;
 pub mod destination;
 pub mod effects;

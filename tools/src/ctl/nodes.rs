@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use replication::version::Version;
 
+use super::client::{Server, command};
 use super::masters::are_spread;
 use super::owner::write_as_owner_of;
 use super::shards::{Change, Patience};
-use super::status::{Server, command};
 
 const RETRY: Duration = Duration::from_millis(100);
 const RETRIES_MAX: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ fn tell_until(
             _ => std::thread::sleep(RETRY),
         }
     }
-    writeln!(out, "it has begun, and takes longer: quoring-ctl nodes shows how far it is")?;
+    writeln!(out, "the change is still in progress: see quoring-ctl nodes")?;
     Ok(true)
 }
 
@@ -191,9 +191,9 @@ fn is_gone(nodes: &str, node: u64) -> bool {
 pub fn say_how_to_add(out: &mut impl Write) -> Result<bool> {
     writeln!(
         out,
-        "A machine adds itself: start quoring on it with an empty --dir, --join HOST:PEERPORT of \
-         any node of the cluster, the cluster's --cluster-token and --shards. It learns what there \
-         is, and then votes; `quoring-ctl nodes` shows how far it is."
+        "To add a node, start quoring with an empty --dir, --join HOST:PEERPORT of any node of \
+         the cluster, the cluster's --cluster-token and --shards. It catches up as a learner, \
+         then becomes a voter; `quoring-ctl nodes` shows the progress."
     )?;
     Ok(true)
 }
@@ -202,9 +202,9 @@ pub fn say_how_to_add(out: &mut impl Write) -> Result<bool> {
 pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> Result<bool> {
     if !accepted {
         bail!(
-            "this gives up on a majority: what the other nodes acknowledged and this one lacks is \
-             lost, and the others can never come back with what they have. Only where they are \
-             lost for good, say --yes-i-accept-losing-acknowledged-writes"
+            "forcing a quorum loses acknowledged writes that this node lacks, and excludes the \
+             other nodes permanently. Only if they cannot be recovered, pass \
+             --yes-i-accept-losing-acknowledged-writes"
         );
     }
     write_as_owner_of(directory)?;
@@ -212,10 +212,10 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     writeln!(
         out,
-        "node {} goes on alone from its next start on (epoch {}). Nodes {:?} do not count any \
-         more. See that none of them starts with its directory: a majority of them that does not \
-         reach this node would serve clients too. Give them empty directories, and start them with \
-         --join",
+        "node {} is the only voter from its next start (epoch {}). Nodes {:?} are excluded. Make \
+         sure that none of them starts with its directory: a majority of them that does not \
+         reach this node would serve clients too. Give them empty directories, and start them \
+         with --join",
         identity.node, identity.epoch, identity.lost
     )?;
     Ok(true)
@@ -240,10 +240,10 @@ pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
 pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result<bool> {
     if !sure {
         bail!(
-            "this lets the directory take part in its cluster although it is a copy. If its server \
-             ran when it was copied, or was started anywhere since, acknowledged writes can be \
-             lost. Only if it was stopped, and the original will never be started again, say \
-             --yes-the-original-is-stopped-for-good"
+            "this lets the directory take part in its cluster although it is a copy. If its \
+             server ran when it was copied, or was started anywhere since, acknowledged writes \
+             can be lost. Only if it was stopped, and the original will never be started again, \
+             pass --yes-the-original-is-stopped-for-good"
         );
     }
     write_as_owner_of(directory)?;

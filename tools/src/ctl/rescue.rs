@@ -27,8 +27,8 @@ pub fn rescue(directory: &Path, key: &KeyFlags, out: &mut impl Write) -> Result<
     written.with_context(|| format!("cannot write {}", path.display()))?;
     writeln!(
         out,
-        "Restart this node. Until the start after that, this login may do everything there:\n\
-         AUTH rescue {password}"
+        "Restart this node. Until the restart after that, this login has full access:\nAUTH \
+         rescue {password}"
     )?;
     Ok(true)
 }

@@ -19,9 +19,9 @@ use storage::new_directory::NewDirectory;
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
 use super::archive::{hold, list, time};
+use super::client::Server;
 use super::destination::{self, Destination};
 use super::import::{self, Existing};
-use super::status::Server;
 use super::{parallel, unfinished};
 use delivery::Delivery;
 
@@ -32,7 +32,7 @@ use delivery::Delivery;
 pub struct Options {
     #[command(flatten)]
     location: Location,
-    /// The second, as '2027-01-02 03:04:05Z'; without a zone the local one; or @SECONDS since 1970
+    /// Target time: '2027-01-02 03:04:05Z' (local time without a zone), or @SECONDS since 1970
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     to: Option<i64>,
     /// The moment that `archive mark` has named
@@ -43,13 +43,13 @@ pub struct Options {
     latest: bool,
     #[command(flatten)]
     destination: Destination,
-    /// Bring the keys that match back into the running server, over those of the same name
+    /// Restore matching keys into the running server, overwriting existing ones
     #[arg(long, value_name = "PATTERN", conflicts_with = "dir")]
     keys: Vec<String>,
-    /// Only those of this database
+    /// Restore only keys of this database
     #[arg(long, requires = "keys", conflicts_with_all = ["dir", "all"])]
     db: Option<u16>,
-    /// Bring all keys and libraries into the running server or cluster, which is empty
+    /// Restore all keys and libraries into an empty running server or cluster
     #[arg(long, conflicts_with_all = ["dir", "keys"])]
     all: bool,
     /// Keep the keys and libraries that the server has. With this, --all needs no empty server
@@ -58,19 +58,19 @@ pub struct Options {
     /// The expiry times of keys and fields
     #[arg(long, value_enum, default_value_t = Ttl::Keep)]
     ttl: Ttl,
-    /// Fetch at most so many megabytes a second
+    /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     rate: Option<NonZeroU32>,
-    /// Say what would be restored, and write nothing
+    /// Show what would be restored, and write nothing
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Ttl {
-    /// As they were: what has expired since is gone
+    /// Keep the original expiry times; keys that have expired since are not restored
     Keep,
-    /// Each has the time left that it had then
+    /// Restore the TTL that remained at the target time
     Shift,
     /// Nothing expires
     Drop,

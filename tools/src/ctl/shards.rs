@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::status::{Info, Server, command};
+use super::client::{Server, command};
+use super::status::Info;
 use placement::{Placement, Shard};
 
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
@@ -26,7 +27,7 @@ const REPORT_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args, Clone, Copy)]
 pub struct Patience {
-    /// Exit with 1 if shards still move after so long; the change goes on
+    /// Exit with 1 if shards are still moving after this time; the change continues
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
 }
@@ -125,7 +126,7 @@ impl<'a, W: Write> Change<'a, W> {
             let goes_on = !is_there && moving_at.elapsed() < REPORT_WAIT;
             Ok(goes_on.then(|| progress::of_move(shard)))
         })?;
-        let failed = "the move was given up, or the balancer has undone it: see quoring-ctl \
+        let failed = "the move was aborted, or the balancer has undone it: see quoring-ctl \
                       shards, and balance off";
         if has_ended {
             writeln!(self.out, "{}", if is_there { &done } else { failed })?;
@@ -189,7 +190,7 @@ impl<'a, W: Write> Change<'a, W> {
     ) -> Result<bool> {
         while let Some(what) = look(self.server).unwrap_or_else(|why| Some(cause_of(&why))) {
             if !self.pause(&what) {
-                writeln!(self.out, "the change goes on: quoring-ctl shards shows how far it is")?;
+                writeln!(self.out, "the change continues: quoring-ctl shards shows the progress")?;
                 return Ok(false);
             }
         }

@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+use super::client::{Server, command};
 use super::nodes::tell;
-use super::status::{Server, command};
 
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// The new number: at least one for each core of all nodes that the cluster is to have
+    /// New number of shards: at least the total number of cores planned for the cluster
     #[arg(long, value_name = "COUNT")]
     shards: u16,
-    /// Wait so long until every node has them
+    /// Time to wait for every node to finish the split
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
 }
@@ -30,7 +30,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             true => why.context("another split may be under way. See NODES SPLIT in a moment"),
             false => why,
         })?;
-        writeln!(out, "once all nodes agree they start again, and answer LOADING for a while")?;
+        writeln!(out, "once all nodes agree they restart, and answer LOADING for a while")?;
         out.flush()?;
     }
     let (began, mut was_asked) = (Instant::now(), false);
@@ -39,12 +39,12 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
         let looked = look();
         let state = looked.as_deref().unwrap_or_default();
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
-            bail!("the split was given up, and the cluster serves as before: {why}");
+            bail!("the split was aborted, and the cluster serves as before: {why}");
         }
         was_asked |= state.contains(" split=asked ");
         let is_split = state.starts_with(&format!("shards={count} "));
         if was_asked && !is_split && state.contains(" split=none") {
-            bail!("the split was given up, or another one was made: see the logs of the nodes");
+            bail!("the split was aborted, or another one was made: see the logs of the nodes");
         }
         let are_all_back = || command(server, &["NODES"]).is_ok_and(|nodes| are_linked(&nodes));
         if is_split && are_all_back() {

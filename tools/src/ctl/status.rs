@@ -2,43 +2,14 @@
 //! INFO. Changes nothing.
 
 use std::collections::HashMap;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use std::io::Write;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use archive::limits::LAG_MS_MAX;
-use runtime::tls::client::{Connector, Stream};
 
+use super::client::command;
+pub use super::client::{Server, read_reply};
 use super::cluster;
-
-/// A core that does not answer for so long is stuck, or its machine is.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
-
-/// Far above what INFO says; a longer answer is not of this server.
-const REPLY_BYTES_MAX: usize = 1 << 20;
-
-pub(super) const WANTS_PASSWORD: &str =
-    "the server wants a password: give --password, or QUORING_PASSWORD";
-
-#[derive(Clone)]
-pub struct Server {
-    pub host: String,
-    pub port: u16,
-    pub user: Option<String>,
-    pub password: Option<String>,
-    pub tls: Option<Connector>,
-}
-
-impl Server {
-    /// The words of AUTH, if there is anything to log in with.
-    pub(super) fn login(&self) -> Option<Vec<&str>> {
-        match (self.user.as_deref(), self.password.as_deref()) {
-            (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
-            (None, password) => Some(vec!["AUTH", password?]),
-        }
-    }
-}
 
 /// Prints the status. Returns whether all is well: false if writes are refused or the last
 /// checkpoint failed, or if the cluster has no leader, or its leader no majority.
@@ -267,7 +238,7 @@ impl Info {
     pub fn text(&self, name: &str) -> Result<&str> {
         let value = self.fields.get(name);
         value.map(String::as_str).with_context(|| {
-            format!("the server's INFO has no {name}: is it of another version than this program?")
+            format!("the server's INFO has no {name}: use the quoring-ctl of the server's version")
         })
     }
 
@@ -313,109 +284,6 @@ fn encryption(info: &Info) -> String {
     }
 }
 
-/// What the server answers to a command.
-pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
-    let name = format!("{}:{}", server.host, server.port);
-    let mut reader = BufReader::new(connect(server, ANSWER_WAIT)?);
-    if let Some(login) = server.login() {
-        let reply = exchange(&mut reader, &login);
-        reply.map_err(say_late).with_context(|| format!("{name}: AUTH"))?;
-    }
-    let reply = exchange(&mut reader, words).map_err(say_late);
-    // The token follows these words.
-    let shown = if words.starts_with(&["NODES", "GROW"]) { &words[..2] } else { words };
-    reply.with_context(|| format!("{name}: {}", shown.join(" ")))
-}
-
-/// What the system calls a late answer tells nobody anything.
-fn say_late(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
-        Some(ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-            anyhow!("no answer within {} s", ANSWER_WAIT.as_secs())
-        }
-        _ => error,
-    }
-}
-
-/// `wait` bounds each read and write.
-pub(super) fn connect(server: &Server, wait: Duration) -> Result<Stream> {
-    let Server { host, port, tls, .. } = server;
-    let socket = dial(server).with_context(|| format!("cannot connect to {host}:{port}"))?;
-    socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(wait))?;
-    socket.set_write_timeout(Some(wait))?;
-    match tls {
-        Some(tls) => Ok(tls.secure(socket, host)?),
-        None => Ok(Box::new(socket)),
-    }
-}
-
-fn dial(server: &Server) -> Result<TcpStream> {
-    let mut last = None;
-    for address in (server.host.as_str(), server.port).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, ANSWER_WAIT) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = Some(error),
-        }
-    }
-    match last {
-        Some(error) => Err(error.into()),
-        None => bail!("the name has no address"),
-    }
-}
-
-/// Sends one command and reads its reply, a line or a bulk string.
-fn exchange(reader: &mut BufReader<Stream>, words: &[&str]) -> Result<String> {
-    let mut command = format!("*{}\r\n", words.len());
-    for word in words {
-        command += &format!("${}\r\n{word}\r\n", word.len());
-    }
-    reader.get_mut().write_all(command.as_bytes())?;
-    read_reply(reader)
-}
-
-/// The text of a reply, fit for a terminal. An error reply is an error.
-pub fn read_reply(reader: &mut impl BufRead) -> Result<String> {
-    let mut line = String::new();
-    match reader.by_ref().take(REPLY_BYTES_MAX as u64).read_line(&mut line)? {
-        _ if line.ends_with('\n') => {}
-        REPLY_BYTES_MAX => bail!("the reply has more than {REPLY_BYTES_MAX} bytes"),
-        _ => bail!("the server closed the connection"),
-    }
-    let line = line.trim_end();
-    match line.split_at_checked(1) {
-        Some(("+", text)) => Ok(plain(text)),
-        Some(("-", text)) if text.starts_with("NOAUTH") => {
-            bail!(WANTS_PASSWORD)
-        }
-        Some(("-", text)) => bail!("the server says: {}", plain(text)),
-        Some(("$", length)) => {
-            let length: usize = length.parse().context("the reply is not of this protocol")?;
-            if length > REPLY_BYTES_MAX {
-                bail!("the reply has {length} bytes, more than {REPLY_BYTES_MAX}");
-            }
-            let mut text = vec![0; length + 2];
-            reader.read_exact(&mut text)?;
-            text.truncate(length);
-            Ok(plain(&String::from_utf8(text)?))
-        }
-        _ => bail!("the reply is not of this protocol: {line:?}"),
-    }
-}
-
-/// What a terminal may be shown: of control characters the ends of lines alone are as they came.
-pub(super) fn plain(text: &str) -> String {
-    let is_shown = |c: &char| !c.is_control() || matches!(c, '\r' | '\n');
-    let mut plain = String::new();
-    for c in text.chars() {
-        match is_shown(&c) {
-            true => plain.push(c),
-            false => plain.extend(c.escape_default()),
-        }
-    }
-    plain
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -426,12 +294,6 @@ mod tests {
         assert_eq!([said(""), said("busy_shards:0")], [None; 2]);
         assert!(said("busy_shards:2").unwrap().contains("SCRIPT KILL"));
         assert!(said("quoring_node:1\nquoring_leader:0").unwrap().contains("no leader"));
-    }
-
-    #[test]
-    fn replies_bring_no_control_characters_to_a_terminal() {
-        assert_eq!(plain("a:é\r\nb: c\n"), "a:é\r\nb: c\n");
-        assert_eq!(plain("\x1b[2J\u{9b}1m\x07\t"), r"\u{1b}[2J\u{9b}1m\u{7}\t");
     }
 
     #[test]

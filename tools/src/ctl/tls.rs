@@ -10,10 +10,10 @@ pub struct TlsFlags {
     /// Connect with TLS; each of the flags below implies it
     #[arg(long, env = "QUORING_TLS", value_parser = FalseyValueParser::new())]
     tls: bool,
-    /// CAs that vouch for the server; those of the system if left out
+    /// CA certificates for verifying the server [default: the system's]
     #[arg(long, env = "QUORING_CACERT", value_name = "FILE")]
     cacert: Option<String>,
-    /// The same as a directory, prepared with `openssl rehash`
+    /// Directory of CA certificates, prepared with `openssl rehash`
     #[arg(long, value_name = "DIRECTORY")]
     cacertdir: Option<String>,
     /// This client's certificate

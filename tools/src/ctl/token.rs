@@ -27,9 +27,9 @@ pub fn replace(
     let was = Identity::load(directory).map_err(|error| anyhow::anyhow!("{error}"))?;
     if was.is_grouped() && was.keys.is_none() && was.encrypted_keys.is_none() && !all_newer {
         bail!(
-            "an older program formed this cluster. Once a node has a new token, nodes with such a \
-             program cannot be linked with it, nor be started with its directory. Only if all \
-             nodes run this program already, say --yes-all-nodes-run-this-program"
+            "an older binary formed this cluster. Once a node has a new token, nodes with such a \
+             binary cannot connect to it, nor be started with its directory. Only if all nodes \
+             run this binary already, pass --yes-all-nodes-run-this-program"
         );
     }
     let token = read_token(file, "--file")?;
@@ -40,8 +40,8 @@ pub fn replace(
     writeln!(
         out,
         "node {} has the new token from its next start on. Start it, with that token wherever \
-         --cluster-token is named, and wait until it is linked; then do the same at the next node. \
-         The token of before holds until all nodes have the new one",
+         --cluster-token is named, and wait until it is connected; then do the same at the next \
+         node. The old token stays valid until all nodes have the new one",
         identity.node
     )?;
     Ok(true)
@@ -56,8 +56,8 @@ pub(super) fn read_token(file: Option<&Path>, flag: &str) -> Result<String> {
             file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text)
         }
         None if std::io::stdin().is_terminal() => bail!(
-            "say the new token in a file, by {flag} FILE or by standard input. To draw one: \
-             openssl rand -hex 16 > FILE"
+            "pass the new token with {flag} FILE or on standard input. To generate one: openssl \
+             rand -hex 16 > FILE"
         ),
         None => std::io::stdin().take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text),
     }

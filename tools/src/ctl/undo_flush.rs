@@ -17,9 +17,9 @@ use storage::archive::random_hasher;
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
 use super::archive::{hold, orders, print_flush, time};
+use super::client::Server;
 use super::import::{self, Existing};
 use super::restore::delivery::{Delivery, list_keys};
-use super::status::Server;
 use super::{parallel, unfinished};
 
 /// After a longer download the archive is brought up to date once more.

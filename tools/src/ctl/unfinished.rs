@@ -4,9 +4,8 @@ use std::io::Write;
 
 use anyhow::{Result, bail};
 
-use super::import::link::{Link, Refusal, Value};
+use super::client::{Link, Refusal, Server, Value, command, plain};
 use super::import::pipeline::{Moved, parse_redirect};
-use super::status::{Server, command, plain};
 
 /// A string. A migration and the import of an AOF count their batches in it.
 pub const MIGRATION: &str = "quoring-ctl:unfinished";

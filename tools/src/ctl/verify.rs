@@ -30,7 +30,7 @@ use super::owner::write_as_owner_of;
 pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<bool> {
     anyhow::ensure!(
         !directory.is_file(),
-        "{0} is no data directory; for an RDB file: quoring-ctl import --check {0}",
+        "{0} is not a data directory; for an RDB file: quoring-ctl import --check {0}",
         directory.display()
     );
     let mut identity = Identity::load(directory).map_err(|message| anyhow!(message))?;

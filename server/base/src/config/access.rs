@@ -94,9 +94,9 @@ impl Access {
             digits = keyring.decrypt_once(RESCUE_PURPOSE, &digits).map_err(refusal)?;
         }
         let hash = Hash::parse(digits.trim_ascii());
-        self.rescue = Some(hash.ok_or_else(|| failed(&"damaged; run quoring-ctl rescue again"))?);
+        self.rescue = Some(hash.ok_or_else(|| failed(&"corrupt; run quoring-ctl rescue again"))?);
         std::fs::remove_file(&path).map_err(|error| failed(&error))?;
-        tracing::warn!("the user `rescue` may do everything on this node until the next start");
+        tracing::warn!("the user `rescue` has full access on this node until the next start");
         Ok(())
     }
 }

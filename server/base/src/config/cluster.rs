@@ -53,7 +53,7 @@ impl Cluster {
         let (token, node, nodes) = match (token, node, nodes) {
             (None, None, None) => return Ok(None),
             (Some(token), Some(node), Some(nodes)) => (token, node, nodes),
-            _ => return Err("cluster-token, node and nodes go together: name all three".into()),
+            _ => return Err("cluster-token, node and nodes must be set together".into()),
         };
         // Until the data directory, or another node, says which it is.
         let id = id_of_token(token)?;
@@ -186,7 +186,7 @@ impl Token {
 /// The id that older programs gave to the cluster whose nodes share this secret.
 pub fn id_of_token(token: &str) -> Result<u128, String> {
     match token.len() < 8 {
-        true => Err("cluster-token is a secret of the nodes: 8 characters or more".into()),
+        true => Err("cluster-token must have 8 characters or more".into()),
         false => Ok(fnv1a_128(token.as_bytes())),
     }
 }
@@ -224,7 +224,7 @@ fn parse_nodes(text: &str) -> Result<(Addresses, Names), String> {
         return Err("nodes gives two nodes the same address".into());
     }
     if !(2..=NODES_MAX).contains(&ids.len()) {
-        return Err(format!("nodes names 2 to {NODES_MAX} nodes, not {}", ids.len()));
+        return Err(format!("nodes must list 2 to {NODES_MAX} nodes, not {}", ids.len()));
     }
     Ok((nodes, names))
 }

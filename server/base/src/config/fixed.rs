@@ -59,14 +59,14 @@ macro_rules! fixed {
 }
 
 pub static FIXED: &[Fixed] = fixed! {
-    "active-expire-effort" = "1": "keys go when their time is over";
-    "activedefrag" = "no": "memory that is free goes back by itself";
+    "active-expire-effort" = "1": "keys are removed when they expire";
+    "activedefrag" = "no": "free memory is released automatically";
     "activerehashing" = "yes";
     "always-show-logo" = "no";
     "aof-load-truncated" = "yes": "a torn end of the log was never acknowledged";
     "aof-timestamp-enabled" = "no": "the log takes the place of the AOF";
     "aof-use-rdb-preamble" = "no": "the log takes the place of the AOF";
-    "auto-aof-rewrite-percentage" = "100": "the log is kept short by itself";
+    "auto-aof-rewrite-percentage" = "100": "the log is compacted automatically";
     "bind-source-addr" = "": "the system chooses it";
     "cluster-allow-reads-when-down" = "no": "clients that send READONLY ask for it";
     "cluster-replica-no-failover" = "no": "quoring-ctl drain keeps a node from leading";
@@ -106,7 +106,7 @@ pub static FIXED: &[Fixed] = fixed! {
     "replica-priority" = "100": "quoring-ctl drain keeps a node from leading";
     "replica-read-only" = "yes";
     "replicaof" = "": "--nodes or --join form a cluster";
-    "save" = "": "checkpoints are made by themselves, and BGSAVE makes one";
+    "save" = "": "checkpoints are automatic, and BGSAVE forces one";
     "set-proc-title" = "no";
     "shutdown-on-sigint" = "default";
     "shutdown-on-sigterm" = "default";
@@ -124,7 +124,7 @@ pub static FIXED: &[Fixed] = fixed! {
     "tls-client-key-file-pass" = "": "nodes use tls-key-file with each other";
     "tls-dh-params-file" = "": "keys are exchanged on elliptic curves";
     "tls-session-cache-size" = "20480": "clients keep their sessions, as tickets";
-    "unixsocket" = "": "clients come by TCP";
+    "unixsocket" = "": "clients connect over TCP";
     "unixsocketperm" = "0";
 };
 
@@ -140,8 +140,7 @@ mod tests {
             assert_eq!(config.set(&name.to_uppercase(), value), Ok(()), "{name}");
         }
         let refused = config.set("save", "900 1").unwrap_err();
-        let expected = "this server has '' only: checkpoints are made by themselves, and BGSAVE \
-                        makes one";
+        let expected = "this server has '' only: checkpoints are automatic, and BGSAVE forces one";
         assert_eq!(refused, expected);
         let refused = config.set("masteruser", "x").unwrap_err();
         assert_eq!(refused, "this server has '' only");

@@ -136,8 +136,8 @@ fn command() -> clap::Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
         .arg(flag("config").value_name("FILE").help(
-            "Configuration file; the flags below are its names. A redis.conf or valkey.conf is \
-             read too",
+            "Configuration file; its keys are the flag names below. A redis.conf or valkey.conf \
+             is read too",
         ))
         .args(topics)
         .arg(
@@ -145,7 +145,7 @@ fn command() -> clap::Command {
                 .value_name("NAME RULE…")
                 .action(ArgAction::Append)
                 .help_heading("Users")
-                .help("A user to begin with; may be repeated"),
+                .help("Initial ACL user; may be repeated"),
         )
         .args(FIXED.iter().map(|fixed| flag(fixed.name).hide(true)))
 }
@@ -173,7 +173,7 @@ fn is_told(name: &str) -> bool {
 fn warn_if_public(path: &Path) {
     if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o007 != 0) {
         let file = path.display();
-        tracing::warn!("everybody on this machine may read the secrets in {file}: chmod o= {file}");
+        tracing::warn!("{file} has secrets and is world-readable: chmod o= {file}");
     }
 }
 
@@ -182,7 +182,7 @@ fn read_file(path: &Path) -> Result<Named, ConfigError> {
     let bytes = std::fs::read(path)
         .map_err(|e| ConfigError(format!("cannot read the configuration file {shown}: {e}")))?;
     let text = text_of(&bytes)
-        .ok_or_else(|| ConfigError(format!("configuration file {shown}: it is no text")))?;
+        .ok_or_else(|| ConfigError(format!("configuration file {shown}: it is not valid UTF-8")))?;
     let parsed = match is_redis_conf(&text) {
         true => parse_redis_conf(&text),
         false => parse_file(&text),
@@ -225,7 +225,7 @@ fn parse_redis_conf(text: &str) -> Result<Named, String> {
         let files = files_of(pattern).map_err(|error| error.to_string())?;
         let text = |file: PathBuf| {
             let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
-            text_of(&bytes).ok_or_else(|| format!("{} is no text", file.display()))
+            text_of(&bytes).ok_or_else(|| format!("{} is not valid UTF-8", file.display()))
         };
         files.into_iter().map(text).collect()
     };
@@ -261,15 +261,15 @@ fn parse_file(text: &str) -> Result<Named, String> {
     for (name, value) in table {
         if name == USER {
             let lines: Vec<String> =
-                value.try_into().map_err(|_| "user is a list of texts, one for each user")?;
+                value.try_into().map_err(|_| "user must be a list of strings, one per user")?;
             named.extend(lines.into_iter().map(|line| (USER.to_owned(), line.into_bytes())));
             continue;
         }
         if !is_told(&name) && !settings::is_known(&name) {
             let known = settings::rows().filter(|setting| setting.is_told());
             return Err(match nearest(&name, known.map(|setting| setting.name)) {
-                Some(meant) => format!("there is no setting '{name}'; is '{meant}' meant?"),
-                None => format!("there is no setting '{name}'"),
+                Some(meant) => format!("unknown setting '{name}'; did you mean '{meant}'?"),
+                None => format!("unknown setting '{name}'"),
             });
         }
         let value = bytes_of(&name, &value)?;
@@ -283,14 +283,14 @@ fn parse_file(text: &str) -> Result<Named, String> {
 fn bytes_of(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
     if name == PASSWORD {
         let bytes = rewrite::bytes_of(value).filter(|_| !value.is_bool());
-        return bytes.ok_or_else(|| "a password is a text in quotes, or a list of bytes".into());
+        return bytes.ok_or_else(|| "a password must be a quoted string or a list of bytes".into());
     }
     let words = |list: &Vec<toml::Value>| {
         let words: Option<Vec<&str>> = list.iter().map(toml::Value::as_str).collect();
         words.map(|words| words.join(" ").into_bytes())
     };
     let bytes = value.as_array().map_or_else(|| rewrite::bytes_of(value), words);
-    bytes.ok_or_else(|| format!("{name} is a number, a text, true or false, not {value}"))
+    bytes.ok_or_else(|| format!("{name} must be a number, a string, true or false, not {value}"))
 }
 
 fn check(config: &Config) -> Result<(), ConfigError> {
@@ -302,7 +302,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     if config.is_member() && config.client_ports().any(|port| port == config.peer_port && port != 0)
     {
         let port = config.peer_port;
-        return refuse(format!("peer-port {port} is the port of clients: name another"));
+        return refuse(format!("peer-port {port} is also the client port: choose another"));
     }
     config.check_core_ports().map_err(ConfigError)?;
     if config.is_member() || config.join.is_some() {
@@ -348,7 +348,7 @@ impl Config {
 fn check_member(config: &Config) -> Result<(), ConfigError> {
     let refuse = |text: &str| Err(ConfigError(text.into()));
     if config.durability != Durability::Sync {
-        return refuse("a node of a cluster acknowledges with --durability sync only, for now");
+        return refuse("a cluster node supports --durability sync only");
     }
     Ok(())
 }

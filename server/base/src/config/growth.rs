@@ -21,13 +21,13 @@ impl Config {
                 keys to a cluster with quoring-ctl export and import"
                 .into(),
             Durability::Interval => {
-                "a cluster has durability sync only. Say CONFIG SET durability sync first".into()
+                "a cluster has durability sync only. Run CONFIG SET durability sync first".into()
             }
             // The next start would listen elsewhere.
             _ if self.peer_port_told && port != self.peer_port => {
                 format!("this server was started with --peer-port {}: use that", self.peer_port)
             }
-            _ if port == 0 => "the port for nodes cannot be 0".into(),
+            _ if port == 0 => "the peer port cannot be 0".into(),
             Durability::Sync => return Ok(port),
         })
     }

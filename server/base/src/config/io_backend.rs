@@ -5,7 +5,7 @@
 pub enum Io {
     #[default]
     Uring,
-    /// With threads for files: for systems that forbid io_uring.
+    /// Uses threads for file I/O; for systems that forbid io_uring.
     Epoll,
 }
 

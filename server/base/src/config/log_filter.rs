@@ -17,8 +17,8 @@ pub fn log_filter(value: Option<&str>) -> Result<&str, ConfigError> {
     match value.split(',').find(|part| !LEVELS.contains(&level_of(part).as_str())) {
         None => Ok(value),
         Some(wrong) => Err(ConfigError(format!(
-            "QUORING_LOG has '{}', which is no level: it is one of {}, or PART=LEVEL with commas \
-             between",
+            "QUORING_LOG has '{}', which is not a level: use one of {}, or PART=LEVEL with \
+             commas between",
             wrong.trim(),
             LEVELS.join(", ")
         ))),

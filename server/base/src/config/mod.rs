@@ -343,7 +343,7 @@ impl Config {
     pub fn check_protection(&self) -> Result<(), String> {
         match self.bind.iter().find(|address| !address.is_loopback()) {
             Some(address) if self.protected_mode && self.users().is_open() => Err(format!(
-                "bind {address} would let anyone on the network in: set --requirepass, or say \
+                "bind {address} would let anyone on the network in: set --requirepass, or pass \
                  --protected-mode no if the network itself is closed"
             )),
             _ => Ok(()),
@@ -387,7 +387,7 @@ impl Config {
             tracing::warn!(
                 asked,
                 maxclients = possible,
-                "the limit of open files allows fewer clients; raise it (ulimit -n) for more"
+                "maxclients was reduced to fit the limit of open files; raise it (ulimit -n)"
             );
         }
     }

@@ -14,7 +14,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("appenddirname", "the log takes the place of the AOF"),
     ("appendfilename", "the log takes the place of the AOF"),
     ("array-", "there are no arrays"),
-    ("auto-aof-", "the log is kept short by itself"),
+    ("auto-aof-", "the log is compacted automatically"),
     ("availability-zone", ""),
     ("bgsave-cpulist", "taskset says which processors are used"),
     ("bgsave_cpulist", "taskset says which processors are used"),
@@ -22,13 +22,13 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("bio_cpulist", "taskset says which processors are used"),
     ("cluster-announce-", "cluster-announce-ip takes a name or an address"),
     ("cluster-", "--nodes or --join form a cluster"),
-    ("commandlog-", "slowlog-log-slower-than and slowlog-max-len hold"),
+    ("commandlog-", "slowlog-log-slower-than and slowlog-max-len apply"),
     ("crash-", ""),
     ("dbfilename", "checkpoints take the place of dump.rdb"),
     ("dual-channel-", "--nodes or --join form a cluster"),
     ("events-per-io-thread", ""),
     ("extended-redis-", ""),
-    ("hash-seed", "each start draws one"),
+    ("hash-seed", "it is random at each start"),
     ("hide-user-data-", ""),
     ("ignore-warnings", ""),
     ("import-mode", "quoring-ctl import needs none"),
@@ -42,7 +42,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("max-new-", ""),
     ("maxmemory-eviction-tenacity", ""),
     ("min-", "in a cluster each write waits for a majority"),
-    ("mptcp", "clients come by TCP"),
+    ("mptcp", "clients connect over TCP"),
     ("oom-score-adj-values", ""),
     ("prefetch-", ""),
     ("primaryauth", "--nodes or --join form a cluster"),
@@ -50,7 +50,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("proc-title-template", ""),
     ("propagation-error-behavior", ""),
     ("rdb", "checkpoints take the place of dump.rdb"),
-    ("rdma-", "clients come by TCP"),
+    ("rdma-", "clients connect over TCP"),
     ("repl-", "--nodes or --join form a cluster"),
     ("replica-", "--nodes or --join form a cluster"),
     ("sanitize-dump-payload", ""),
@@ -62,7 +62,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("slowlog-entry-", "an entry keeps 32 words of 128 bytes"),
     ("stream-idmp-", "XCFGSET sets it for each stream"),
     ("syslog-", "the log goes to standard error"),
-    ("tcp-backlog", "it is as long as the system lets it be"),
+    ("tcp-backlog", "the system maximum is used"),
     ("tls-", "docs/operate/encryption.md lists the settings of TLS"),
     ("unixsocketgroup", ""),
     ("vset-", ""),
@@ -72,8 +72,8 @@ const PASSED_OVER: &[(&str, &str)] = &[
 const RELIED_ON: &[(&str, &str)] = &[
     ("loadmodule", "there are no modules"),
     ("rename-command", "commands cannot be renamed or switched off"),
-    ("replicaof", "this server follows no Redis; --nodes or --join form a cluster"),
-    ("slaveof", "this server follows no Redis; --nodes or --join form a cluster"),
+    ("replicaof", "replicating from Redis is not supported; --nodes or --join form a cluster"),
+    ("slaveof", "replicating from Redis is not supported; --nodes or --join form a cluster"),
 ];
 
 /// Settings that are several words.
@@ -123,7 +123,7 @@ fn check_ports(found: &Found) -> Result<(), String> {
     let last = |wanted: &str| found.settings.iter().rfind(|(name, _)| name == wanted);
     let is_off = |(_, value): &(String, String)| value == "0";
     match last("port").is_some_and(is_off) && last("tls-port").is_none_or(is_off) {
-        true => Err("port 0 needs a tls-port: there is no unixsocket to come by".into()),
+        true => Err("port 0 needs a tls-port: unixsocket is not supported".into()),
         false => Ok(()),
     }
 }
@@ -147,7 +147,7 @@ fn parse_into(
         if name == "include" {
             for file in values {
                 let Some(left) = includes_left.checked_sub(1) else {
-                    return Err(in_line("files include each other without an end"));
+                    return Err(in_line("include cycle"));
                 };
                 for text in read(file).map_err(|why| in_line(&why))? {
                     parse_into(found, &text, is_setting, read, left)
@@ -213,8 +213,8 @@ pub fn take(
     let (_, instead) = passed.ok_or_else(|| {
         let known = settings::rows().filter(|setting| setting.is_told());
         match nearest(name, known.map(|setting| setting.name)) {
-            Some(meant) => format!("there is no such setting; is '{meant}' meant?"),
-            None => "there is no such setting".into(),
+            Some(meant) => format!("unknown setting; did you mean '{meant}'?"),
+            None => "unknown setting".into(),
         }
     })?;
     Ok(Some(instead))
@@ -333,15 +333,15 @@ mod tests {
         for (text, why) in [
             ("port 1\nuser a \">secret", "line 2, 'user': a quote is not closed"),
             ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
-            ("replicaof 10.0.0.1 6379", "follows no Redis"),
+            ("replicaof 10.0.0.1 6379", "replicating from Redis"),
             ("databases 32", "16 databases"),
-            ("prot 7000", "there is no such setting"),
+            ("prot 7000", "unknown setting"),
             ("requirepass \"open", "a quote is not closed"),
             ("requirepass my'word", "a quote is not closed"),
             ("requirepass foo # my password", "one value is expected"),
-            ("port 0", "there is no unixsocket"),
+            ("port 0", "unixsocket is not supported"),
             ("include c.conf", "line 1, 'include c.conf': there is no such file"),
-            ("include itself.conf", "without an end"),
+            ("include itself.conf", "include cycle"),
         ] {
             let refused = found(text).unwrap_err();
             assert!(refused.contains(why), "{refused}");

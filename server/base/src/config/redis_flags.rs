@@ -106,7 +106,7 @@ mod tests {
         let names: Vec<_> = passed_over.iter().filter_map(|told| told.split(' ').next()).collect();
         assert_eq!(names, ["--appendonly", "--save", "--loglevel"]);
         for (wrong, why) in [
-            ("quoring --replicaof 10.0.0.1 6379", "--replicaof: this server follows no Redis"),
+            ("quoring --replicaof 10.0.0.1 6379", "--replicaof: replicating from Redis"),
             ("quoring --databases 32", "--databases: there are 16 databases"),
         ] {
             let refused = split_text(wrong).unwrap_err();

@@ -28,8 +28,7 @@ pub const FILE: &str = "node.toml";
 /// The text of that file while a split replaces the others. No program takes it for an identity.
 pub const SPLIT_MARK: &str = "# The shards are being split. A start completes it.\n";
 /// How a token is replaced, said in the log.
-const REPLACE: &str = "stop one node after the other, say `quoring-ctl token DIR` there, and start \
-                       it again";
+const REPLACE: &str = "on each node in turn, stop it, run `quoring-ctl token DIR`, and restart it";
 /// What a directory that waits for its cluster is called.
 const JOINING_FILE: &str = "joining";
 
@@ -271,9 +270,9 @@ impl Identity {
             let own = cluster.nodes.iter_mut().filter(|(_, address)| *address == known);
             own.for_each(|(_, address)| address.set_port(config.peer_port));
             tracing::warn!(
-                "the other nodes look for this one at another port than it listens on. Start it \
-                 with --peer-port {}; or restart all nodes at once with \
-                 --cluster-token, the node's number as --node, and --nodes {}",
+                "peer port mismatch: peers expect this node on another port. Start it with \
+                 --peer-port {}; or restart all nodes at once with --cluster-token, the node's \
+                 number as --node, and --nodes {}",
                 known.port(),
                 cluster.nodes_text()
             );
@@ -283,23 +282,21 @@ impl Identity {
     fn warn_of_token(&self, told: Option<Token>) {
         if self.keys.is_none() {
             tracing::warn!(
-                "an older program formed this cluster, and made its id of the --cluster-token: \
-                 who can read a data directory or a checkpoint of it, or listens between its \
-                 nodes, finds out a token that can be guessed. Once all nodes have this program, \
-                 give them another token: {REPLACE}"
+                "an older binary derived this cluster's id from --cluster-token, so a weak token \
+                 can be recovered from its files or peer traffic. Upgrade all nodes, then rotate \
+                 the token: {REPLACE}"
             );
         }
         if self.keys.is_some_and(|keys| keys.is_being_replaced()) {
             tracing::info!(
-                "the cluster's token is being replaced: until all nodes have shown that they have \
-                 the new one, the one before holds too"
+                "cluster token rotation in progress: the old token stays valid until all nodes \
+                 have the new one"
             );
         }
         if told.is_some_and(|told| !told.is_of(self.cluster, self.keys)) {
             tracing::error!(
-                "--cluster-token is not the token that the data directory has. That one holds: the \
-                 start goes on with it. To replace it, {REPLACE}; otherwise start with the \
-                 cluster's own, which machines that join need too"
+                "--cluster-token differs from the token in the data directory, and is ignored. \
+                 Joining nodes need the stored token. To replace it, {REPLACE}"
             );
         }
     }
@@ -320,18 +317,17 @@ impl Identity {
                                                     leave out --node and --nodes"
                 .into()),
             None if self.is_grouped() && self.addresses.is_empty() => Err(format!(
-                "the directory is that of node {} of a cluster: name --cluster-token, --node and \
+                "the directory belongs to node {} of a cluster: set --cluster-token, --node and \
                  --nodes",
                 self.node
             )),
             None => Ok(()),
             Some(_) if !self.is_grouped() => {
-                Err("the directory is that of a node without peers; it cannot join a cluster"
+                Err("the data directory belongs to a standalone server; it cannot join a cluster"
                     .into())
             }
             Some(cluster) if cluster.node.0 != self.node => Err(format!(
-                "the directory is that of node {}, not {}: leave out --node and --nodes, the \
-                     directory knows who it is",
+                "the directory belongs to node {}, not {}: leave out --node and --nodes",
                 self.node, cluster.node.0
             )),
             Some(_) => Ok(()),

@@ -64,13 +64,13 @@ impl OriginFile {
 
     pub fn read(self, cluster: &str) -> Result<Origin, String> {
         if self.check != self.check(cluster) {
-            return Err("it is corrupt: what it says of its origin is not what was written (see \
-                        `check` there). Nothing was changed. Restore it from a backup"
+            return Err("it is corrupt: checksum mismatch in its origin section (see `check` \
+                        there). Nothing was changed. Restore it from a backup"
                 .into());
         }
         let OriginFile { starts, last, born_ns, outdated, detached, met, .. } = self;
         let met = met.into_iter().map(|(node, [count, chance])| {
-            let node = node.parse().map_err(|_| "a node that has started has no number")?;
+            let node = node.parse().map_err(|_| "invalid node id in the list of starts")?;
             Ok((node, Start { count, chance }))
         });
         let met = met.collect::<Result<_, &str>>()?;
@@ -106,26 +106,26 @@ impl Identity {
             return Ok(());
         }
         let (node, shown) = (self.node, directory.display());
-        let look = format!("to look into it, as a server of its own: quoring-ctl detach {shown}");
+        let look = format!("to inspect it, as a standalone server: quoring-ctl detach {shown}");
         let anew = format!(
-            "if node {node} has lost its own directory: quoring-ctl remove-node {node}, said to \
-             another node, and a start with an empty directory and --join"
+            "if node {node} has lost its own directory: quoring-ctl remove-node {node} on \
+             another node, then start it with an empty directory and --join"
         );
         if self.origin.outdated {
             return Err(format!(
-                "{shown} is the directory of node {node} of a cluster, and older than what that \
-                 node had confirmed: it takes no part any more. What to do: {anew}; {look}"
+                "{shown} is a stale data directory of node {node}: it lacks acknowledged writes \
+                 and cannot rejoin. What to do: {anew}; {look}"
             ));
         }
         let path = directory.join(FILE);
         let born_ns = fs::metadata(&path).ok().and_then(|found| born_ns(&found));
         match born_ns.zip(self.origin.born_ns) {
             Some((found, said)) if found != said => Err(format!(
-                "{shown} is a copy of the data directory of node {node} of a cluster, or was put \
-                 back from one. That node may have voted and acknowledged writes since, so the \
-                 copy is not started in its name. Nothing was changed. What to do: {look}; {anew}; \
-                 if the directory was moved here while its server was stopped, and that was its \
-                 last start anywhere: quoring-ctl moved {shown}"
+                "{shown} is a copy of the data directory of node {node} of a cluster, or was \
+                 restored from one. That node may have voted and acknowledged writes since, so \
+                 the copy cannot start as that node. Nothing was changed. What to do: {look}; \
+                 {anew}; if the directory was moved here while its server was stopped, and that \
+                 was its last start anywhere: quoring-ctl moved {shown}"
             )),
             _ => Ok(()),
         }
@@ -235,7 +235,7 @@ mod tests {
         outdated.origin.outdated = true;
         outdated.create(&moved).unwrap();
         let why = Identity::load(&moved).unwrap().check_origin(&moved).unwrap_err();
-        assert!(why.contains("older than what that node had confirmed"), "{why}");
+        assert!(why.contains("is a stale data directory"), "{why}");
     }
 
     #[test]

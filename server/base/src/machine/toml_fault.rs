@@ -9,7 +9,7 @@ pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
     // serde quotes the value that it has found, in front of what it has expected.
     match message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid ")) {
         Some((_, expected)) => format!("line {number}: expected {expected}"),
-        None if is_bare => format!("line {number}: {message}; a word stands in quotes"),
+        None if is_bare => format!("line {number}: {message}; strings must be quoted"),
         None => format!("line {number}: {message}"),
     }
 }

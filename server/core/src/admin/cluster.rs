@@ -22,8 +22,8 @@ use crate::replica::members::topology::{Endpoint, Topology};
 use base::placement::shards_of;
 
 const REFUSED: CommandError = CommandError::new(
-    "ERR Slots and nodes are not changed this way here. --join adds a node; quoring-ctl removes \
-     one, and moves shards",
+    "ERR This subcommand is not supported. --join adds a node; quoring-ctl removes one, and \
+     moves shards",
 );
 
 pub(crate) fn cluster_command(
@@ -41,7 +41,7 @@ pub(crate) fn cluster_command(
             _ if !context.config.discovery.cluster_enabled => Err(NO_CLUSTER),
             // An error makes clients ask another node.
             "slots" | "shards" | "nodes" if replication.membership.takes_no_part() => {
-                Err(CommandError::new("CLUSTERDOWN This node takes no part in the cluster"))
+                Err(CommandError::new("CLUSTERDOWN This node is excluded from the cluster"))
             }
             "failover" => failover(context, replication, args).map(|()| reply.ok()),
             _ => view.answer(reply, name, args),
@@ -69,7 +69,7 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
         }
         None => "ERR Master is down or failed. A majority elects the next one by itself",
         Some(leader) if replication.membership.endpoint(context, leader).is_none() => {
-            "ERR The leader runs an older program. Send FAILOVER to it"
+            "ERR The leader runs an older binary. Send FAILOVER to it"
         }
         Some(leader) => {
             replication.ask_hand_over(context, leader, true);

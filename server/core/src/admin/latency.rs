@@ -85,7 +85,7 @@ fn latency_report(context: &Context, events: &BTreeMap<&str, Event>) -> String {
         let threshold = context.config.latency_threshold_ms;
         return format!("Nothing took {threshold} ms or longer since recording began.\n");
     }
-    let mut text = String::from("What took long:\n");
+    let mut text = String::from("Latency events:\n");
     for (name, event) in events {
         let (count, sum) =
             event.samples.iter().fold((0, 0), |(n, sum), sample| (n + 1, sum + sample.ms));

@@ -141,12 +141,12 @@ fn authenticate(
     match context.auth.users.get(name) {
         None => reject("unknown-user", "there is no such user"),
         Some(user) if !user.is_enabled => reject("user-off", "the user is off"),
-        Some(user) if user.method.takes_password() => reject("wrong-password", "it does not fit"),
+        Some(user) if user.method.takes_password() => reject("wrong-password", "wrong password"),
         Some(user) if !user.method.takes_token() => {
             reject("wrong-method", "the user logs in by certificate")
         }
         // EXEC can wait neither for keys nor for a turn with room, and may run at another node.
-        Some(_) if in_exec => reject("in-transaction", "a token is not taken inside MULTI"),
+        Some(_) if in_exec => reject("in-transaction", "a token is not accepted inside MULTI"),
         Some(user) => Ok((Arc::clone(user), Some(tokens::check(context, user, password)?))),
     }
 }

@@ -58,7 +58,7 @@ pub(crate) fn nodes_command(
         return inquiries.ask(Question::Members(order), Purpose::Members);
     }
     let why = match args.is(1, "init") {
-        true => "ERR this node is of a cluster, or alone",
+        true => "ERR NODES INIT needs a node that is waiting to form a cluster",
         false => {
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
              RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \

@@ -183,8 +183,8 @@ pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, 
     }
     connection.reply(|reply| {
         reply.error(
-            "ERR REPLICAOF is not how nodes follow each other here: --nodes or --join form a \
-             cluster, and FAILOVER hands over its lead",
+            "ERR REPLICAOF is not supported: --nodes or --join form a cluster, and FAILOVER \
+             changes its leader",
         );
     });
 }

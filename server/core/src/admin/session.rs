@@ -25,7 +25,7 @@ pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
     let lists = args.is(1, "list") && args.len() == 2;
     connection.reply(|reply| match lists {
         true => reply.array(0),
-        false => reply.error("ERR this server takes no modules"),
+        false => reply.error("ERR modules are not supported"),
     });
 }
 

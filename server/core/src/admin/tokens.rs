@@ -118,8 +118,12 @@ pub(super) fn tell_refusal(
         let (client, user, left_out) =
             (connection.peer, user.escape_ascii(), lines.take_left_out());
         match detail {
-            "" => tracing::warn!(%client, %user, left_out, "disconnected: the token has expired"),
-            _ => tracing::warn!(%client, %user, reason, left_out, "a login is refused: {detail}"),
+            "" => {
+                tracing::warn!(%client, %user, left_out, "client disconnected: the token has expired")
+            }
+            _ => {
+                tracing::warn!(%client, %user, reason, left_out, "authentication failed: {detail}")
+            }
         }
     }
 }

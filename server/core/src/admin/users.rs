@@ -38,7 +38,7 @@ pub(crate) fn store_configured(
         return;
     }
     if let Err(CommandError(why)) = held.edit_system(&context.settings, Section::Users, edits) {
-        tracing::warn!("the configured users hold on this node alone: {}", why.escape_ascii());
+        tracing::warn!("the configured users apply only to this node: {}", why.escape_ascii());
     }
     store.touch_changed(context, &[SYSTEM_SHARD]);
 }

@@ -108,7 +108,7 @@ impl Archiving {
             return false;
         }
         if context.is_coordinator() && !self.location.is_empty() {
-            tracing::warn!(from = self.location, to = location, "the archive's location changes");
+            tracing::warn!(from = self.location, to = location, "archive location changed");
         }
         let Archiving { poll, marks, cutting, departures, is_stepping, figures, .. } =
             std::mem::take(self);
@@ -326,8 +326,8 @@ impl Archiving {
 
     pub fn on_rehearsed(&mut self, context: &Context, result: Result<(), String>) {
         match &result {
-            Ok(()) => tracing::info!("rehearsal: the archive restores what this node has"),
-            Err(error) => tracing::error!("the rehearsal of a restore has failed: {error}"),
+            Ok(()) => tracing::info!("restore rehearsal succeeded: the archive matches this node"),
+            Err(error) => tracing::error!("restore rehearsal failed: {error}"),
         }
         (self.figures.rehearses, self.rehearsed_ns) = (false, context.now.mono_ns);
         self.figures.rehearsed = Some((context.now.unix_ms / 1000, result));
@@ -351,22 +351,34 @@ impl Archiving {
         let figures = &mut self.figures;
         match &error {
             _ if error == figures.error => {}
-            Some(error) => tracing::error!("the archive fails, and is tried again: {error}"),
-            None => tracing::info!("the archive works again"),
+            Some(error) => tracing::error!("archiving failed; retrying: {error}"),
+            None => tracing::info!("archiving resumed"),
         }
         let new = step.archiver.stored.clone().unwrap_or_default();
         if figures.catalogue.shards.is_empty() && new.object == 0 && !new.shards.is_empty() {
-            tracing::warn!("a new archive begins at {}", step.settings.location);
+            tracing::warn!("starting a new archive at {}", step.settings.location);
         }
         if let Some(base) = new.damaged.iter().find(|it| !figures.catalogue.damaged.contains(it)) {
             let (cause, is_replaced) = (&step.archiver.inspection.last_fault, !new.is_whole());
-            tracing::error!(base, cause, is_replaced, "the archive has lost objects of a base");
+            tracing::error!(
+                base,
+                cause,
+                is_replaced,
+                "base backup objects are missing from the archive"
+            );
         } else if figures.catalogue.is_whole() && !new.is_whole() {
-            tracing::error!("the archive has a gap: the log had let go of writes. A base follows");
+            tracing::error!(
+                "the archive has a gap: the log was truncated before upload; taking \
+                             a new base backup"
+            );
         }
         if let Some(base) = new.bases.last().filter(|it| figures.catalogue.bases.last() != Some(it))
         {
-            tracing::info!(name = base.name, bytes = base.bytes, "the archive's newest base");
+            tracing::info!(
+                name = base.name,
+                bytes = base.bytes,
+                "latest base backup in the archive"
+            );
         }
         log_expiry(&figures.catalogue, &new);
         figures.errors += u64::from(error.is_some());
@@ -379,7 +391,7 @@ fn log_expiry(old: &Catalogue, new: &Catalogue) {
     let window = duration_text(new.window_ms);
     if (1..old.window_ms).contains(&new.window_ms) {
         let from = duration_text(old.window_ms);
-        tracing::warn!(from, to = window, "the archive's window is shortened");
+        tracing::warn!(from, to = window, "archive retention window shortened");
     }
     let Some(oldest) = new.bases.first().map(|base| base.from) else { return };
     let bases = old.bases.iter().filter(|base| base.from.number < oldest.number).count();

@@ -176,7 +176,7 @@ impl Checkpoints {
         } else if released || is_planted(Fault::CheckpointUnreleased) {
             round.writer.on_released();
         } else if groups.commits_no_more {
-            round.writer.abandon("the node stops, and what it would hold is not committed");
+            round.writer.abandon("shutting down with uncommitted entries");
         }
         if let Some(operation) = round.writer.poll_operation() {
             context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
@@ -231,7 +231,7 @@ impl Checkpoints {
                     // Nothing has failed, and whoever has asked for it goes on waiting.
                     self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;
                     let core = context.id;
-                    return tracing::info!(core, shard, "a checkpoint restarts: {why}");
+                    return tracing::info!(core, shard, "restarting a checkpoint: {why}");
                 }
                 self.stats.failed += 1;
                 self.stats.last_failed = true;
@@ -244,14 +244,16 @@ impl Checkpoints {
                 }
                 let next = match self.stopping {
                     true => "",
-                    false => ", another one is tried in some seconds",
+                    false => "; retrying in a few seconds",
                 };
                 match is_no_fault {
-                    true => tracing::info!(core = context.id, shard, "no checkpoint ({why}){next}"),
+                    true => {
+                        tracing::info!(core = context.id, shard, "checkpoint skipped ({why}){next}")
+                    }
                     false => tracing::error!(
                         core = context.id,
                         shard,
-                        "a checkpoint failed ({why}); the log stays as long as it is{next}"
+                        "a checkpoint failed ({why}); the log cannot be truncated{next}"
                     ),
                 }
             }
@@ -396,7 +398,7 @@ impl Checkpoints {
 }
 
 /// Why a checkpoint is given up that was right.
-const MEMBERS_CHANGED: &str = "the members of the group changed meanwhile";
+const MEMBERS_CHANGED: &str = "the membership changed";
 
 /// The state of replication, as far as checkpoints depend on it.
 #[derive(Clone, Copy, Default)]

@@ -70,7 +70,7 @@ impl Checkpoints {
         context.host.note_removed(!is_there);
         let (core, directory) = (context.id, directory.display());
         if is_there {
-            tracing::info!(core, %directory, "the log's files are back: writes are taken again");
+            tracing::info!(core, %directory, "log files restored; accepting writes again");
             return;
         }
         let remedy = match context.config.cluster.is_some() {
@@ -86,8 +86,8 @@ impl Checkpoints {
         tracing::error!(
             core,
             %directory,
-            "the log's files were removed or moved away while the server runs: writes are refused. \
-             Bring them back. If they are lost, {remedy}"
+            "log files were removed or moved from the data directory: writes are refused. \
+             Restore them. If they are lost, {remedy}"
         );
         self.ask_checkpoints(context, store, None);
     }

@@ -95,7 +95,7 @@ impl Round {
         if shard.finish_checkpoint(limits) {
             self.writer.end_blocks();
         } else {
-            self.writer.abandon("the walk of the shard lost a value");
+            self.writer.abandon("the shard scan missed a value");
         }
     }
 
@@ -150,7 +150,7 @@ impl Round {
     }
 }
 
-pub(super) const MEMORY_GONE: &str = "the shard's memory is set aside, or read again";
+pub(super) const MEMORY_GONE: &str = "the shard is being unloaded or reloaded";
 
 #[cfg(test)]
 mod tests {

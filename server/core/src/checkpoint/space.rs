@@ -266,7 +266,7 @@ impl Checkpoints {
             Ok(()) => self.files_mut(shard.0).note_sound(index),
             Err(error) => {
                 let (core, shard_number) = (context.id, shard.0);
-                tracing::error!(core, shard = shard_number, "a checkpoint is damaged: {error}");
+                tracing::error!(core, shard = shard_number, "a checkpoint is corrupt: {error}");
                 self.distrust(shard, index);
             }
         }
@@ -303,8 +303,8 @@ impl Checkpoints {
         }
         (space.told, space.told_ns) = (lack.is_some(), now_ns);
         match lack {
-            Some(lack) => tracing::warn!(core, "clients hear: {}", store.say_lack(lack)),
-            None => tracing::info!(core, "writes are taken again"),
+            Some(lack) => tracing::warn!(core, "refusing writes: {}", store.say_lack(lack)),
+            None => tracing::info!(core, "accepting writes again"),
         }
     }
 }

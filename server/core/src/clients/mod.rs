@@ -63,7 +63,7 @@ impl Clients {
     ) {
         if self.connections.told_of.admits((client, why), context.now.mono_ns) {
             let left_out = self.connections.told_of.take_left_out();
-            tracing::warn!(%client, left_out, "closed: {why}");
+            tracing::warn!(%client, left_out, "client disconnected: {why}");
         }
     }
 
@@ -237,6 +237,6 @@ const NODES_MASK: u64 = (1 << 13) - 1;
 
 /// What Redis says begins with the same word.
 const PROTECTED: &[u8] =
-    b"-DENIED No password is set, and protected-mode is on: clients are taken \
-    from this machine only. From there say CONFIG SET requirepass, or start the server again with \
-    --protected-mode no if the network itself is closed.\r\n";
+    b"-DENIED No password is set, and protected-mode is on: clients are accepted from this \
+      machine only. From there run CONFIG SET requirepass, or start the server again with \
+      --protected-mode no if the network itself is closed.\r\n";

@@ -124,7 +124,7 @@ impl Context {
             meter.no_warning_before_ns = ended_ns + TURN_WARNING_PERIOD_NS;
             tracing::warn!(
                 core = self.id,
-                "a turn took {} ms, {} ms of them on the processor; this core's clients waited",
+                "event loop stalled for {} ms ({} ms of CPU time), delaying this core's clients",
                 ns / 1_000_000,
                 used_ns / 1_000_000
             );

@@ -237,7 +237,7 @@ impl Context {
     }
 
     pub(crate) fn fail_replica(&mut self, shard: ShardId, why: &str) {
-        let message = format!("replica of shard {}: {why}; the server stops", shard.0);
+        let message = format!("replica of shard {}: {why}; shutting down", shard.0);
         self.lifecycle.fail(message);
     }
 

@@ -18,9 +18,10 @@ use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
 use base::directory::orders::ArchiveStep;
 
-pub(super) const NOT_SERVING: &str = "no cut: this node does not lead, or its lead changes";
+pub(super) const NOT_SERVING: &str =
+    "no cut: this node is not the leader, or a failover is in progress";
 const RELOCATED: &str = "no cut: the archive's location has changed";
-const NO_ROOM: &str = "no cut: the log takes no writes";
+const NO_ROOM: &str = "no cut: the log refuses writes";
 pub(super) const OCCUPIED: &str = "no cut: a long script holds a shard";
 const AWAITS_VERSION: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 

@@ -30,7 +30,7 @@ use base::placement::add_shard;
 const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";
 const NONE_HEARD: &str = "no cut: see the leader of shard 0. Every node needs the same --archive";
-const TOO_LATE: &str = "no cut: the nodes do not answer each other in time";
+const TOO_LATE: &str = "no cut: peer timeout";
 
 /// A cut is due.
 pub(super) fn begin(core: &mut Core) {
@@ -122,7 +122,7 @@ pub(super) fn decline(core: &mut Core, reason: Reason) {
 pub(super) fn give_up(core: &mut Core, reason: Reason) {
     let own = &mut core.checkpoints.archiving;
     let Some(attempt) = own.cutting.attempt.take() else { return };
-    tracing::debug!(?reason, awaited = ?attempt.awaited(), "a cut is given up");
+    tracing::debug!(?reason, awaited = ?attempt.awaited(), "archive cut aborted");
     own.cutting.late_count += u32::from(reason == Reason::Late);
     own.due_ns = 0;
     match reason {

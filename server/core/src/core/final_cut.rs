@@ -66,7 +66,7 @@ pub(super) fn tick(core: &mut Core) {
             }
         }
     } else if is_late {
-        warn("the time limit has passed");
+        warn("timeout");
         end_wait(core);
     } else if !can_cut || !makes_cuts && !may_announce(core) {
         end_wait(core);
@@ -118,7 +118,7 @@ fn drive_final_cut(core: &mut Core, goes_on: bool, can_cut: bool) -> bool {
     if goes_on || !is_any_waiting && !is_any_leaving {
         own.departures.final_cut = None;
     } else if own.departures.final_cut.is_none() && is_any_waiting && can_cut {
-        tracing::info!("writes are paused: the archive gets the last ones before the stop");
+        tracing::info!("pausing writes to complete the archive before shutdown");
         let errors_max = own.figures.errors + FAILED_STEPS_MAX;
         own.departures.final_cut =
             Some(FinalCut { until_ns: now_ns + FINAL_CUT_NS_MAX, errors_max });

@@ -93,7 +93,7 @@ impl Core {
             tracing::warn!(
                 core = self.context.id,
                 clients,
-                "not the primary any more; its clients are closed"
+                "lost leadership; disconnecting clients"
             );
         }
         self.clients.connections.forget_departed();
@@ -276,7 +276,7 @@ impl Core {
             tracing::warn!(
                 client = %connection.peer,
                 unread_bytes = connection.replies.unsent_bytes(),
-                "closed: the server stops, and the client has read nothing for {} s",
+                "client disconnected at shutdown: it read nothing for {} s",
                 UNREAD_DRAIN_NS_MAX / 1_000_000_000
             );
             self.close_connection(conn);

@@ -56,7 +56,10 @@ pub(super) fn drive(core: &mut Core) {
         is_whole &= core.pubsub.on_node_published(&mut core.context, &body);
     }
     if !is_whole {
-        tracing::info!(core = core.context.id, "messages are lost: subscribers are disconnected");
+        tracing::info!(
+            core = core.context.id,
+            "Pub/Sub messages were lost; disconnecting subscribers"
+        );
         for other in core.context.other_cores() {
             core.context.send_news(other, SpreadNews::MessagesLost);
         }
@@ -153,7 +156,12 @@ fn end_lead(core: &mut Core, shard: u16) {
     let in_doubt: Vec<ConnId> = in_doubt.map(|it| it.id).chain(unconfirmed).collect();
     if !in_doubt.is_empty() {
         let clients = in_doubt.len();
-        tracing::warn!(core = context.id, shard, clients, "the lead is lost; clients are in doubt");
+        tracing::warn!(
+            core = context.id,
+            shard,
+            clients,
+            "lost shard leadership; the outcome of pending commands is unknown"
+        );
     }
     for conn in in_doubt {
         core.close_in_doubt(conn);
@@ -278,7 +286,7 @@ fn switch(core: &mut Core, mode: Mode) {
     cuts::give_up(core, Reason::LeadEnds);
     let own = &mut core.checkpoints.archiving;
     (own.due_ns, own.cutting.made_ns, own.cutting.kept_ms) = (0, core.context.now.mono_ns, None);
-    tracing::info!(core = core.context.id, is_spread, "the leaders change their layout");
+    tracing::info!(core = core.context.id, is_spread, "leader layout changed");
     core.replication.set_mode(mode);
     core.pubsub.set_spans_nodes(is_spread);
     let count = core.store.shards.count() as u16;

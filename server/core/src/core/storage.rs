@@ -230,7 +230,7 @@ impl Core {
             // What follows would be a guess: after a failed write or sync nothing is known of the
             // device, so no reply may leave any more.
             Err(failed) => {
-                let message = format!("log of core {}: {failed}; the server stops", context.id);
+                let message = format!("log of core {}: {failed}; shutting down", context.id);
                 context.lifecycle.fail(message);
             }
         }

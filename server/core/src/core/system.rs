@@ -190,7 +190,7 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
 /// This core's copy is new. All its clients are in their table.
 pub(super) fn on_records(core: &mut Core, is_late: bool) {
     let revision = core.context.system.released.revision();
-    tracing::debug!(core = core.context.id, revision, is_late, "new system records");
+    tracing::debug!(core = core.context.id, revision, is_late, "system records updated");
     let before = is_late.then(|| core.context.auth.users.clone());
     settings::on_records(core);
     for conn in users::renew(&mut core.context, &mut core.clients, before) {

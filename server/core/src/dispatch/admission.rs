@@ -88,7 +88,7 @@ impl Core {
                     self.clients.tell_of_closed(
                         &self.context,
                         connection.peer,
-                        "it speaks HTTP: a web page may be behind it",
+                        "received an HTTP request: possible cross-protocol attack",
                     );
                     connection.closing = true;
                 });

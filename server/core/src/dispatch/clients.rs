@@ -535,7 +535,7 @@ impl Core {
             true => {
                 (self.context.config.output_limits.of(class), "client-output-buffer-limit reached")
             }
-            false => (UNAUTHENTICATED, "too much unread for a client without the password"),
+            false => (UNAUTHENTICATED, "output buffer limit exceeded before authentication"),
         };
         if !limit.is_set() || !is_over(connection, limit, self.context.now.mono_ns) {
             return false;

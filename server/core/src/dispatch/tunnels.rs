@@ -336,7 +336,10 @@ impl Core {
         let Some(tunnel) = connection.and_then(|of| of.tunnel.as_mut()) else { return };
         let Upstream::Greeting { node, caller, .. } = &mut tunnel.upstream else { return };
         if channel.peer.contradicts(self.replication.links.pin_of(*node)) {
-            tracing::warn!("a client is not passed on: {}", LinkError::OtherKey { node: node.0 });
+            tracing::warn!(
+                "cannot forward a client to the leader: {}",
+                LinkError::OtherKey { node: node.0 }
+            );
             self.on_upstream_ended(conn);
         } else if let Some(caller) = caller {
             caller.bind(channel.binding);
@@ -443,7 +446,11 @@ impl Core {
     pub(crate) fn let_go_of(&mut self, node: NodeId) {
         let clients = self.dismiss_tunnelled(|speaker| speaker == node);
         if clients > 0 {
-            tracing::warn!(node = node.0, clients, "silent: its clients are let go of");
+            tracing::warn!(
+                node = node.0,
+                clients,
+                "follower timed out; closing its forwarded connections"
+            );
         }
     }
 }

@@ -53,7 +53,7 @@ impl Links {
             // Before anything else is said: who hears this answer must not take this node for the
             // one that it was, nor must a later start come so far that it seems newer.
             if let Err(error) = self.note_outdated() {
-                tracing::error!("node.toml: {error}");
+                tracing::error!("cannot update node.toml: {error}");
             }
             self.told_out = Some(Out::Outdated);
         }

@@ -136,8 +136,8 @@ impl Incoming {
 }
 
 /// What a client hears that has come to the port for nodes.
-pub const FOR_NODES: &[u8] = b"-ERR This port is for the other nodes of a cluster. Clients have \
-    another one: that of --port\r\n";
+pub const FOR_NODES: &[u8] =
+    b"-ERR This port is for the other nodes of a cluster. Clients must connect to --port\r\n";
 
 /// Whether these first bytes are those of a command in Redis's protocol.
 pub fn is_of_client(first: &[u8]) -> bool {

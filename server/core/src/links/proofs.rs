@@ -38,7 +38,9 @@ impl Links {
         }
         match self.known_peers.end_token_before() {
             Ok(()) => self.place.keys = Some(keys.newest.into()),
-            Err(error) => tracing::error!("the token of before holds on: node.toml: {error}"),
+            Err(error) => {
+                tracing::error!("cannot retire the old cluster token: node.toml: {error}")
+            }
         }
     }
 
@@ -179,8 +181,8 @@ impl Links {
             _ if !accepted => None,
             LinkError::OtherToken { .. } => Some(REFUSAL.to_vec()),
             LinkError::Unproven { node: None } => {
-                let why = "the cluster needs a program that proves that it has the token, and this \
-                           one is older: start the program that the others have";
+                let why = "this binary is too old to prove the cluster token: upgrade it to the \
+                           cluster's release";
                 Some(Answer::Wait(why.into()).encode())
             }
             LinkError::Unproven { node: Some(_) } => {

@@ -76,7 +76,7 @@ impl Links {
             Ok(known) if known == directory || is_planted(Fault::DirectoriesUnchecked) => Ok(()),
             Ok(_) => Err(LinkError::OtherDirectory { node }),
             Err(error) => {
-                tracing::error!("node.toml: {error}");
+                tracing::error!("cannot update node.toml: {error}");
                 Err(LinkError::NotNoted { node })
             }
         }

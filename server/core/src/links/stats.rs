@@ -68,7 +68,7 @@ impl LinkStats {
         self.standing += 1;
         self.made += 1;
         if link == 0 {
-            tracing::info!(node = node.0, %address, protection = Credential::name(shown), "linked");
+            tracing::info!(node = node.0, %address, protection = Credential::name(shown), "peer connected");
         }
     }
 
@@ -76,7 +76,7 @@ impl LinkStats {
         self.standing -= 1;
         self.broken += 1;
         if link == 0 {
-            tracing::warn!(node = node.0, %address, "the link broke");
+            tracing::warn!(node = node.0, %address, "peer disconnected");
         }
     }
 
@@ -90,7 +90,7 @@ impl LinkStats {
         self.unreachable += 1;
         if link == 0 && !std::mem::replace(told, true) {
             let error = std::io::Error::from_raw_os_error(error.0);
-            tracing::warn!(node = node.0, %address, %error, "cannot be reached; trying again");
+            tracing::warn!(node = node.0, %address, %error, "peer unreachable; retrying");
         }
     }
 
@@ -100,11 +100,11 @@ impl LinkStats {
         if self.refusals.admits((address.ip(), error.clone()), now_ns) {
             let left_out = self.refusals.take_left_out();
             if error.needs_operator() {
-                tracing::error!(%address, left_out, "a link was refused: {error}");
+                tracing::error!(%address, left_out, "peer connection rejected: {error}");
             } else if error.is_passing() {
-                tracing::debug!(%address, left_out, "a link was refused: {error}");
+                tracing::debug!(%address, left_out, "peer connection rejected: {error}");
             } else {
-                tracing::warn!(%address, left_out, %error, "a link was refused");
+                tracing::warn!(%address, left_out, %error, "peer connection rejected");
             }
         }
         self.last_error = Some(error);

@@ -68,7 +68,7 @@ impl Replication {
                 core = context.id,
                 shard,
                 node = from.0,
-                "a message of a group: {error}"
+                "Raft message rejected: {error}"
             );
         }
         if let Some(loss) = replica.group.loss() {

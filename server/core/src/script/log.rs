@@ -17,7 +17,7 @@ impl Log {
             0 | 1 => tracing::debug!("script: {text:?}"),
             _ if lines > SCRIPT_LOG_LINES_PER_S_MAX => {}
             _ if lines == SCRIPT_LOG_LINES_PER_S_MAX => {
-                tracing::warn!("further lines of scripts are left out in this second")
+                tracing::warn!("script log rate limit reached; dropping lines for this second")
             }
             2 => tracing::info!("script: {text:?}"),
             _ => tracing::warn!("script: {text:?}"),

@@ -47,18 +47,18 @@ pub(crate) fn tell_lack(context: &Context, lack: Option<Lack>) {
             %directory,
             free_bytes = context.host.available_bytes(&context.config.dir).unwrap_or_default(),
             needed_bytes = context.config.log_segment_bytes,
-            "no space for the next segment of the log: once this one is used up, writes are \
-             refused until there is; free some, it is asked for every second"
+            "disk full: cannot allocate the next log segment. Writes are refused once the \
+             current one fills. Free disk space; retrying every second"
         ),
         Some(Lack::Descriptors) => tracing::error!(
             core,
             %directory,
-            "too many files are open to make the next segment of the log: once this one is \
-             used up, writes are refused until it is there; raise the limit of open files \
-             (ulimit -n), or lower maxclients; it is asked for every second"
+            "too many open files: cannot create the next log segment. Writes are refused once \
+             the current one fills. Raise the limit (ulimit -n) or lower maxclients; retrying \
+             every second"
         ),
         // Told by who looks for it.
         Some(Lack::File) => {}
-        None => tracing::info!(core, "the log has its next segment"),
+        None => tracing::info!(core, "allocated the next log segment"),
     }
 }

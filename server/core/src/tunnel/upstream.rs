@@ -229,7 +229,10 @@ impl Tunnels {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::warn!(node = node.0, "the primary refuses a client: {error}");
+                    tracing::warn!(
+                        node = node.0,
+                        "the leader rejected a forwarded client: {error}"
+                    );
                     return self.leave_upstream(context, waiting, connection, true);
                 }
             }
@@ -303,7 +306,7 @@ impl Tunnels {
                 return false;
             }
             What::Inner(Some(_)) | What::Broken => {
-                tracing::error!("a primary's replies cannot be read");
+                tracing::error!("cannot parse replies from the leader");
                 self.leave_upstream(context, waiting, connection, false);
                 return false;
             }
@@ -367,7 +370,7 @@ impl Tunnels {
         {
             tracing::info!(
                 client = %connection.peer,
-                "closed: what is published at another primary it would not hear"
+                "subscriber disconnected: the leader changed"
             );
             return self.close_behind(context, waiting, connection);
         }
@@ -375,7 +378,8 @@ impl Tunnels {
         if !sure && !tunnel.queue.may_repeat() {
             tracing::warn!(
                 client = %connection.peer,
-                "closed: the primary is lost, and it is not known what became of its commands"
+                "client disconnected: the leader was lost, and the outcome of its commands is \
+                 unknown"
             );
             return self.close_behind(context, waiting, connection);
         }

@@ -88,7 +88,7 @@ impl FileThreads {
                 return false;
             }
             // The next one that is idle makes the call.
-            tracing::debug!("no further thread for files: {error}");
+            tracing::debug!("cannot start a file I/O thread: {error}");
         }
         true
     }

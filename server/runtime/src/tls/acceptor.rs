@@ -63,7 +63,7 @@ impl Acceptor {
         let changed = self.replace(edit);
         if let Err(why) = &changed {
             lock(&self.figures).failed_reloads += 1;
-            tracing::warn!("the TLS configuration stays as it was: {why}");
+            tracing::warn!("TLS reload failed; keeping the previous configuration: {why}");
         }
         changed
     }
@@ -105,7 +105,7 @@ impl Acceptor {
                 break;
             }
         }
-        tracing::info!("the TLS configuration was replaced");
+        tracing::info!("TLS configuration reloaded");
         Ok(())
     }
 }

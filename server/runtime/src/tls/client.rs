@@ -113,7 +113,7 @@ fn explain_io(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(inner) => io::Error::new(error.kind(), explain(inner, "server")),
         None if error.kind() == ErrorKind::UnexpectedEof => {
-            io::Error::new(error.kind(), "the server broke off the connection")
+            io::Error::new(error.kind(), "the server closed the connection")
         }
         None => error,
     }

@@ -33,7 +33,7 @@ pub(super) fn explain(error: &Error, peer: &str) -> TlsError {
             "the {peer} shows no certificate: set tls-auth-clients no, or issue one with `{ISSUE}`"
         ),
         Error::AlertReceived(Alert::CertificateRequired) => {
-            format!("the {peer} wants a certificate: give --cert and --key")
+            format!("the {peer} requires a certificate: give --cert and --key")
         }
         Error::AlertReceived(
             alert @ (Alert::UnknownCA
@@ -61,18 +61,18 @@ pub(super) fn explain(error: &Error, peer: &str) -> TlsError {
 pub(super) fn explain_of_node(error: &Error) -> TlsError {
     TlsError(match error {
         Error::DecryptError | Error::AlertReceived(Alert::BadRecordMac) => {
-            "a TLS record was changed on its way. The link is made anew; if this goes on, check \
-             the network between the nodes"
+            "a TLS record was corrupted in transit; reconnecting. If this repeats, check the \
+             network between the nodes"
                 .into()
         }
         Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension)
         | Error::AlertReceived(Alert::HandshakeFailure) => {
-            "one side shows a node key and the other wants a certificate, or it is no node: give \
-             tls-cluster and tls-replication the same values on all nodes"
+            "one side shows a node key and the other requires a certificate, or it is not a \
+             node: give tls-cluster and tls-replication the same values on all nodes"
                 .into()
         }
         Error::InvalidCertificate(_) | Error::AlertReceived(_) => explain(error, "other node").0,
-        error => format!("TLS with the other side failed: {error}"),
+        error => format!("TLS with the peer failed: {error}"),
     })
 }
 

@@ -105,9 +105,7 @@ pub fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, T
     let sealed = EncryptedPrivateKeyInfoRef::try_from(sealed.secret_pkcs8_der()).ok();
     let sealed = sealed.ok_or_else(|| convert(old))?;
     if !is_affordable(&sealed.encryption_algorithm.pbes2().ok_or_else(|| convert(old))?.kdf) {
-        return Err(convert(
-            "is damaged, or derives its key from the passphrase at an absurd cost",
-        ));
+        return Err(convert("is corrupt, or its key derivation cost is too high"));
     }
     let key = sealed.decrypt(password).map_err(|_| {
         TlsError(format!(
@@ -132,7 +130,7 @@ fn read_pem(path: &Path) -> Result<String, TlsError> {
     let file = std::fs::metadata(path).map_err(|error| unreadable(path.display(), error))?;
     // A pipe or a device would hold its reader for ever.
     if !file.is_file() || file.len() > PEM_FILE_BYTES_MAX {
-        let why = format!("it is no regular file of at most {PEM_FILE_BYTES_MAX} bytes");
+        let why = format!("it is not a regular file of at most {PEM_FILE_BYTES_MAX} bytes");
         return Err(unreadable(path.display(), why));
     }
     let mut bytes = std::fs::read(path).map_err(|error| unreadable(path.display(), error))?;
@@ -148,7 +146,7 @@ fn unreadable(path: impl Display, why: impl Display) -> TlsError {
 
 fn damaged(path: impl Display) -> TlsError {
     TlsError(format!(
-        "a certificate in {path} is damaged or cut short: check with \
-         `openssl storeutl -noout -text {path}`"
+        "a certificate in {path} is corrupt or cut short: check with `openssl storeutl -noout \
+         -text {path}`"
     ))
 }

@@ -241,9 +241,9 @@ impl<M: Machine> Layer<M> {
         while let Some(&(deadline_ns, conn)) = self.handshakes.by_deadline.first() {
             let Handshakes { by_deadline, received_bytes, count_max, .. } = &self.handshakes;
             let why = if by_deadline.len() > *count_max || *received_bytes > HANDSHAKES_BYTES_MAX {
-                "too many TLS handshakes are unfinished, and this one is the oldest"
+                "too many pending TLS handshakes; this was the oldest"
             } else if deadline_ns <= self.now_ns {
-                "the client has not finished its handshake within tls-handshake-timeout-ms"
+                "TLS handshake timeout: see tls-handshake-timeout-ms"
             } else {
                 break;
             };
@@ -338,7 +338,7 @@ impl<M: Machine> Layer<M> {
 
     fn tell(&mut self, client: SocketAddr, why: TlsError) {
         if self.told.admits((client.ip(), why.clone()), self.now_ns) {
-            tracing::warn!(%client, left_out = self.told.take_left_out(), "closed: {why}");
+            tracing::warn!(%client, left_out = self.told.take_left_out(), "client disconnected: {why}");
         }
     }
 }

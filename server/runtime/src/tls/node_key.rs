@@ -33,8 +33,8 @@ pub fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerprint), T
     let public = signer.as_ref().and_then(|signer| Some(signer.public_key()?.to_vec()));
     let Some((signer, public)) = signer.zip(public) else {
         return Err(TlsError(format!(
-            "{shown} is damaged: it has no Ed25519 key in PEM form. Restore it from a backup. \
-             Without one, take the node out (quoring-ctl remove-node), and start it with an empty \
+            "{shown} is corrupt: it has no Ed25519 key in PEM form. Restore it from a backup. \
+             Without one, remove the node (quoring-ctl remove-node), and start it with an empty \
              directory and --join"
         )));
     };
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(load(&one), Ok(made));
         for len in 0..text.len() - "-----\n".len() {
             fs::write(&path, &text[..len]).unwrap();
-            assert!(load(&one).map_or_else(|why| why.0.contains("damaged"), |key| key == made));
+            assert!(load(&one).map_or_else(|why| why.0.contains("corrupt"), |key| key == made));
         }
     }
 }

@@ -293,7 +293,7 @@ impl<M: Machine> NodeLayer<M> {
         let address = line.peer;
         if self.told.admits((address.ip(), why.clone()), self.now_ns) {
             let left_out = self.told.take_left_out();
-            tracing::error!(%address, left_out, "a link was refused: {why}");
+            tracing::error!(%address, left_out, "peer connection rejected: {why}");
         }
         self.machine.on_input(Input::SendFailed { conn, error: OsError(libc::EPROTO) });
     }

@@ -68,7 +68,12 @@ impl NodeTls {
     /// Those for a connection that begins now.
     pub fn rules(&self) -> Result<Arc<Rules>, TlsError> {
         let of_certificate = self.acceptor.as_ref().and_then(|tls| tls.policy().of_nodes.clone());
-        let of_key = || self.of_key.get().cloned().ok_or(TlsError("this is no node".into()));
+        let of_key = || {
+            self.of_key
+                .get()
+                .cloned()
+                .ok_or(TlsError("node key not loaded: this server is not a cluster member".into()))
+        };
         of_certificate.unwrap_or_else(of_key)
     }
 

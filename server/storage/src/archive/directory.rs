@@ -87,7 +87,7 @@ impl Directory {
     /// A name may come from a manifest.
     fn path(&self, name: &str) -> Result<PathBuf> {
         match name.split('/').any(|part| matches!(part, "" | "..")) {
-            true => Err(format!("{name:?} is no name of an object")),
+            true => Err(format!("invalid object name {name:?}")),
             false => Ok(self.0.join(name)),
         }
     }

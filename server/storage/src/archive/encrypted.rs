@@ -280,7 +280,7 @@ impl ObjectStore for Encrypted {
 
 fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
     let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
-    serde_json::from_slice(&bytes).map_err(|_| format!("Its data key {name} is damaged"))
+    serde_json::from_slice(&bytes).map_err(|_| format!("Its data key {name} is corrupt"))
 }
 
 /// A listing tells which key-encrypting key an object needs.

@@ -49,11 +49,11 @@ pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
     let output = command.env(VARIABLE, least.join(" ")).env(LOCATION_VARIABLE, location).output();
-    let output = output.map_err(|error| format!("the scratch process does not start: {error}"))?;
+    let output = output.map_err(|error| format!("cannot start the rehearsal process: {error}"))?;
     match (output.status.code(), String::from_utf8_lossy(&output.stderr).lines().last()) {
         (Some(0), _) => Ok(()),
         (Some(1), Some(line)) => Err(line.trim_start_matches("quoring: ").into()),
-        _ => Err(format!("the scratch process has ended with {}", output.status)),
+        _ => Err(format!("the rehearsal process exited with {}", output.status)),
     }
 }
 
@@ -84,7 +84,8 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
             continue;
         }
         let own = wait(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), least))?;
-        let (Index(index), file) = own.ok_or(format!("no checkpoint of shard {shard} has come"))?;
+        let (Index(index), file) =
+            own.ok_or(format!("no checkpoint of shard {shard} was received"))?;
         let reaches = |newest: &Catalogue| {
             newest.shards.get(usize::from(shard)).is_some_and(|it| it.index >= index)
         };
@@ -95,7 +96,7 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
             .iter()
             .any(|it| it.end == End::Gap && it.last.number >= plan.cut.point.number)
         {
-            return Err("the archive has got a gap meanwhile".into());
+            return Err("the archive got a gap during the rehearsal".into());
         }
         plan.cut.point.object = newest.object;
         let mut replay = Replay::new(&plan, shard, &settings, random_hasher());

@@ -115,9 +115,9 @@ fn what_a_whole_file_holds_wrongly_is_said_with_its_block() {
     let cases: [Case<'_>; 5] = [
         (b"\x09", &[], 0, 0, "version 9"),
         (&keys(2), &[KEY_A, b"\x3f"], 2, second, "unknown kind"),
-        (&keys(2), &[KEY_A, KEY_A], 2, second, "a key stands twice"),
+        (&keys(2), &[KEY_A, KEY_A], 2, second, "duplicate key"),
         (&keys(1), &[b"\x01\x10\x01a\x01v", KEY_A], 1, first, "no such database"),
-        (&keys(3), &[KEY_A, KEY_B], 2, second, "keys are missing"),
+        (&keys(3), &[KEY_A, KEY_B], 2, second, "key count mismatch"),
     ];
     for (contents, blocks, block, at, what) in cases {
         let loaded = load(contents, blocks);

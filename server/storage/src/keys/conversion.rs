@@ -83,11 +83,11 @@ pub fn encrypt_directory(
 ) -> Result<(), StartError> {
     let (keyring, cores) = (keyring.taking_plain(), core_directories(directory)?);
     if !cores.is_empty() {
-        tracing::info!("the files of the directory are encrypted first, once");
+        tracing::info!("encrypting the data directory before startup");
     }
     let interrupted = |path: &Path, error: StartError| {
         let path = path.display();
-        format!("cannot encrypt {path}: {error}. The next start with this key goes on from here")
+        format!("cannot encrypt {path}: {error}. The next start with this key resumes from here")
     };
     for (core, path) in (0..).zip(&cores) {
         encrypt_log(path, identity.log(core), &keyring)

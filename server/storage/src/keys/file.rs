@@ -84,11 +84,11 @@ impl KeysFile {
     }
 
     pub fn parse(bytes: &[u8]) -> Result<KeysFile, String> {
-        const DAMAGED: &str = "is damaged: restore it from a backup";
+        const DAMAGED: &str = "is corrupt: restore it from a backup";
         let table: toml::Table = toml::from_slice(bytes).map_err(|_| DAMAGED)?;
         let format = table.get("format").and_then(toml::Value::as_integer);
         if let Some(format) = format.filter(|format| *format > FORMAT.into()) {
-            return Err(format!("has format {format}: start a newer program"));
+            return Err(format!("has format {format}: start a newer binary"));
         }
         let file = table.try_into::<KeysFile>().ok().filter(|file| file.check == file.check());
         file.ok_or_else(|| DAMAGED.into())

@@ -48,7 +48,7 @@ impl LocalKeys {
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
         let key = |(line, number): (&str, usize)| {
             decode_line(line).map(named).ok_or_else(|| {
-                format!("line {number}, of {} bytes, is no key. {REMEDY}", line.len())
+                format!("line {number}, of {} bytes, is not a key. {REMEDY}", line.len())
             })
         };
         match lines.map(key).collect::<Result<Vec<_>, _>>()? {

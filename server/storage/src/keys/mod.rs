@@ -59,7 +59,7 @@ pub fn open(
             (create(directory, &wrapper, false)?, false)
         }
     };
-    let mut file = KeysFile::load(directory)?.ok_or("keys.toml has gone")?;
+    let mut file = KeysFile::load(directory)?.ok_or("keys.toml is missing")?;
     if !is_whole {
         conversion::encrypt_directory(directory, identity, &keyring)?;
         file.mark_whole(&keyring.keys())?;
@@ -135,7 +135,7 @@ pub fn put_back(directory: &Path) {
     let Some((id, file)) = own.as_ref().filter(|_| file::is_missing(directory)) else { return };
     // A failure is tried again at the next look.
     if let Ok(names) = check_own(directory, *id).and_then(|()| file.complete_copies(directory)) {
-        tracing::warn!("{} had been removed, and is written anew", names.join(" and "));
+        tracing::warn!("{} had been removed, and is rewritten", names.join(" and "));
     }
 }
 
@@ -162,7 +162,7 @@ fn replace(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(),
     check_own(directory, *id)?;
     file.store(directory)?;
     keys.pop().into_iter().for_each(|key| settings.keyring.add(key));
-    let what = if rotates { "a new data key encrypts" } else { "the data keys are wrapped anew" };
+    let what = if rotates { "data key rotated" } else { "data keys rewrapped" };
     tracing::info!(data_key = file.newest.id, wrapped_by = file.newest.by, "{what}");
     *stored = file;
     Ok(())
@@ -177,13 +177,13 @@ fn reopen(
     if opened.is_current {
         for name in found.complete_copies(directory)? {
             tracing::warn!(
-                "{name} was missing, damaged or older than its twin: it is written anew"
+                "{name} was missing, corrupt or older than its second copy: it is rewritten"
             );
         }
     } else {
         let mut file = KeysFile::new(&opened.keys, wrapper, opened.is_whole)?;
         file.store(directory)?;
-        tracing::info!(wrapped_by = file.newest.by, "the data keys are wrapped anew");
+        tracing::info!(wrapped_by = file.newest.by, "data keys rewrapped");
     }
     Ok((Keyring::new(random_bytes()?, opened.keys), opened.is_whole))
 }

@@ -202,8 +202,8 @@ impl Broken {
     fn why(&self) -> String {
         match self.offset {
             _ if self.is_missing => format!("{} is missing", self.file),
-            0 => format!("{} is empty or damaged", self.file),
-            offset => format!("{} is damaged at offset {offset}", self.file),
+            0 => format!("{} is empty or corrupt", self.file),
+            offset => format!("{} is corrupt at offset {offset}", self.file),
         }
     }
 }

@@ -96,7 +96,7 @@ impl Salvage {
             let Some(End { segment, offset }) = end else { continue };
             let behind = match segment {
                 0 => String::new(),
-                _ => format!(" behind byte {offset} of {}", file_name(*segment)),
+                _ => format!(" after byte {offset} of {}", file_name(*segment)),
             };
             costs.extend(log.damage.iter().map(|damage| match damage {
                 Damage::End(why) => format!("what the log of core {core} had{behind} ({why})"),
@@ -105,7 +105,7 @@ impl Salvage {
                 }
                 Damage::Before { file, is_missing: true } => format!(
                     "what {file} of core {core} had that no checkpoint has; or it is not needed, \
-                     and the log's last records are lost, which said so"
+                     and the log's last records are lost, which released it"
                 ),
             }));
             let count = steps.given_up(&self.covered);
@@ -164,7 +164,7 @@ fn check_begun(too_new: &[String], covered: &[Index], steps: &[Steps]) -> Result
 
 fn lacks_beginning(shard: ShardId, first: Index) -> StartError {
     format!(
-        "entries 1 to {} of shard {} are in no log and in no sound checkpoint; restore the \
+        "entries 1 to {} of shard {} are in no log and in no valid checkpoint; restore the \
          directory from a backup",
         first.0 - 1,
         shard.0

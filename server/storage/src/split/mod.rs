@@ -174,11 +174,11 @@ pub fn resume(disk: &mut dyn Disk, directory: &Path) -> Result<(), StartError> {
             )
             .into());
         }
-        tracing::warn!("a split of the shards was interrupted: it is completed now");
+        tracing::warn!("a split of the shards was interrupted: completing it");
         return replace_files(disk, directory).map_err(|error| interrupted(directory, &error));
     }
     if draft.exists() && Identity::load(directory).is_ok() {
-        tracing::warn!("a split of the shards was interrupted: what it has left is removed");
+        tracing::warn!("a split of the shards was interrupted: removing its temporary files");
         remove_draft(disk, directory)?;
     }
     Ok(())
@@ -229,6 +229,6 @@ fn remove_draft(disk: &mut dyn Disk, directory: &Path) -> io::Result<()> {
 
 fn interrupted(directory: &Path, error: &StartError) -> StartError {
     let shown = directory.display();
-    format!("the split of {shown} is not complete: {error}. The next start goes on from here")
+    format!("the split of {shown} is not complete: {error}. The next start resumes from here")
         .into()
 }

@@ -115,7 +115,7 @@ impl World {
     /// it gets the newest one; or where bits of its disk have flipped.
     pub fn start_refused(&mut self, machine: usize, why: String) -> Result<(), String> {
         let applied = self.machines[machine].config.applied;
-        let lacks = why.contains("and this program applies");
+        let lacks = why.contains("and this binary supports");
         if !lacks || applied.contains(self.upgrades.ordered) {
             return match self.machines[machine].is_rotten {
                 true => self.lose_rotten(machine, &why),

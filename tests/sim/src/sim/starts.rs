@@ -55,7 +55,7 @@ fn start_with_a_log_of_before() -> Result<Vec<Reply>, String> {
 #[test]
 fn a_log_that_had_gone_further_is_refused() {
     let refused = start_with_a_log_of_before().expect_err("an acknowledged write is missing");
-    assert!(refused.contains("is older than it was"), "{refused}");
+    assert!(refused.contains("is stale: the log"), "{refused}");
     plant(Some(Fault::ReachForgotten));
     let found = start_with_a_log_of_before();
     plant(None);

@@ -157,7 +157,7 @@ fn a_failure_of_any_step_is_explained_and_a_later_start_splits() {
             check_says(&said, &["as before", "--shards 2"]);
             assert!(contents_of(&subject.directory) == old, "{case}");
         } else {
-            check_says(&said, &["The next start goes on"]);
+            check_says(&said, &["The next start resumes"]);
         }
         if subject.check_start(&case) == BEFORE {
             subject.split(&mut Journal::default()).unwrap();

@@ -43,7 +43,9 @@ pub fn choose(asked: Option<Io>) -> Io {
 
 pub fn start(io: Io) -> Result<Box<dyn Net>> {
     Ok(match io {
-        Io::Uring => Box::new(uring::Uring::new().context("no io_uring; --io epoll does without")?),
+        Io::Uring => {
+            Box::new(uring::Uring::new().context("io_uring is unavailable; use --io epoll")?)
+        }
         Io::Epoll => Box::new(epoll::Epoll::new().context("epoll")?),
     })
 }

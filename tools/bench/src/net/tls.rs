@@ -25,13 +25,13 @@ pub struct TlsFlags {
     /// Connect with TLS; each of the flags below implies it
     #[arg(long)]
     tls: bool,
-    /// CAs that vouch for the server; those of the system if left out
+    /// CA certificates for verifying the server [default: the system's]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// The certificate of the clients
+    /// Client certificate
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// Its key, without a passphrase, unless that is in the same file
+    /// Unencrypted private key, if not in the certificate file
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     /// The name in the server's certificate, if it is not the host of --at

@@ -124,7 +124,7 @@ impl Run {
         let value: serde_json::Value =
             serde_json::from_str(text.trim_start_matches('\u{feff}')).with_context(failure)?;
         let format = value["format"].as_u64().with_context(failure)?;
-        ensure!(format <= FORMAT.into(), "{name} is of a newer quoring-bench");
+        ensure!(format <= FORMAT.into(), "{name} is from a newer quoring-bench");
         serde_json::from_value(value).with_context(failure)
     }
 

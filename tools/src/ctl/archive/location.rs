@@ -29,13 +29,13 @@ pub struct StoreFlags {
     /// The region of the bucket
     #[arg(long, value_name = "NAME")]
     archive_region: Option<String>,
-    /// The bucket stands in the path of a request, not in the host name
+    /// Use path-style S3 requests
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "auto")]
     archive_path_style: PathStyle,
-    /// The checksum by which S3 checks an upload
+    /// Checksum algorithm for S3 uploads
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "crc32c")]
     archive_checksum: Checksum,
-    /// The CAs that the S3 server's certificate is checked with
+    /// CA certificates for verifying the S3 server
     #[arg(long, value_name = "FILE")]
     archive_ca_file: Option<String>,
     /// Without other credentials for S3, ask EC2's instance metadata

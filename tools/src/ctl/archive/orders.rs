@@ -10,7 +10,7 @@ use archive::store::ObjectStore;
 
 use super::location::Location;
 use super::time;
-use crate::ctl::status::{Server, command};
+use crate::ctl::client::{Server, command};
 
 const PAUSE: Duration = Duration::from_millis(200);
 const MARK_PAUSES_MAX: usize = 300;

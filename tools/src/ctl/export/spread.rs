@@ -10,8 +10,9 @@ use engine::slot::first_slot_of;
 
 use super::session::Session;
 use super::{Begun, Output, begin};
+use crate::ctl::client::{Server, command};
 use crate::ctl::masters::Masters;
-use crate::ctl::status::{Info, Server, command};
+use crate::ctl::status::Info;
 
 /// Longer than an election with the longest timeout.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
@@ -29,7 +30,7 @@ pub fn take_rest(server: &Server, output: &mut Output<'_>) -> Result<()> {
                     taken_at = Instant::now();
                     continue;
                 }
-                "the node that is named as its leader does not lead it".into()
+                "the reported leader no longer leads it".into()
             }
             Err(error) => format!("{error:#}"),
         };
@@ -52,7 +53,7 @@ fn begin_at_leader(
     let leader = &masters.servers[masters.place_of_slot(first_slot_of(shard, shard_count))];
     let name = format!("{}:{}", leader.host, leader.port);
     // Seen from this machine, the address may be that of another server.
-    ensure!(data_id(leader)? == cluster, "{name} is not of this cluster");
+    ensure!(data_id(leader)? == cluster, "{name} belongs to another cluster");
     let mut session = Session::open(leader)?;
     let begun = begin(&mut session).with_context(|| name.clone())?;
     ensure!(begun.shards.len() == shard_count, "{name} has another number of shards");

@@ -13,8 +13,8 @@ use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};
 use super::source::{self, Source};
 use super::{Contents, Options, check, has_keys};
+use crate::ctl::client::Server;
 use crate::ctl::masters::require_together;
-use crate::ctl::status::Server;
 
 pub fn is_aof(path: &Path) -> bool {
     let mut first = [0];

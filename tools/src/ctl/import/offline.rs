@@ -65,7 +65,7 @@ fn pack(source: &mut Source, packer: &mut Packer) -> Result<Contents> {
         Ok(())
     })?;
     names.sort_unstable();
-    ensure!(names.windows(2).all(|pair| pair[0] != pair[1]), "a key stands twice in the file");
+    ensure!(names.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");
     let mut system = Shard::new(0, random_hasher());
     let edits = libraries.iter().map(|source| record_of(source)).collect::<Result<_, _>>();
     let edited = edits.and_then(|edits| system.edit_system(&settings, Section::Libraries, edits));

@@ -1,28 +1,19 @@
 //! The connection of an import. It keeps a bounded number of commands under way.
 
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use engine::reply::{Protocol, Reply};
-use runtime::tls::client::Stream;
+use anyhow::{Context, Result, bail};
 
 use super::commands::Outlet;
-use crate::ctl::status::{Server, connect, plain};
+use crate::ctl::client::{Link, Refusal, Server, TRANSFER_TIMEOUT, UNEXPECTED, Value, encode};
 
 const BATCH_BYTES: usize = 128 * 1024;
 
 /// Enough to keep the server busy while its log is written.
 const UNANSWERED_COUNT_MAX: usize = 16 * 1024;
 const UNANSWERED_BYTES_MAX: u64 = 16 << 20;
-
-/// A server may hold writes back while it makes room in its log.
-const ANSWER_WAIT: Duration = Duration::from_secs(120);
-
-/// Replies are statuses, numbers, ids and errors.
-const LINE_BYTES_MAX: u64 = 4096;
 
 /// The part of a key's name that an error shows.
 const NAME_BYTES_MAX: usize = 100;
@@ -49,9 +40,9 @@ enum Purpose {
 }
 
 pub struct Pipeline {
-    stream: BufReader<Stream>,
+    link: Link,
     batch: Vec<u8>,
-    line: Vec<u8>,
+    last_reply: Value,
     /// For each command without a reply, the offset of its key in the file, and its purpose.
     unanswered: VecDeque<(u64, Purpose)>,
     /// Keys that [`Pipeline::probe`] has found.
@@ -73,11 +64,10 @@ impl Pipeline {
         share: u32,
         key_offset: u64,
     ) -> Result<Pipeline> {
-        let stream = connect(server, ANSWER_WAIT)?;
         let mut pipeline = Pipeline {
-            stream: BufReader::new(stream),
+            link: Link::connect(server, TRANSFER_TIMEOUT)?,
             batch: Vec::new(),
-            line: Vec::new(),
+            last_reply: Value::Null,
             unanswered: VecDeque::new(),
             existing_count: 0,
             names: VecDeque::new(),
@@ -137,9 +127,7 @@ impl Pipeline {
     }
 
     fn push(&mut self, words: &[&[u8]], purpose: Purpose) -> Result<()> {
-        let mut command = Reply::new(&mut self.batch, Protocol::Resp2);
-        command.array(words.len());
-        words.iter().for_each(|word| command.bulk(word));
+        encode(&mut self.batch, words);
         self.unanswered.push_back((self.key_offset, purpose));
         if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush(UNANSWERED_COUNT_MAX) }
     }
@@ -148,8 +136,8 @@ impl Pipeline {
     pub fn ask(&mut self, words: &[&[u8]]) -> Result<u64> {
         self.send(words)?;
         self.finish()?;
-        let digits = self.line.trim_ascii_end().strip_prefix(b":");
-        Ok(std::str::from_utf8(digits.context("the server's reply is no number")?)?.parse()?)
+        let number = std::mem::replace(&mut self.last_reply, Value::Null).number()?;
+        u64::try_from(number).context(UNEXPECTED)
     }
 
     /// Waits for all replies.
@@ -158,10 +146,8 @@ impl Pipeline {
     }
 
     /// Waits until the server has answered all that was sent, or the connection fails.
-    pub fn close(mut self) {
-        if self.stream.get_mut().write_all(b"*1\r\n$4\r\nQUIT\r\n").is_ok() {
-            let _ = std::io::copy(&mut self.stream, &mut std::io::sink());
-        }
+    pub fn close(self) {
+        self.link.close();
     }
 
     fn flush(&mut self, count_max: usize) -> Result<()> {
@@ -170,47 +156,34 @@ impl Pipeline {
             let pause = Duration::from_micros(self.batch.len() as u64) * self.share / rate.get();
             self.next_batch_at = Instant::now() + pause;
         }
-        self.stream.get_mut().write_all(&self.batch).context("sending to the server")?;
+        self.link.write(&self.batch).context("sending to the server")?;
         self.batch.clear();
         while self.unanswered.len() > count_max
             || self.key_offset - self.done_offset() > UNANSWERED_BYTES_MAX
         {
-            self.read_reply().with_context(|| self.describe_key())?;
+            self.last_reply = self.read_reply().with_context(|| self.describe_key())?;
             let is_probe = self.unanswered.pop_front().is_some_and(|it| it.1 == Purpose::Probe);
-            self.existing_count += u64::from(is_probe && self.line.starts_with(b":1"));
+            let exists = matches!(&self.last_reply, Value::Text(count) if count == b"1");
+            self.existing_count += u64::from(is_probe && exists);
         }
         Ok(())
     }
 
-    fn read_reply(&mut self) -> Result<()> {
-        match self.read_line()? {
-            [b'+' | b':', ..] => Ok(()),
-            // A stream has vanished between its parts, as its length will show.
-            b"$-1" | b"-ERR no such key" => Ok(()),
-            // Only commands that are meant to keep an existing key or library get these.
-            line if line.starts_with(b"-BUSYKEY") => Ok(()),
-            line if line.starts_with(b"-ERR Library") && line.ends_with(b"already exists") => {
-                Ok(())
-            }
-            [b'$', ..] | b"*1" => self.read_line().map(drop),
-            other => {
-                let text = plain(&String::from_utf8_lossy(other));
-                match parse_redirect(&text) {
-                    Some(moved) => bail!(moved),
-                    None => bail!(
-                        "the server says: {}",
-                        text.trim_start_matches('-').trim_end_matches('.')
-                    ),
-                }
-            }
+    fn read_reply(&mut self) -> Result<Value> {
+        let reply = self.link.read()?;
+        let Value::Error(Refusal(text)) = &reply else { return Ok(reply) };
+        // A stream has vanished between its parts, as its length will show.
+        let is_gone = text == "ERR no such key";
+        // Only commands that are meant to keep an existing key or library get these.
+        let is_kept = text.starts_with("BUSYKEY")
+            || text.starts_with("ERR Library") && text.ends_with("already exists");
+        if is_gone || is_kept {
+            return Ok(reply);
         }
-    }
-
-    fn read_line(&mut self) -> Result<&[u8]> {
-        self.line.clear();
-        let read = self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line);
-        ensure!(read.context("no answer")? > 0, "the server closed the connection");
-        Ok(self.line.trim_ascii_end())
+        match parse_redirect(&format!("-{text}")) {
+            Some(moved) => bail!(moved),
+            None => bail!("the server says: {}", text.trim_end_matches('.')),
+        }
     }
 }
 

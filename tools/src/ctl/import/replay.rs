@@ -16,7 +16,8 @@ use engine::rdb::{self, file::Record};
 
 use super::commands::{Key, Outlet};
 use super::source::{self, Entry};
-use crate::ctl::status::{self, Info, Server};
+use crate::ctl::client::{self, Server};
+use crate::ctl::status::Info;
 use deadlines::Deadlines;
 use sequence::Command;
 use target::{MARKER, Target};
@@ -34,7 +35,7 @@ pub struct Replay {
 
 impl Replay {
     pub fn open(server: &Server, hold_ms: u64, rate: Option<NonZeroU32>) -> Result<Replay> {
-        let info = Info::parse(&status::command(server, &["INFO"])?);
+        let info = Info::parse(&client::command(server, &["INFO"])?);
         ensure!(info.text("quoring_version").is_ok(), "--at does not name a Quoring server");
         ensure!(
             !info.evicts(),
@@ -161,7 +162,7 @@ impl Replay {
         let form = form.to_ascii_lowercase();
         let unit_ms = if form.starts_with(b"p") || form.starts_with(b"hp") { 1 } else { 1000 };
         let base_ms = if form.ends_with(b"at") { 0 } else { self.now_ms() };
-        let time = parse_i64(time).context("a deadline is no number")?;
+        let time = parse_i64(time).context("a deadline is not a number")?;
         Ok(time.saturating_mul(unit_ms).saturating_add(base_ms))
     }
 
@@ -205,7 +206,8 @@ impl Replay {
     /// Lets deadlines follow their keys. A source passes on only commands that took effect.
     fn track(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<()> {
         let (here, deadlines) = (self.database, &mut self.deadlines);
-        let number = |word| checked_database(parse_i64(word).context("a database is no number")?);
+        let number =
+            |word| checked_database(parse_i64(word).context("a database is not a number")?);
         match (name, arguments) {
             (b"del" | b"unlink" | b"getdel", keys) => {
                 keys.iter().for_each(|key| deadlines.databases[here].forget(key));

@@ -51,7 +51,7 @@ pub struct Source {
 
 impl Source {
     pub fn open(path: &Path) -> Result<Source> {
-        ensure!(path.metadata()?.is_file(), "this is no regular file, and it is read twice");
+        ensure!(path.metadata()?.is_file(), "this is not a regular file, and it is read twice");
         Source::of_file(File::open(path)?)
     }
 
@@ -69,7 +69,7 @@ impl Source {
 
     pub fn property<T: FromStr>(&self, name: &str) -> Result<T> {
         let value = file::property(&self.start()?, name).and_then(|text| text.parse().ok());
-        value.with_context(|| format!("the snapshot does not tell its {name}"))
+        value.with_context(|| format!("the snapshot lacks its {name}"))
     }
 
     /// Known once the snapshot was read.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::feed::lock;
-use crate::ctl::import::link::{Link, UNEXPECTED, Value, check_silence};
+use crate::ctl::client::{Link, UNEXPECTED, Value, check_silence};
 
 const PING_EVERY: Duration = Duration::from_secs(5);
 

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
 
-use crate::ctl::import::link::Link;
+use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 
 pub trait Feed {

@@ -8,8 +8,8 @@ use base::config::archive::parse_duration;
 use base::machine::tls::TlsSettings;
 use runtime::tls::client::Connector;
 
+use crate::ctl::client::Server;
 use crate::ctl::import::stores::Stores;
-use crate::ctl::status::Server;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -21,7 +21,7 @@ pub struct Options {
     /// Cut over once this file exists
     #[arg(long, value_name = "PATH", default_value = "cut-over", conflicts_with = "cut_over")]
     pub cut_over_file: PathBuf,
-    /// Do not pause the source's writes at the cut-over: you stop its clients before
+    /// Do not pause the source's writes at the cut-over; stop its clients yourself first
     #[arg(long)]
     pub no_pause: bool,
     /// Delete all keys and libraries of the target first
@@ -42,10 +42,10 @@ pub struct Options {
     /// Instead of SCAN, wait for these RDB files or s3:// objects, saved after this start
     #[arg(long, value_name = "FILE", num_args = 1.., requires = "scan")]
     pub snapshot: Vec<PathBuf>,
-    /// Deadlines this near are held back; it is the longest stall that is survived [default: 10m]
+    /// Defer expiry times within this period; the longest stall that is tolerated [default: 10m]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub hold: Option<u64>,
-    /// Send at most so many megabytes a second
+    /// Rate limit in megabytes per second
     #[arg(long, value_name = "MB")]
     pub rate: Option<NonZeroU32>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub struct SourceFlags {
     /// Connect to the source with TLS; each of the next five flags implies it
     #[arg(long)]
     from_tls: bool,
-    /// CAs that vouch for the source; those of the system if left out
+    /// CA certificates for verifying the source [default: the system's]
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<String>,
     /// This client's certificate for the source
@@ -85,7 +85,7 @@ pub struct SourceFlags {
 
 impl SourceFlags {
     pub fn server(&self) -> Result<Server> {
-        let (host, port) = self.from.rsplit_once(':').context("--from is HOST:PORT")?;
+        let (host, port) = self.from.rsplit_once(':').context("--from must be HOST:PORT")?;
         let settings = TlsSettings {
             key_file: self.from_key.clone().or_else(|| self.from_cert.clone()).unwrap_or_default(),
             key_password: std::env::var("QUORING_FROM_KEY_FILE_PASS").unwrap_or_default(),
@@ -98,7 +98,7 @@ impl SourceFlags {
         let connector = || Connector::new(&settings, self.from_sni.clone(), self.from_insecure);
         Ok(Server {
             host: host.trim_matches(['[', ']']).into(),
-            port: port.parse().context("--from is HOST:PORT")?,
+            port: port.parse().context("--from must be HOST:PORT")?,
             user: self.from_user.clone(),
             password: self.from_password.clone().filter(|text| !text.is_empty()),
             tls: has_tls.then(connector).transpose()?,

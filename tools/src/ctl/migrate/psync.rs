@@ -10,7 +10,7 @@ use engine::rdb::file::Record;
 use super::feed::{Feed, lock};
 use super::receiver::Spool;
 use super::shard::{self, Shard};
-use crate::ctl::import::link::Link;
+use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::replay::sequence::{Command, Sequence};
 use crate::ctl::import::source::{Source, skip_value};

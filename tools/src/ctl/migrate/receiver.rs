@@ -15,10 +15,9 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::feed::lock;
 use super::shard::{Outage, Shard};
-use crate::ctl::import::link::{Link, Refusal, UNEXPECTED, check_silence};
+use crate::ctl::client::{Link, Refusal, UNEXPECTED, check_silence, plain};
 use crate::ctl::import::source::Source;
 use crate::ctl::import::stores::{spool_error, spool_file};
-use crate::ctl::status::plain;
 
 /// The stream's disk space is given back in such steps.
 const SEGMENT_BYTES: u64 = 64 << 20;

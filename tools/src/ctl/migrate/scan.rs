@@ -13,7 +13,7 @@ use engine::rdb::{self, file::Record};
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
 use super::shard::{self, Outage, Shard};
-use crate::ctl::import::link::{Link, Value, encode};
+use crate::ctl::client::{Link, Value, encode};
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::source::Entry;
 

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use engine::slot::{SLOT_COUNT, slot_of};
 
-use crate::ctl::import::link::{Link, UNEXPECTED, is_transient};
+use crate::ctl::client::{Link, Server, UNEXPECTED, is_transient};
 use crate::ctl::import::replay::Replay;
-use crate::ctl::status::{Info, Server};
+use crate::ctl::status::Info;
 
 /// A key that moves is in two streams, and nothing orders them.
-const SLOTS_MOVE: &str = "slots move at the source: migrate when the resharding is over";
+const SLOTS_MOVE: &str = "slots are migrating at the source: migrate when the resharding is over";
 
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
 const RETRY_WAIT: Duration = Duration::from_millis(250);

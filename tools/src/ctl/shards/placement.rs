@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use crate::ctl::status::{Server, command};
+use crate::ctl::client::{Server, command};
 
 pub struct Placement {
     /// `together`, `spreading` or `spread`.

@@ -28,7 +28,7 @@ fn a_segment_cut_short_or_without_its_header_is_refused() {
         segments.remove(&(last + 1));
         segments.get_mut(&last).unwrap()[..4096].fill(0);
     });
-    assert!(text.contains("its header is damaged"), "{text}");
+    assert!(text.contains("its header is corrupt"), "{text}");
     let other = LogIdentity { core: 1, ..IDENTITY };
     let foreign = recover(&mut sealed_log().0, other, &Keyring::default(), &mut |_| Ok(()));
     assert!(matches!(foreign, Err(RecoveryError::Foreign { .. })));

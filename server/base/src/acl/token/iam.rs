@@ -22,7 +22,7 @@ const SIGNATURE: &str = "X-Amz-Signature";
 /// Checks a token for a user. Returns its access key.
 pub fn verify(iam: &Iam, user: &[u8], token: &[u8], now_ms: i64) -> Result<String, Rejection> {
     let Some((host, parameters)) = parse(text_of(token)?) else {
-        return reject("malformed", "it is no presigned request of the form CLUSTER/?Action=…");
+        return reject("malformed", "it is not a presigned request of the form CLUSTER/?Action=…");
     };
     let get = |name: &str| match parameters.get(name) {
         Some(value) => Ok(value.as_str()),
@@ -102,7 +102,7 @@ fn canonical_request(host: &str, parameters: &BTreeMap<String, String>) -> Strin
 fn check_age(time: &str, expires: &str, now_ms: i64) -> Result<(), Rejection> {
     let signed = DateTime::strptime("%Y%m%dT%H%M%SZ", time);
     let Ok(signed) = signed.and_then(|time| TimeZone::UTC.to_timestamp(time)) else {
-        return reject("malformed", "its X-Amz-Date is no time");
+        return reject("malformed", "its X-Amz-Date is not a time");
     };
     let Ok(expires_s @ 1..=EXPIRES_S_MAX) = expires.parse() else {
         return reject("malformed", format!("its X-Amz-Expires is not 1 to {EXPIRES_S_MAX}"));

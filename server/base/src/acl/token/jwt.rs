@@ -33,7 +33,7 @@ impl<'a> Jwt<'a> {
             Some(Jwt { header: object_of(header)?, message, claims, signature })
         };
         split(text_of(token)?)
-            .map_or_else(|| reject("malformed", "it is no JWT: HEADER.CLAIMS.SIGNATURE"), Ok)
+            .map_or_else(|| reject("malformed", "it is not a JWT: HEADER.CLAIMS.SIGNATURE"), Ok)
     }
 
     pub fn key_id(&self) -> Option<&str> {
@@ -48,7 +48,7 @@ impl<'a> Jwt<'a> {
     ) -> Result<Verified, Rejection> {
         self.check_signature(keys)?;
         let Some(claims) = object_of(self.claims) else {
-            return reject("malformed", "its claims are no JSON object");
+            return reject("malformed", "its claims are not a JSON object");
         };
         let named = claims["iss"].as_str().unwrap_or_default();
         if named != issuer.issuer {
@@ -104,7 +104,7 @@ fn object_of(part: &str) -> Option<Value> {
 /// A time may have a fraction.
 fn time_ms(claims: &Value, name: &str) -> Result<Option<i64>, Rejection> {
     match claims.get(name).map(Value::as_f64) {
-        Some(None) => reject("malformed", format!("its {name} is no number")),
+        Some(None) => reject("malformed", format!("its {name} is not a number")),
         seconds => Ok(seconds.flatten().map(|seconds| (seconds * 1000.0) as i64)),
     }
 }

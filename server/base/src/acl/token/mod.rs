@@ -40,7 +40,7 @@ fn text_of(token: &[u8]) -> Result<&str, Rejection> {
     if token.len() > TOKEN_BYTES_MAX {
         return reject("malformed", format!("it has more than {TOKEN_BYTES_MAX} bytes"));
     }
-    str::from_utf8(token.trim_ascii()).or_else(|_| reject("malformed", "it is no text"))
+    str::from_utf8(token.trim_ascii()).or_else(|_| reject("malformed", "it is not valid UTF-8"))
 }
 
 fn quoted(text: &str) -> String {
@@ -51,7 +51,8 @@ fn quoted(text: &str) -> String {
 fn check_times(from_ms: i64, until_ms: i64, leeway_ms: i64, now_ms: i64) -> Result<(), Rejection> {
     let (early_ms, late_ms) = (from_ms.saturating_sub(now_ms), now_ms.saturating_sub(until_ms));
     if early_ms > leeway_ms {
-        let detail = format!("it begins in {} s: a clock is off by that much", early_ms / 1000);
+        let detail =
+            format!("it is not valid for another {} s: check for clock skew", early_ms / 1000);
         return reject("not-yet-valid", detail);
     }
     if late_ms >= leeway_ms {

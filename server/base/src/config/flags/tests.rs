@@ -95,7 +95,7 @@ fn a_node_of_a_cluster_waits_for_stable_storage() {
     }
     let config = with(&["--cores", "1", "--appendfsync", "everysec"]).unwrap();
     assert_eq!(config.durability, Durability::Sync);
-    assert!(from_flags(&nodes).unwrap_err().contains("go together"));
+    assert!(from_flags(&nodes).unwrap_err().contains("must be set together"));
 }
 
 /// Whatever CONFIG SET took: as the file says it, the next start takes it too.
@@ -137,7 +137,7 @@ fn what_is_written_back_reads_as_it_was() {
     let named = parse_file("requirepass = 12345678").unwrap();
     assert_eq!(named, [("requirepass".into(), b"12345678".into())]);
     let error = parse_file("requirepass = true").unwrap_err();
-    assert!(error.contains("a text in quotes"), "{error}");
+    assert!(error.contains("a quoted string"), "{error}");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_file_takes_the_same_names() {
     let error = parse_file("slowlog-log-slower = 1").unwrap_err();
     assert_eq!(
         error,
-        "there is no setting 'slowlog-log-slower'; is 'slowlog-log-slower-than' meant?"
+        "unknown setting 'slowlog-log-slower'; did you mean 'slowlog-log-slower-than'?"
     );
     assert!(parse_file("config = \"x\"").is_err());
     assert!(parse_file("save = [1]").is_err());

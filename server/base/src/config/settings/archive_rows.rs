@@ -10,7 +10,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive",
         "DIRECTORY|s3://BUCKET/PREFIX",
-        "The place of the continuous backup",
+        "Location of the continuous backup",
         |c| c.archive.location.clone(),
         Text(|c, v| put(&mut c.archive.location, Ok(v.into()))),
     )
@@ -19,7 +19,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-window",
         "TIME",
-        "Any second of so long a past stays restorable",
+        "Retention period for point-in-time restore",
         |c| duration_text(c.archive.policy.window_ms),
         Text(|c, v| put(&mut c.archive.policy.window_ms, parse_duration(v))),
     )
@@ -27,7 +27,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-base-every",
         "TIME",
-        "The time between two bases: a restore replays at most so much",
+        "Interval between base backups; bounds the log that a restore replays",
         |c| duration_text(c.archive.policy.base_every_ms),
         Text(|c, v| put(&mut c.archive.policy.base_every_ms, parse_duration(v))),
     )
@@ -35,7 +35,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-every",
         "TIME",
-        "The time between two uploads of new writes",
+        "Interval between uploads of new writes",
         |c| duration_text(c.archive.every_ms),
         Text(|c, v| put(&mut c.archive.every_ms, parse_duration(v))),
     )
@@ -43,7 +43,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-log-bytes",
         "BYTES",
-        "So much of each core's log waits for a store that is away; then the archive gets a gap",
+        "Log retained per core while the store is unreachable; beyond it the archive gets a gap",
         |c| c.archive.log_bytes.to_string(),
         Text(|c, v| put(&mut c.archive.log_bytes, memory(v, 0, 1 << 50))),
     )
@@ -51,7 +51,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-rehearse-every",
         "TIME|no",
-        "This node restores the archive so often, and compares it with its own data",
+        "Interval between test restores, which are compared with this node's data",
         |c| c.archive.rehearse_every_ms.map_or("no".into(), duration_text),
         Text(|c, v| {
             put(
@@ -82,7 +82,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-path-style",
         "auto|yes|no",
-        "The bucket stands in the path of a request, not in the host name",
+        "Use path-style S3 requests",
         |c| format!("{:?}", c.archive.s3.path_style).to_lowercase(),
         Text(|c, v| put(&mut c.archive.s3.path_style, word(v))),
     )
@@ -90,7 +90,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-checksum",
         "crc32c|md5|none",
-        "The checksum by which S3 checks an upload",
+        "Checksum algorithm for S3 uploads",
         |c| format!("{:?}", c.archive.s3.checksum).to_lowercase(),
         Text(|c, v| put(&mut c.archive.s3.checksum, word(v))),
     )
@@ -98,7 +98,7 @@ pub static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-ca-file",
         "FILE",
-        "The CAs that the S3 server's certificate is checked with",
+        "CA certificates for verifying the S3 server",
         |c| c.archive.s3.ca_file.clone(),
         Text(|c, v| put(&mut c.archive.s3.ca_file, Ok(v.into()))),
     )

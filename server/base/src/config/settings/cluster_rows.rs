@@ -15,7 +15,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "cluster-token",
         "SECRET",
-        "The nodes of a cluster share it",
+        "Shared secret of the cluster's nodes",
         |_| String::new(),
         Text(|c, v| {
             c.told.token = Some(v.into());
@@ -27,7 +27,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "join",
         "HOST:PORT,…",
-        "Ports for nodes of machines that start like this one, or are in the cluster",
+        "Peer addresses of cluster members, or of the nodes forming a new cluster",
         |c| c.join.as_ref().map_or(String::new(), |join| join.named.join(",")),
         Text(|c, v| {
             c.told.join = Some(v.into());
@@ -46,11 +46,11 @@ pub static CLUSTERS: &[Setting] = &[
             Ok(())
         }),
     )
-    .usually("where it listens"),
+    .usually("the listen address"),
     Setting::new(
         "nodes",
         "1=HOST:PORT,…",
-        "All nodes of a new cluster with their ports for nodes, the same on each",
+        "Ids and peer addresses of all initial members; identical on each node",
         |c| c.cluster.as_ref().map_or(String::new(), Cluster::nodes_text),
         Text(|c, v| {
             c.told.nodes = Some(v.into());
@@ -61,7 +61,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "node",
         "NUMBER",
-        "Which of them this one is",
+        "This node's id in `nodes`",
         |c| c.cluster.as_ref().map_or(String::new(), |cluster| cluster.node.0.to_string()),
         Text(|c, v| put(&mut c.told.node, number(v, 0, i64::MAX).map(Some))),
     )
@@ -69,7 +69,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "peer-port",
         "PORT",
-        "Port of other nodes, listened on in a cluster alone",
+        "Port for peer connections; open only in a cluster",
         |c| c.peer_port.to_string(),
         Text(|c, v| {
             c.peer_port_told = true;
@@ -79,7 +79,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "election-timeout-ms",
         "MILLISECONDS",
-        "Without a leader for so long a node stands for election; the same on all nodes",
+        "Time without a leader before a node starts an election; identical on all nodes",
         |c| c.election_timeout_ms.to_string(),
         Text(|c, v| {
             let (min, max) = (ELECTION_TIMEOUT_MS_MIN as i64, ELECTION_TIMEOUT_MS_MAX as i64);
@@ -97,7 +97,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "catch-up-memory-bytes",
         "BYTES",
-        "What is kept in memory of each shard's last entries for nodes that were away",
+        "Recent entries kept in memory per shard for lagging followers",
         |c| c.catch_up_memory_bytes.to_string(),
         Text(|c, v| {
             put(&mut c.catch_up_memory_bytes, memory(v, CATCH_UP_MEMORY_BYTES_MIN, 1 << 40))
@@ -121,7 +121,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "catch-up-log-bytes",
         "BYTES",
-        "What is kept of each core's log for them, beside what a start needs; 0: nothing",
+        "Extra log retained per core for lagging followers; 0: none",
         |c| c.catch_up_log_bytes.to_string(),
         Text(|c, v| put(&mut c.catch_up_log_bytes, memory(v, 0, 1 << 50))),
     )
@@ -129,7 +129,7 @@ pub static CLUSTERS: &[Setting] = &[
     Setting::new(
         "catch-up-bytes-per-second",
         "BYTES",
-        "Most that each core reads for them; 0: no limit",
+        "Read rate limit per core for follower catch-up; 0: no limit",
         |c| c.catch_up_bytes_per_second.to_string(),
         Text(|c, v| {
             let rate = memory(v, 0, 1 << 40)?;
@@ -148,7 +148,7 @@ pub static DISCOVERY: &[Setting] = &[
     Setting::new(
         "cluster-enabled",
         "yes|no",
-        "The node speaks the protocol of Redis Cluster; it may change at any start",
+        "Enable the Redis Cluster protocol; can be changed at any restart",
         |c| yes_no(c.discovery.cluster_enabled),
         Text(|c, v| put(&mut c.discovery.cluster_enabled, switch(v))),
     ),
@@ -162,7 +162,7 @@ pub static DISCOVERY: &[Setting] = &[
     Setting::new(
         "cluster-port-step",
         "N",
-        "The first core has `port` plus this, the second plus twice this; so with `tls-port`",
+        "Offset between per-core ports, counted from `port` and `tls-port`",
         |c| c.discovery.port_step.to_string(),
         Text(|c, v| put(&mut c.discovery.port_step, number(v, 1, u16::MAX.into()))),
     ),
@@ -176,22 +176,22 @@ pub static DISCOVERY: &[Setting] = &[
     Setting::new(
         "cluster-move-notices",
         "yes|no",
-        "With spread leaders, clients that ask for it get SMIGRATED when a lead has moved",
+        "With spread leaders, clients that ask for it get SMIGRATED when a leader changes",
         |c| yes_no(c.discovery.has_move_notices),
         Text(|c, v| put(&mut c.discovery.has_move_notices, switch(v))),
     ),
     Setting::new(
         "cluster-announce-ip",
         "HOST",
-        "Name or address of this node that cluster and Sentinel clients are told",
+        "Host name or address announced to cluster and Sentinel clients",
         |c| c.discovery.announced_host.clone(),
         Text(|c, v| put(&mut c.discovery.announced_host, parse_name(v))),
     )
-    .usually("as other nodes reach it"),
+    .usually("the advertised address"),
     Setting::new(
         "cluster-announce-port",
         "PORT",
-        "The port that they are told; 0: `port`",
+        "Port announced to cluster and Sentinel clients; 0: `port`",
         |c| c.discovery.announced_port.to_string(),
         Text(|c, v| put(&mut c.discovery.announced_port, number(v, 0, u16::MAX.into()))),
     ),
@@ -212,7 +212,7 @@ pub static DISCOVERY: &[Setting] = &[
     Setting::new(
         "sentinel-auth",
         "yes|no",
-        "`requirepass` holds on that port too; `no`: anyone may ask for addresses",
+        "Require authentication on the Sentinel port; `no`: anyone may query addresses",
         |c| yes_no(c.discovery.sentinel_auth),
         Text(|c, v| put(&mut c.discovery.sentinel_auth, switch(v))),
     ),

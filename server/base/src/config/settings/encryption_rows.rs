@@ -36,7 +36,7 @@ pub static ENCRYPTION: &[Setting] = &[
     Setting::new(
         "encryption-rotate-every",
         "TIME|no",
-        "The age at which a data key is followed by a new one",
+        "Age at which the data key is rotated",
         |c| c.encryption.rotate_every_ms.map_or("no".into(), duration_text),
         Text(|c, v| {
             let every = (v != "no").then(|| parse_duration(v)).transpose();

@@ -38,7 +38,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "port",
         "PORT",
-        "Port of clients; 0: any that is free, or none if there is a `tls-port`",
+        "Client port; 0: any free port, or disabled if `tls-port` is set",
         |c| c.port.to_string(),
         Text(|c, v| put(&mut c.port, number(v, 0, u16::MAX.into()))),
     ),
@@ -59,14 +59,14 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "metrics-bind",
         "ADDRESS…",
-        "Addresses of that port; none: those of `bind`",
+        "Listen addresses of the metrics port; none: same as `bind`",
         |c| c.metrics.bind.iter().flatten().map(ToString::to_string).collect::<Vec<_>>().join(" "),
         Text(|c, v| put(&mut c.metrics.bind, (!v.is_empty()).then(|| addresses(v)).transpose())),
     ),
     Setting::new(
         "dir",
         "DIRECTORY",
-        "Where the data is",
+        "Data directory",
         |c| c.dir.display().to_string(),
         Bytes(|c, v| {
             c.dir = v.into();
@@ -76,7 +76,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "cores",
         "COUNT",
-        "Threads, each with a part of the data. They are pinned if there is one a processor",
+        "Number of server threads; pinned if there is one per CPU",
         |c| c.cores.to_string(),
         Text(|c, v| put(&mut c.cores, number(v, 1, CORES_MAX as i64))),
     )
@@ -84,7 +84,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "shards",
         "COUNT",
-        "Parts of the data, at least one a core; a lone server's start with more splits them",
+        "Number of shards, at least one per core; raising it splits a standalone server's shards",
         |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
         Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
     )
@@ -92,7 +92,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "io",
         "uring|epoll",
-        "By what sockets and files are used",
+        "I/O backend for sockets and files",
         |c| c.io.unwrap_or_default().flag().into(),
         Text(|c, v| put(&mut c.io, word(v).map(Some))),
     )
@@ -101,19 +101,18 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "poll-us",
         "MICROSECONDS",
-        "A core looks for work for so long before it sleeps: answers come sooner, and processors \
-         are busy",
+        "Time that an idle core polls before it sleeps; lowers latency and costs CPU",
         |c| c.poll_us.to_string(),
         Text(|c, v| put(&mut c.poll_us, number(v, 0, u32::MAX.into()))),
     ),
     Setting::new(
         "disable-thp",
         "yes|no",
-        "No transparent huge pages for the process, whose faults hold up a core",
+        "Disable transparent huge pages, whose page faults stall a core",
         |c| yes_no(c.disable_thp),
         Text(|c, v| put(&mut c.disable_thp, switch(v))),
     ),
-    Setting::shown("databases", "There are so many", |_| {
+    Setting::shown("databases", "Number of databases", |_| {
         engine::limits::DATABASE_COUNT.to_string()
     }),
 ];
@@ -134,7 +133,7 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "protected-mode",
         "yes|no",
-        "Without a password nobody is let in from other machines",
+        "Refuse remote clients unless a password is set",
         |c| yes_no(c.protected_mode),
         Text(|c, v| put(&mut c.protected_mode, switch(v))),
     ),
@@ -148,7 +147,7 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "maxclients",
         "COUNT",
-        "Most clients at once",
+        "Maximum number of connected clients",
         |c| c.maxclients.to_string(),
         Text(|c, v| put(&mut c.maxclients, number(v, 1, u32::MAX.into()))),
     )
@@ -164,7 +163,7 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "timeout",
         "SECONDS",
-        "A client that is idle for so long is disconnected; 0: never",
+        "Idle time after which a client is disconnected; 0: never",
         |c| c.timeout_s.to_string(),
         Text(|c, v| put(&mut c.timeout_s, number(v, 0, i32::MAX.into()))),
     )
@@ -172,7 +171,7 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "tcp-keepalive",
         "SECONDS",
-        "Time between probes of a silent connection; 0: none",
+        "Interval between TCP keepalive probes; 0: none",
         |c| c.tcp_keepalive_s.to_string(),
         Text(|c, v| put(&mut c.tcp_keepalive_s, number(v, 0, KEEPALIVE_S_MAX.into()))),
     )
@@ -180,8 +179,8 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "client-output-buffer-limit",
         "CLASS HARD SOFT SECONDS…",
-        "A client of the class (`normal`, `replica`, `pubsub`) is disconnected with more unread \
-         than HARD, or than SOFT for SECONDS; 0: no limit",
+        "Disconnect a client of the class (`normal`, `replica`, `pubsub`) whose output buffer \
+         exceeds HARD, or SOFT for SECONDS; 0: no limit",
         |c| c.output_limits.to_string(),
         Text(|c, v| c.output_limits.set(v)),
     )
@@ -189,7 +188,7 @@ static CLIENTS: &[Setting] = &[
     Setting::new(
         "client-query-buffer-limit",
         "BYTES",
-        "A client is disconnected with more than this that has not run yet",
+        "Disconnect a client whose unprocessed input exceeds this size",
         |c| c.query_buffer_bytes_max.to_string(),
         Text(|c, v| put(&mut c.query_buffer_bytes_max, memory(v, 1 << 20, i64::MAX as u64))),
     )
@@ -208,14 +207,14 @@ static ACCESS: &[Setting] = &[
     Setting::new(
         "aclfile",
         "FILE",
-        "Users to begin with; the file of ACL LOAD and ACL SAVE",
+        "Initial ACL users; the file of ACL LOAD and ACL SAVE",
         |c| c.access.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
         Bytes(|c, v| put(&mut c.access.file, Ok((!v.is_empty()).then(|| v.into())))),
     ),
     Setting::new(
         "acl-pubsub-default",
         "resetchannels|allchannels",
-        "Channels of a new user",
+        "Default channel permissions of a new user",
         |c| if c.access.reading.grants_channels { "allchannels" } else { "resetchannels" }.into(),
         Text(|c, v| put(&mut c.access.reading.grants_channels, grants_channels(v))),
     )
@@ -281,7 +280,7 @@ static DISK: &[Setting] = &[
     Setting::new(
         "log-segment-bytes",
         "BYTES",
-        "Size of a file of the log; 0: as fits the volume, 128 MiB at most",
+        "Size of a log segment; 0: sized for the volume, up to 128 MiB",
         |c| c.log_segment_bytes.to_string(),
         Text(|c, v| {
             (c.log_segment_bytes, c.fits_segments) = segment_bytes(memory(v, 0, 1 << 40)?)?;
@@ -292,7 +291,7 @@ static DISK: &[Setting] = &[
     Setting::new(
         "log-writes-in-flight",
         "COUNT",
-        "Writes of the log under way at once on each core",
+        "Maximum concurrent log writes per core",
         |c| c.log_writes_in_flight.to_string(),
         Text(|c, v| {
             put(&mut c.log_writes_in_flight, number(v, 1, LOG_WRITES_IN_FLIGHT_MAX as i64))
@@ -301,8 +300,7 @@ static DISK: &[Setting] = &[
     Setting::new(
         "checkpoint-log-bytes",
         "BYTES",
-        "A shard has its next checkpoint once it has written so much, and more than the last \
-         one's size",
+        "Log bytes per shard that trigger a checkpoint; at least the last checkpoint's size",
         |c| c.checkpoint_log_bytes.to_string(),
         Text(|c, v| put(&mut c.checkpoint_log_bytes, memory(v, 1 << 16, 1 << 50))),
     )
@@ -310,7 +308,7 @@ static DISK: &[Setting] = &[
     Setting::new(
         "checkpoint-bytes-per-second",
         "BYTES",
-        "Most work on checkpoints of each core; 0: no limit",
+        "Checkpoint rate limit per core; 0: no limit",
         |c| c.checkpoint_bytes_per_second.to_string(),
         Text(|c, v| put(&mut c.checkpoint_bytes_per_second, memory(v, 0, 1 << 40))),
     )
@@ -321,7 +319,7 @@ static MEMORY: &[Setting] = &[
     Setting::new(
         "maxmemory",
         "BYTES",
-        "What data and clients may take on all cores together; 0: any amount",
+        "Memory limit for data and clients across all cores; 0: no limit",
         |c| c.maxmemory_bytes.to_string(),
         Text(|c, v| put(&mut c.maxmemory_bytes, memory(v, 0, i64::MAX as u64))),
     )
@@ -338,8 +336,7 @@ static MEMORY: &[Setting] = &[
     Setting::new(
         "maxmemory-policy",
         "POLICY",
-        "Which keys go when that is reached, as in Redis; `noeviction`: none, and writes are \
-         refused",
+        "Eviction policy at `maxmemory`, as in Redis; `noeviction`: refuse writes",
         |c| c.eviction.policy.name().into(),
         Text(|c, v| put(&mut c.eviction.policy, policy(v))),
     )
@@ -347,7 +344,7 @@ static MEMORY: &[Setting] = &[
     Setting::new(
         "maxmemory-samples",
         "COUNT",
-        "Keys that are compared to find the one to evict",
+        "Keys sampled per eviction",
         |c| c.eviction.samples.to_string(),
         Text(|c, v| put(&mut c.eviction.samples, number(v, 1, SAMPLES_MAX))),
     )
@@ -355,7 +352,7 @@ static MEMORY: &[Setting] = &[
     Setting::new(
         "lfu-log-factor",
         "FACTOR",
-        "How slowly a key's count of uses grows",
+        "Logarithmic factor of the LFU counter",
         |c| c.eviction.lfu_log_factor.to_string(),
         Text(|c, v| put(&mut c.eviction.lfu_log_factor, number(v, 0, i32::MAX.into()))),
     )
@@ -363,7 +360,7 @@ static MEMORY: &[Setting] = &[
     Setting::new(
         "lfu-decay-time",
         "MINUTES",
-        "After so long without use that count falls by one; 0: never",
+        "Idle time after which the LFU counter is decremented; 0: never",
         |c| c.eviction.lfu_decay_minutes.to_string(),
         Text(|c, v| put(&mut c.eviction.lfu_decay_minutes, number(v, 0, i32::MAX.into()))),
     )
@@ -374,7 +371,7 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "slowlog-log-slower-than",
         "MICROSECONDS",
-        "A command that takes as long is in SLOWLOG; 0: every command, -1: none",
+        "Minimum duration of a command in SLOWLOG; 0: every command, -1: none",
         |c| c.slowlog_slower_than_us.to_string(),
         Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
     )
@@ -394,7 +391,7 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "script-stall-limit",
         "MILLISECONDS",
-        "A script that cannot pause for so long is undone",
+        "Roll back a script that runs this long without being able to yield",
         |c| c.script_stall_limit_ms.to_string(),
         Text(|c, v| put(&mut c.script_stall_limit_ms, number(v, 1, i64::MAX))),
     )
@@ -402,7 +399,8 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "large-command-elements",
         "COUNT",
-        "A command on so many elements runs beside its core, and holds only its shards; 0: never",
+        "Element count from which a command runs in the background, blocking only its shards; 0: \
+         never",
         |c| c.large.command_elements.to_string(),
         Text(|c, v| put(&mut c.large.command_elements, number(v, 0, i64::MAX))),
     )
@@ -434,7 +432,7 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "latency-monitor-threshold",
         "MILLISECONDS",
-        "What takes as long is in LATENCY; 0: nothing",
+        "Minimum duration of an event in LATENCY; 0: disabled",
         |c| c.latency_threshold_ms.to_string(),
         Text(|c, v| put(&mut c.latency_threshold_ms, number(v, 0, i64::MAX))),
     )
@@ -442,7 +440,7 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "latency-tracking",
         "yes|no",
-        "Every command's time counts for LATENCY HISTOGRAM and INFO latencystats",
+        "Record command latency for LATENCY HISTOGRAM and INFO latencystats",
         |c| yes_no(c.latency_tracking),
         Text(|c, v| put(&mut c.latency_tracking, switch(v))),
     )
@@ -491,23 +489,55 @@ macro_rules! packed_lists {
 }
 
 static PACKED: &[Setting] = &[
-    packed!("hash-max-listpack-entries", hash_max_listpack_entries, "Most fields of a packed hash"),
+    packed!(
+        "hash-max-listpack-entries",
+        hash_max_listpack_entries,
+        "Maximum fields of a packed hash"
+    ),
     packed!("hash-max-ziplist-entries", hash_max_listpack_entries, of "hash-max-listpack-entries"),
-    packed!("hash-max-listpack-value", hash_max_listpack_value, "Longest value in one, in bytes"),
+    packed!(
+        "hash-max-listpack-value",
+        hash_max_listpack_value,
+        "Longest value in a packed hash, in bytes"
+    ),
     packed!("hash-max-ziplist-value", hash_max_listpack_value, of "hash-max-listpack-value"),
     packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, "Longest sparse HyperLogLog, in bytes"),
     packed_lists!("list-max-listpack-size"),
     packed_lists!("list-max-ziplist-size").second_name_of("list-max-listpack-size"),
     packed!("list-compress-depth", list_compress_depth, "Uncompressed nodes at each end; 0: all"),
-    packed!("set-max-intset-entries", set_max_intset_entries, "Most members of a set of numbers"),
-    packed!("set-max-listpack-entries", set_max_listpack_entries, "Most members of a packed set"),
-    packed!("set-max-listpack-value", set_max_listpack_value, "Longest one in it, in bytes"),
-    packed!("zset-max-listpack-entries", zset_max_listpack_entries, "Most of a packed sorted set"),
+    packed!("set-max-intset-entries", set_max_intset_entries, "Maximum members of an integer set"),
+    packed!(
+        "set-max-listpack-entries",
+        set_max_listpack_entries,
+        "Maximum members of a packed set"
+    ),
+    packed!(
+        "set-max-listpack-value",
+        set_max_listpack_value,
+        "Longest member of a packed set, in bytes"
+    ),
+    packed!(
+        "zset-max-listpack-entries",
+        zset_max_listpack_entries,
+        "Maximum members of a packed sorted set"
+    ),
     packed!("zset-max-ziplist-entries", zset_max_listpack_entries, of "zset-max-listpack-entries"),
-    packed!("zset-max-listpack-value", zset_max_listpack_value, "Longest one in it, in bytes"),
+    packed!(
+        "zset-max-listpack-value",
+        zset_max_listpack_value,
+        "Longest member of a packed set, in bytes"
+    ),
     packed!("zset-max-ziplist-value", zset_max_listpack_value, of "zset-max-listpack-value"),
-    packed!("stream-node-max-entries", stream_node_max_entries, "Most entries in a stream's node"),
-    packed!("stream-node-max-bytes", stream_node_max_bytes, "Largest such node; 0 for 64 KiB"),
+    packed!(
+        "stream-node-max-entries",
+        stream_node_max_entries,
+        "Maximum entries in a stream's node"
+    ),
+    packed!(
+        "stream-node-max-bytes",
+        stream_node_max_bytes,
+        "Maximum size of a stream node; 0: 64 KiB"
+    ),
 ];
 
 fn policy(value: &str) -> Result<Policy, SetError> {
@@ -520,14 +550,12 @@ fn policy(value: &str) -> Result<Policy, SetError> {
 /// A log that was never written cannot be made up for, and one that stops would look complete.
 fn check_log_goes_on(config: &Config, durability: Durability) -> Result<(), SetError> {
     if (config.durability == Durability::None) != (durability == Durability::None) {
-        return Err("a log can be neither begun nor given up while the server runs; restart with \
+        return Err("the log cannot be enabled or disabled while the server runs; restart with \
                     --durability"
             .into());
     }
     match config.is_member() && durability != Durability::Sync {
-        true => {
-            Err("a node of a cluster acknowledges what is on stable storage only, for now".into())
-        }
+        true => Err("a cluster node supports durability sync only".into()),
         false => Ok(()),
     }
 }
@@ -536,7 +564,7 @@ const fn busy_threshold(name: &'static str) -> Setting {
     Setting::new(
         name,
         "MILLISECONDS",
-        "Once a script has held shards for so long, commands on them get BUSY; 0: never",
+        "Once a script has held shards for this long, commands on them get BUSY; 0: never",
         |c| c.busy_reply_threshold_ms.to_string(),
         Text(|c, v| put(&mut c.busy_reply_threshold_ms, number(v, 0, i64::MAX))),
     )
@@ -547,7 +575,7 @@ const fn stale_data(name: &'static str) -> Setting {
     Setting::new(
         name,
         "yes|no",
-        "A follower without a leader answers reads, by the users that it knows",
+        "A follower without a leader serves reads, using its last known ACL users",
         |c| yes_no(c.serves_stale_data),
         Text(|c, v| put(&mut c.serves_stale_data, switch(v))),
     )

@@ -11,7 +11,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-port",
         "PORT",
-        "Port of clients that speak TLS; 0: none",
+        "TLS client port; 0: none",
         |c| c.tls.port.to_string(),
         Text(|c, v| put(&mut c.tls.port, number(v, 0, u16::MAX.into()))),
     ),
@@ -26,7 +26,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-key-file",
         "FILE",
-        "Its private key in PEM form",
+        "The server's private key in PEM form",
         |c| c.tls.settings.key_file.clone(),
         Text(|c, v| put(&mut c.tls.settings.key_file, Ok(v.into()))),
     )
@@ -43,7 +43,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-ca-cert-file",
         "FILE",
-        "CAs that vouch for clients",
+        "CA certificates for verifying clients",
         |c| c.tls.settings.ca_file.clone(),
         Text(|c, v| put(&mut c.tls.settings.ca_file, Ok(v.into()))),
     )
@@ -131,7 +131,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-auto-reload-interval",
         "SECONDS",
-        "Certificate, key and CAs are read again so often; 0: never",
+        "Interval for reloading the certificate, key and CAs; 0: never",
         |c| c.tls.settings.reload_interval_s.to_string(),
         Text(|c, v| put(&mut c.tls.settings.reload_interval_s, number(v, 0, i32::MAX.into()))),
     )
@@ -139,7 +139,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-handshake-timeout-ms",
         "MILLISECONDS",
-        "A client that takes longer for its handshake is closed",
+        "Timeout for a client's TLS handshake",
         |c| c.tls.settings.handshake_timeout_ms.to_string(),
         Text(|c, v| put(&mut c.tls.settings.handshake_timeout_ms, number(v, 1, 3_600_000))),
     )
@@ -147,7 +147,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "max-new-tls-connections-per-cycle",
         "COUNT",
-        "Handshakes in one turn of a core",
+        "Maximum handshakes per event loop iteration of a core",
         |c| c.tls.settings.handshakes_per_turn.to_string(),
         Text(|c, v| put(&mut c.tls.settings.handshakes_per_turn, number(v, 1, 1000))),
     )
@@ -155,14 +155,14 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "cluster-announce-tls-port",
         "PORT",
-        "The TLS port that cluster and Sentinel clients are told; 0: `tls-port`",
+        "TLS port announced to cluster and Sentinel clients; 0: `tls-port`",
         |c| c.tls.announced_port.to_string(),
         Text(|c, v| put(&mut c.tls.announced_port, number(v, 0, u16::MAX.into()))),
     ),
     Setting::new(
         "tls-cluster",
         "yes|no",
-        "Nodes show `tls-cert-file` to each other, in place of keys of their own",
+        "Authenticate peers with `tls-cert-file` instead of node keys",
         |c| yes_no(c.tls.settings.for_cluster),
         Text(|c, v| put(&mut c.tls.settings.for_cluster, switch(v))),
     )
@@ -170,7 +170,7 @@ pub static TLS: &[Setting] = &[
     Setting::new(
         "tls-replication",
         "yes|no",
-        "The same: either of the two is enough",
+        "Equivalent to `tls-cluster`",
         |c| yes_no(c.tls.settings.for_replication),
         Text(|c, v| put(&mut c.tls.settings.for_replication, switch(v))),
     )

@@ -18,7 +18,8 @@ pub static TOKENS: &[Setting] = &[
     Setting::new(
         "audit-log",
         "FILE",
-        "Gets logins, refusals, and changes of users, settings and members, as JSON lines",
+        "File that records logins, denials, and changes of users, settings and members, as JSON \
+         lines",
         |c| text_of(&c.access.audit.file),
         Bytes(|c, v| put(&mut c.access.audit.file, path_of(v))),
     ),

@@ -116,14 +116,15 @@ impl Identity {
         let file: File = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
         if file.format > FORMAT {
             return Err(format!(
-                "the directory has format {}, this program knows up to {FORMAT}; start a newer one",
+                "the directory has format {}, this binary supports up to {FORMAT}; start a newer \
+                 one",
                 file.format
             ));
         }
         let unchecked = file.check.is_none() && file.format > 1;
         if unchecked || file.check.as_ref().is_some_and(|check| *check != file.check()) {
-            return Err("it is corrupt: what it says is not what was written (see its line \
-                        `check`). Nothing was changed. Restore it from a backup"
+            return Err("it is corrupt: checksum mismatch (see its line `check`). Nothing was \
+                        changed. Restore it from a backup"
                 .into());
         }
         let cluster = u128::from_str_radix(&file.cluster, 16)
@@ -136,21 +137,23 @@ impl Identity {
         let encrypted_keys = file.encrypted_keys.map(|text| STANDARD.decode(text)).transpose();
         let encrypted_keys = encrypted_keys.map_err(|_| "encrypted_keys is not Base64")?;
         let plan_of = |text| SplitPlan::decode(&STANDARD.decode(text).ok()?);
-        let split = file.split.map(|text| plan_of(text).ok_or("split is no plan")).transpose()?;
+        let split = file.split.map(|text| plan_of(text).ok_or("invalid split plan")).transpose()?;
         let File { node, shards, voters, directory, met, addresses, epoch, lost, .. } = file;
         let election_timeout_ms = file.election_timeout_ms;
         let origin = file.origin.map(|origin| origin.read(&file.cluster)).transpose()?;
         let founded = Version(file.version.unwrap_or(1).max(1));
         NotApplied::check(Versions::OWN, founded)
-            .map_err(|error| format!("it is of {error}. Nothing was changed"))?;
+            .map_err(|error| format!("it requires {error}. Nothing was changed"))?;
         let addresses = addresses.into_iter().map(|(node, address)| {
-            let wrong = |_| "a node that has an address has no number".to_owned();
+            let wrong = |_| "invalid node id in the address list".to_owned();
             Ok((node.parse().map_err(wrong)?, address))
         });
         let addresses = addresses.collect::<Result<_, String>>()?;
         let directory = directory.map(|text| directory_of(&text)).transpose()?.unwrap_or_default();
         let met = met.into_iter().map(|(node, text)| {
-            let node = node.parse().map_err(|_| "a node that was met has no number".to_owned())?;
+            let node = node
+                .parse()
+                .map_err(|_| "invalid node id in the list of known peers".to_owned())?;
             Ok((node, directory_of(&text)?))
         });
         let met = met.collect::<Result<_, String>>()?;

@@ -35,7 +35,7 @@ fn an_identity_is_kept_and_damage_is_refused() {
     let founded = Version(founded.0 + 1);
     Identity { founded, voters: vec![1], ..first.clone() }.create(directory.path()).unwrap();
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
-    let expected = format!("node.toml: it is of version {founded} of the cluster");
+    let expected = format!("node.toml: it requires version {founded} of the cluster");
     assert!(error.contains(&expected), "{error}");
     // Without the line that checks it: that is needed since there is a directory's identity.
     let unchecked = text.lines().filter(|line| !line.starts_with("check"));

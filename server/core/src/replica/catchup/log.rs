@@ -205,7 +205,7 @@ impl CatchUp {
                 shard = shard.0,
                 node = node.0,
                 entry = next.0,
-                "a node gets from the log what it lacks"
+                "follower is catching up from the log"
             );
         }
     }
@@ -242,8 +242,7 @@ impl Replicas {
             core = context.id,
             shard,
             node = node.0,
-            "the log of this core cannot be read for another node, which gets a checkpoint \
-             instead: {error}"
+            "cannot read the log for a follower; sending a checkpoint instead: {error}"
         );
         if let Some(replica) = self.get_mut(shard) {
             replica.group.lose(next);

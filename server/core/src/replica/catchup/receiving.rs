@@ -135,8 +135,7 @@ impl Replication {
             core = context.id,
             shard = shard.0,
             node = from.0,
-            "a checkpoint that came from a node is damaged, there, on the way or on this disk: \
-             {error}; it is taken again in {retry_s} s"
+            "received a corrupt checkpoint: {error}; retrying in {retry_s} s"
         );
         self.catch_up.push_receiving(context);
         say_progress(&mut self.links, from, shard, index, DAMAGED);
@@ -160,8 +159,7 @@ impl Replication {
                 core,
                 shard,
                 node,
-                "cannot write the checkpoint that a node sends: {error:?}; it is taken again in \
-                 {retry_s} s"
+                "cannot write a received checkpoint: {error:?}; retrying in {retry_s} s"
             );
             return self.catch_up.push_receiving(context);
         }

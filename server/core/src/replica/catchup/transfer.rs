@@ -149,7 +149,7 @@ impl Replication {
                     core,
                     shard = shard_number,
                     node,
-                    "cannot read a checkpoint for a node: {error}"
+                    "cannot read a checkpoint for a follower: {error}"
                 );
                 context.verify_checkpoint(shard, index, false);
             }
@@ -255,7 +255,7 @@ impl CatchUp {
             core = context.id,
             shard = shard.0,
             node = to.0,
-            "a checkpoint goes to a node"
+            "sending a checkpoint to a follower"
         );
     }
 
@@ -297,14 +297,13 @@ impl Replicas {
             return tracing::error!(
                 core,
                 shard = shard.0,
-                "the checkpoint at entry {entry} came to another node damaged, or could not be \
-                 read for it, and is sound here now"
+                "transfer of the checkpoint at entry {entry} failed, but the local file is valid"
             );
         };
         tracing::error!(
             core,
             shard = shard.0,
-            "the checkpoint at entry {entry} is damaged: {error}; another one is made"
+            "the checkpoint at entry {entry} is corrupt: {error}; writing a new one"
         );
         if let Some(replica) = self.get_mut(shard.0) {
             replica.group.withdraw(index);
@@ -365,8 +364,8 @@ fn resign_if_stuck(
         tracing::warn!(
             core = context.id,
             shard = shard.0,
-            "nothing can be committed before another node has a checkpoint, and none can be \
-             made of what is not committed: this node leads no more, to make one as of before"
+            "stepping down to checkpoint committed state: a follower needs a checkpoint to \
+             restore the quorum"
         );
         replica.checkpoint_lacked_ns = None;
         replica.group.resign();

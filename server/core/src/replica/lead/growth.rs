@@ -218,12 +218,12 @@ fn store_founding(context: &mut Context, founding: &Founding) -> Result<(), Stri
     context.host.acquaintances().found_cluster(founding).map_err(|error| match error {
         FoundingError::Unchanged(error) => format!("cannot write node.toml: {error}"),
         FoundingError::InDoubt(error) => {
-            let why = format!("node.toml may or may not be written: {error}; the server stops");
+            let why = format!("node.toml may or may not be written: {error}; shutting down");
             context.outputs.push(Output::Fail(why.clone()));
             why
         }
     })?;
-    tracing::info!(peers = %founding.address, "this server is the first node of a cluster now");
+    tracing::info!(peers = %founding.address, "standalone server converted to the first node of a cluster");
     Ok(())
 }
 

@@ -162,7 +162,7 @@ impl Replication {
                     self.step_all(context, &Step::Hold { hold: self.handover.hold + 1 });
                 }
                 _ if now_ns >= until_ns => {
-                    self.end_handover(context, "no node came close enough in time")
+                    self.end_handover(context, "timeout waiting for a follower to catch up")
                 }
                 _ => {}
             },
@@ -176,7 +176,7 @@ impl Replication {
                     && !self.transfer_if_drained(context)
                     && now_ns >= until_ns
                 {
-                    let why = "what was under way did not end in time";
+                    let why = "timeout waiting for pending commands";
                     self.step_all(context, &Step::Resume { why });
                 }
             }
@@ -184,7 +184,11 @@ impl Replication {
                 if follows_other(&self.replicas, &self.leadership, context) {
                     self.handover.on_handed_over(context);
                 } else if now_ns >= until_ns || is_taken(Point::HandoverTakenBack) {
-                    tracing::warn!(core = context.id, node = to.0, "it has not taken the lead");
+                    tracing::warn!(
+                        core = context.id,
+                        node = to.0,
+                        "the target did not become leader"
+                    );
                     self.take_back(context);
                 }
             }
@@ -194,7 +198,7 @@ impl Replication {
                 } else if self.leadership.is_open() && self.replicas.holds_all_leases(context)
                     || now_ns >= until_ns
                 {
-                    self.end_handover(context, "the other node did not take the lead in time");
+                    self.end_handover(context, "timeout waiting for the target to become leader");
                 }
             }
             Stage::Lingering { until_ns, quiet_ns, bytes_in } => {
@@ -259,7 +263,7 @@ impl Replication {
             }
             Stage::Approaching { .. } | Stage::Draining { .. } => {
                 let why =
-                    if self.handover.for_spread { SPREADS } else { "the lead was lost before" };
+                    if self.handover.for_spread { SPREADS } else { "leadership was already lost" };
                 match context.is_coordinator() {
                     true => self.step_all(context, &Step::Resume { why }),
                     false => self.end_handover(context, why),
@@ -271,7 +275,7 @@ impl Replication {
 
     fn take_back(&mut self, context: &mut Context) {
         if self.handover.stops {
-            return self.end_handover(context, "the other node did not take the lead in time");
+            return self.end_handover(context, "timeout waiting for the target to become leader");
         }
         let until_ns = context.now.mono_ns + context.config.election_timeout_ns();
         let shards: Vec<u16> = self.replicas.iter().map(|(shard, _)| shard).collect();
@@ -287,7 +291,7 @@ impl Replication {
     fn end_handover(&mut self, context: &mut Context, why: &'static str) {
         if why != SPREADS {
             let stops = self.handover.stops;
-            tracing::warn!(core = context.id, stops, why, "the lead is not handed over");
+            tracing::warn!(core = context.id, stops, why, "leadership transfer failed");
         }
         self.handover.last = Some(why);
         self.handover.target = None;
@@ -342,7 +346,7 @@ impl Handover {
 
         let waited_ns = context.now.mono_ns.saturating_sub(self.held_since_ns);
         let waited_us = waited_ns / 1000;
-        tracing::info!(core = context.id, node = to.0, waited_us, "the lead is handed over");
+        tracing::info!(core = context.id, node = to.0, waited_us, "leadership transfer started");
     }
 
     fn on_handed_over(&mut self, context: &mut Context) {

@@ -170,8 +170,7 @@ impl Replication {
                 shard = shard.0,
                 from = cut.0,
                 through = replica.group.last().0,
-                "entries that were never acknowledged are voided: other parts of their \
-                 transactions are missing"
+                "discarding unacknowledged entries of incomplete transactions"
             );
             // If it cannot be appended, the lead is lost, and that is news.
             let _ = replica.group.propose(encode_void(cut));
@@ -301,7 +300,7 @@ impl Replication {
                 } else if this.may_lead(context, own)
                     && let Err(error) = group.campaign()
                 {
-                    tracing::warn!(core = context.id, shard, "standing for election: {error}");
+                    tracing::warn!(core = context.id, shard, "cannot start an election: {error}");
                 }
             });
         }
@@ -312,7 +311,11 @@ impl Leadership {
     pub(crate) fn on_open(&mut self, context: &Context, period: LeaderEpoch) {
         if self.period == period {
             self.is_open = true;
-            tracing::info!(core = context.id, node = context.node.node, "this node is the primary");
+            tracing::info!(
+                core = context.id,
+                node = context.node.node,
+                "this node is now the leader"
+            );
         }
     }
 }

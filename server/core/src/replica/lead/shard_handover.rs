@@ -61,7 +61,7 @@ impl Handover {
                         core = context.id,
                         shard,
                         node = to.0,
-                        "the lead is handed over"
+                        "leadership transfer started"
                     );
                     return true;
                 }

@@ -49,7 +49,7 @@ impl Replication {
         follow_index(store, shard, replica);
         follow_version(context, store, shard.0, replica);
         let (core, shard, node) = (context.id, shard.0, context.node.node);
-        tracing::info!(core, shard, node, term = term.0, "this node leads");
+        tracing::info!(core, shard, node, term = term.0, "became shard leader");
     }
 
     /// What was executed and may never be committed goes. What was committed and is not decided is
@@ -96,7 +96,7 @@ impl Replication {
         let dirty =
             held.is_none_or(|held| held.open_index() > point.0 + 1 || !held.effects.is_empty());
         let (core, term) = (context.id, replica.group.term().0);
-        tracing::info!(core, shard = shard.0, term, dirty, "this node leads no more");
+        tracing::info!(core, shard = shard.0, term, dirty, "lost shard leadership");
         if !dirty || is_planted(Fault::EffectsKept) {
             replica.standing = Standing::Following;
             return;
@@ -154,7 +154,12 @@ impl Replication {
         }
         self.replicas.throw_away(context, store, checkpoints, shard, index);
         replica.standing = Standing::Rebuilding { after, ordered: false };
-        tracing::info!(core = context.id, shard = shard.0, index = base.index, "a checkpoint came");
+        tracing::info!(
+            core = context.id,
+            shard = shard.0,
+            index = base.index,
+            "received a checkpoint from the leader"
+        );
     }
 }
 
@@ -224,7 +229,7 @@ impl Replicas {
             note_end(&mut store.release, ShardId(shard), entry);
         }
         store.shards.put(held);
-        tracing::info!(core = context.id, shard, "the shard's memory is read again");
+        tracing::info!(core = context.id, shard, "reloading the shard from disk");
     }
 }
 

@@ -80,7 +80,9 @@ impl Replication {
         let is_news = reason != std::mem::replace(&mut self.membership.fitness.announced, reason);
         match reason {
             _ if !is_news => {}
-            Some(why) => tracing::warn!("this node leads only if no fitter node can: {why}"),
+            Some(why) => {
+                tracing::warn!("this node is unfit to lead, and leads only as a last resort: {why}")
+            }
             None => tracing::info!("this node is fit to lead again"),
         }
         if is_due || is_news {
@@ -98,7 +100,7 @@ impl Replication {
             && now_ns >= self.membership.fitness.next_try_ns
         {
             self.membership.fitness.next_try_ns = now_ns + DRAIN_RETRY_NS;
-            tracing::warn!("this node hands the lead to a fitter one: {why}");
+            tracing::warn!("transferring leadership to a healthier node: {why}");
             self.handover.hand_over_all(context);
         }
     }

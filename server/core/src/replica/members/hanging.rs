@@ -21,7 +21,7 @@ impl Replication {
         if !waits || seen != hanging.seen {
             let before = std::mem::replace(hanging, Hanging { seen, looks: 0 });
             if before.looks > DISK_LOOKS_MAX {
-                tracing::info!(core = context.id, "the disk answers again");
+                tracing::info!(core = context.id, "disk I/O resumed");
             }
             return;
         }
@@ -34,8 +34,7 @@ impl Replication {
             tracing::error!(
                 core = context.id,
                 %directory,
-                "the disk has not answered for seconds: what is written waits for it. In a cluster \
-                 another node is to lead"
+                "disk I/O stalled: writes are blocked, and a cluster fails over. Check the disk"
             );
         }
         self.for_each_replica(|_, _, replica| {

@@ -24,7 +24,7 @@ impl Replication {
         names.is_looking = false;
         names.next_ns = context.now.mono_ns + LOOK_UP_NS;
         for name in unknown.iter().filter(|name| !names.unknown.contains(name)) {
-            tracing::warn!("a node is missed, and {name} has no address; it is looked up again");
+            tracing::warn!("cannot resolve {name} for an unreachable peer; retrying");
         }
         names.unknown = unknown;
         if names.found != found {

@@ -36,7 +36,7 @@ impl Replication {
         order: MembersOrder,
     ) -> Result<NodeId, String> {
         if matches!(order, MembersOrder::Split(_)) && !self.replicas.is_grouped() {
-            return Err("a lone server splits at a start with a larger --shards".into());
+            return Err("a standalone server splits at a start with a larger --shards".into());
         }
         self.check_primary()?;
         let members = members_of_first(&self.links, &self.replicas, context)
@@ -64,7 +64,7 @@ impl Replication {
             core = context.id,
             change = order.name(),
             node = node.0,
-            "the members change"
+            "changing cluster membership"
         );
         Ok(node)
     }
@@ -170,8 +170,8 @@ impl Replication {
         if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
             let node = known.node.0;
             return Err(format!(
-                "node {node} is at {address}, with another data directory. If that is lost, take \
-                 the node out first: remove-node {node}"
+                "node {node} is at {address}, with another data directory. If that is lost, \
+                 remove the node first: remove-node {node}"
             ));
         }
         let most = if members.roster.layout.is_spread() { SPREAD_NODES_MAX } else { NODES_MAX };
@@ -213,10 +213,10 @@ impl Replication {
             let there = |voter: &&NodeId| **voter == own || self.links.is_linked(**voter);
             let (count, all) = (rest.voters.iter().filter(there).count(), rest.voters.len());
             return Err(match count * 2 > all {
-                true => "the other nodes lack too much for that now; ask again in a moment".into(),
+                true => "the followers lag too far behind; ask again in a moment".into(),
                 false => format!(
-                    "without node {} only {count} of {all} nodes would be there, which is no \
-                     majority: nothing could be acknowledged. Start the others first",
+                    "without node {} only {count} of {all} nodes would be up, which is no \
+                     majority: the quorum would be lost. Start the others first",
                     node.0
                 ),
             });
@@ -244,7 +244,7 @@ impl Replication {
         };
         match members.voters.iter().any(can) {
             true => Ok(()),
-            false => Err(format!("no other node than {} may lead and is there", node.0)),
+            false => Err(format!("no other node than {} is up and may lead", node.0)),
         }
     }
 

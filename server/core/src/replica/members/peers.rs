@@ -90,7 +90,11 @@ impl Replication {
         };
         for known in have.nodes.iter().filter(|known| known.directory != DirectoryId::default()) {
             if let Err(error) = self.links.note_directory(known.node, known.directory) {
-                tracing::error!(core = context.id, node = known.node.0, "node.toml: {error}");
+                tracing::error!(
+                    core = context.id,
+                    node = known.node.0,
+                    "cannot update node.toml: {error}"
+                );
             }
         }
         if context.is_coordinator() {
@@ -182,7 +186,7 @@ impl Replication {
         }
         for node in before.into_keys() {
             if !self.membership.peers.contains_key(&node) && self.roster().has_removed(node) {
-                tracing::info!(core = context.id, node = node.0, "the node is removed");
+                tracing::info!(core = context.id, node = node.0, "node removed from the cluster");
                 self.links.send(node, ShardId(0), &[REMOVED]);
             }
         }
@@ -331,8 +335,8 @@ impl Membership {
             tracing::error!(
                 core = context.id,
                 node = context.node.node,
-                "this node was removed from the cluster: it takes no part and answers nobody. \
-                 Stop it. To use the machine again, start it with an empty directory and --join"
+                "this node was removed from the cluster and serves no clients. Stop it. To use \
+                 the machine again, start it with an empty directory and --join"
             );
         }
     }
@@ -355,10 +359,9 @@ impl Membership {
             shard = shard.0,
             confirmed = confirmed.0,
             has = has.0,
-            "this node's data directory is older than what the node had confirmed to node {}, \
-             which leads: it was put back from a copy. It takes no part in the cluster; the others \
-             go on. Stop it, take the node out (quoring-ctl remove-node {}), and start it with an \
-             empty directory and --join",
+            "this node's data directory is stale: it lacks writes acknowledged to leader {}. \
+             Stop it, remove the node (quoring-ctl remove-node {}), and start it with an empty \
+             directory and --join",
             leader.0,
             context.node.node
         );
@@ -373,7 +376,7 @@ impl Membership {
         if why == Out::Outdated
             && let Err(error) = links.note_outdated()
         {
-            tracing::error!(core = context.id, "node.toml: {error}");
+            tracing::error!(core = context.id, "cannot update node.toml: {error}");
         }
         context.tell_others(&CoordinatorMessage::Out(why));
         self.on_out(links, why);

@@ -182,7 +182,7 @@ impl Membership {
         let why = match self.split_objector(replicas) {
             Some((node, Some(why))) => format!("node {}: {why}", node.0),
             Some((node, None)) if is_late => format!("node {} has not answered", node.0),
-            None if is_late => "writes under way did not end in time".into(),
+            None if is_late => "timeout waiting for pending writes".into(),
             objector => return objector.is_none(),
         };
         if let Some(mut goal) = members_of_first(links, replicas, context) {
@@ -195,7 +195,7 @@ impl Membership {
     }
 
     fn note_split_failure(&mut self, why: String) {
-        tracing::warn!("the split of the shards is given up: {why}");
+        tracing::warn!("shard split aborted: {why}");
         self.split.failure = Some(why);
     }
 
@@ -206,10 +206,10 @@ impl Membership {
         let Some(plan) = kept.split().filter(|plan| is_due && plan.shards == count) else { return };
         match kept.note_split(Some(SplitPlan { is_decided: true, ..plan })) {
             Ok(()) => {
-                tracing::info!(shards = count, "the shards are split: this node starts again");
+                tracing::info!(shards = count, "restarting to split the shards");
                 split.stops_ns = Some(context.now.mono_ns + heartbeat_ns(context));
             }
-            Err(error) => context.fail_replica(FIRST, &format!("node.toml: {error}")),
+            Err(error) => context.fail_replica(FIRST, &format!("cannot update node.toml: {error}")),
         }
     }
 }
@@ -265,7 +265,7 @@ fn forget_older_plan(context: &Context, revision: u64) {
     if kept.split().is_some_and(|plan| plan.members.roster.layout.revision < revision)
         && let Err(error) = kept.note_split(None)
     {
-        tracing::error!("node.toml: {error}");
+        tracing::error!("cannot update node.toml: {error}");
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn takes_versions(
     let entries = work.entries.iter().map(|entry| (entry.index.0, needed_version(entry)));
     for (index, version) in installed.into_iter().chain(entries) {
         if let Err(error) = NotApplied::check(context.config.applied, version) {
-            context.fail_replica(shard, &format!("entry {index} is of {error}"));
+            context.fail_replica(shard, &format!("entry {index} requires {error}"));
             return false;
         }
     }
@@ -57,22 +57,22 @@ pub(crate) fn check_raise(
     let (now, applied) = (roster.version, context.config.applied);
     let version = asked.unwrap_or(applied.most);
     if version < now {
-        return Err(format!("the cluster has version {now}, and none is ever lowered"));
+        return Err(format!("the cluster has version {now}, which cannot be lowered"));
     }
     for node in roster.nodes.iter().map(|known| known.node) {
         match links.applied_by(node) {
             Some(applied) if applied.contains(version) => {}
             Some(applied) => {
                 return Err(format!(
-                    "the program of node {} applies versions {applied}, not {version}. Start \
-                         it with one that does first",
+                    "the binary of node {} supports versions {applied}, not {version}. Start it \
+                     with a newer binary first",
                     node.0
                 ));
             }
             None => {
                 return Err(format!(
-                    "node {} is not linked: what its program applies is not known. Start it \
-                         first, or take it out (remove-node)",
+                    "node {} is not connected, so its supported versions are unknown. Start it \
+                     first, or remove it (remove-node)",
                     node.0
                 ));
             }

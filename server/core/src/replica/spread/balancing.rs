@@ -35,7 +35,7 @@ impl Replication {
             && let Some(goal) = balancer.next(layout.is_balanced, layout.revision)
         {
             let (voters, leader) = (list(&goal.voters), goal.leader.map(|node| node.0));
-            tracing::info!(shard = goal.shard, voters, leader, "a shard moves");
+            tracing::info!(shard = goal.shard, voters, leader, "moving a shard");
             moves.insert(goal.shard, Move { goal, began_ns: now_ns, told: None });
         }
         for it in moves.values_mut() {

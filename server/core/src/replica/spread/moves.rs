@@ -111,7 +111,10 @@ impl Replication {
         let is_archived = archiving.archived(ShardId(shard)).0 >= index;
         let is_over = now_ns >= since_ns + periods * archive.every_ms * 1_000_000;
         if is_over && !is_archived {
-            tracing::warn!(shard, "a move waits no longer for the archive, which may get a gap");
+            tracing::warn!(
+                shard,
+                "shard move timed out waiting for the archive, which may get a gap"
+            );
         }
         is_archived || is_over
     }
@@ -189,7 +192,11 @@ impl Replication {
         checkpoints.ask_checkpoint_of(shard);
         self.spread.tenures[place].is_sealed = is_vacant;
         if !is_vacant {
-            tracing::info!(core = context.id, shard, "the shard has moved away: its data go");
+            tracing::info!(
+                core = context.id,
+                shard,
+                "shard moved to another node; deleting the local replica"
+            );
         }
     }
 }

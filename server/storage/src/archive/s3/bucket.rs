@@ -37,7 +37,7 @@ impl Bucket {
             .choose(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
             .unwrap_or("us-east-1");
         if !is_word(region) {
-            return Err(format!("{region:?} is no region such as eu-west-1"));
+            return Err(format!("{region:?} is not a region such as eu-west-1"));
         }
         let own = environment.endpoint(&settings.endpoint, "AWS_ENDPOINT_URL_S3");
         let mut endpoint =

@@ -81,7 +81,9 @@ pub fn read_text(path: &Path) -> Result<String> {
     let failure = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
     let file = path.metadata().map_err(|error| failure(&error))?;
     if !file.is_file() || file.len() > FILE_BYTES_MAX {
-        return Err(failure(&format!("it is no regular file of at most {FILE_BYTES_MAX} bytes")));
+        return Err(failure(&format!(
+            "it is not a regular file of at most {FILE_BYTES_MAX} bytes"
+        )));
     }
     let bytes = std::fs::read(path).map_err(|error| failure(&error))?;
     let utf16 = |unit: fn([u8; 2]) -> u16| {

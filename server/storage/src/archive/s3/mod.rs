@@ -69,7 +69,7 @@ impl S3 {
         };
         // A name may come from a manifest, and a proxy may resolve its dots.
         if name.is_empty() || name.split('/').any(|part| part == "..") {
-            return Err(format!("{name:?} is no name of an object"));
+            return Err(format!("invalid object name {name:?}"));
         }
         let Bucket { name: bucket, prefix, .. } = &self.bucket;
         retry(attempt)

@@ -12,9 +12,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use engine::args::Args;
 use engine::rdb::aof;
 
-use crate::ctl::import::link::{Link, Refusal, Value, encode, is_transient};
+use crate::ctl::client::{Link, Refusal, Server, Value, encode, is_transient};
 use crate::ctl::import::pipeline::{Moved, parse_redirect};
-use crate::ctl::status::Server;
 pub use crate::ctl::unfinished::MIGRATION as MARKER;
 
 /// A transaction of this size takes the server some milliseconds.

@@ -1,19 +1,24 @@
-//! A connection to any server that speaks RESP2, with replies of any shape.
+//! The RESP2 client that all commands of `quoring-ctl` use.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
-use runtime::tls::client::Stream;
-
-use crate::ctl::status::{Server, connect, plain};
+use runtime::tls::client::{Connector, Stream};
 
 /// The longest time that [`Link::poll`] waits.
 const POLL_WAIT: Duration = Duration::from_millis(50);
 /// The default of Redis's `repl-timeout`.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Bounds connecting, and each read and write of [`command`].
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// For imports and exports: a server may delay commands while it frees log space.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Bounds [`read_reply`]; far above the size of INFO.
+const REPLY_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 256 * 1024;
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 const DEPTH_MAX: usize = 8;
@@ -21,7 +26,29 @@ const CLOSED: &str = "the server closed the connection";
 
 pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
 
-pub struct Link(BufReader<Patient>);
+pub(super) const WANTS_PASSWORD: &str =
+    "the server requires a password: give --password, or QUORING_PASSWORD";
+
+#[derive(Clone)]
+pub struct Server {
+    pub host: String,
+    pub port: u16,
+    pub user: Option<String>,
+    pub password: Option<String>,
+    pub tls: Option<Connector>,
+}
+
+impl Server {
+    /// The words of AUTH, if there is anything to log in with.
+    pub(super) fn login(&self) -> Option<Vec<&str>> {
+        match (self.user.as_deref(), self.password.as_deref()) {
+            (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
+            (None, password) => Some(vec!["AUTH", password?]),
+        }
+    }
+}
+
+pub struct Link(BufReader<TimedStream>);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Value {
@@ -35,9 +62,10 @@ pub enum Value {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal(pub String);
 
-/// Repeats reads and writes that time out, unless it `polls`.
-struct Patient {
+/// Retries reads and writes until `timeout`, unless it `polls`.
+struct TimedStream {
     stream: Stream,
+    timeout: Duration,
     polls: bool,
 }
 
@@ -57,10 +85,59 @@ pub fn is_transient(error: &anyhow::Error) -> bool {
     }
 }
 
+/// Runs one command on a new connection, and returns its reply as text.
+pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
+    let name = format!("{}:{}", server.host, server.port);
+    let mut link = Link::connect(server, COMMAND_TIMEOUT)?;
+    let mut ask = |words: &[&str]| link.send(words).and_then(|()| read_reply(&mut link.0));
+    if let Some(login) = server.login() {
+        ask(&login).with_context(|| format!("{name}: AUTH"))?;
+    }
+    // Keep the cluster token out of error messages.
+    let shown = if words.starts_with(&["NODES", "GROW"]) { &words[..2] } else { words };
+    ask(words).with_context(|| format!("{name}: {}", shown.join(" ")))
+}
+
+/// `wait` bounds each read and write.
+fn connect(server: &Server, wait: Duration) -> Result<Stream> {
+    let Server { host, port, tls, .. } = server;
+    let socket = dial(server).with_context(|| format!("cannot connect to {host}:{port}"))?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(wait))?;
+    socket.set_write_timeout(Some(wait))?;
+    match tls {
+        Some(tls) => Ok(tls.secure(socket, host)?),
+        None => Ok(Box::new(socket)),
+    }
+}
+
+fn dial(server: &Server) -> Result<TcpStream> {
+    let mut last = None;
+    for address in (server.host.as_str(), server.port).to_socket_addrs()? {
+        match TcpStream::connect_timeout(&address, COMMAND_TIMEOUT) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = Some(error),
+        }
+    }
+    match last {
+        Some(error) => Err(error.into()),
+        None => bail!("cannot resolve the host name"),
+    }
+}
+
 impl Link {
+    fn new(stream: Stream, timeout: Duration) -> Link {
+        Link(BufReader::with_capacity(BUFFER_BYTES, TimedStream { stream, timeout, polls: false }))
+    }
+
+    /// Connects without logging in. `timeout` bounds each read and write, and also a poll.
+    pub(super) fn connect(server: &Server, timeout: Duration) -> Result<Link> {
+        Ok(Link::new(connect(server, timeout)?, timeout))
+    }
+
+    /// Connects and logs in.
     pub fn open(server: &Server) -> Result<Link> {
-        let stream = Patient { stream: connect(server, POLL_WAIT)?, polls: false };
-        let mut link = Link(BufReader::with_capacity(BUFFER_BYTES, stream));
+        let mut link = Link::new(connect(server, POLL_WAIT)?, SILENCE_MAX);
         if let Some(login) = server.login() {
             link.ask(&login).context("AUTH")?;
         }
@@ -88,6 +165,13 @@ impl Link {
         read_value(&mut self.0)
     }
 
+    /// Sends QUIT, and discards replies until the connection closes or fails.
+    pub(super) fn close(mut self) {
+        if self.send(&["QUIT"]).is_ok() {
+            let _ = io::copy(&mut self.0, &mut io::sink());
+        }
+    }
+
     /// The next line that is not empty. A primary sends empty ones while it saves.
     pub fn line(&mut self) -> Result<Vec<u8>> {
         read_line(&mut self.0)
@@ -110,6 +194,31 @@ impl Link {
         self.0.get_mut().polls = false;
         if outcome.as_ref().is_err_and(is_late) { Ok(false) } else { Ok(outcome?) }
     }
+}
+
+/// The text of the next reply, safe to print. An error reply is an error.
+pub fn read_reply(reader: &mut impl BufRead) -> Result<String> {
+    let mut reader = reader.take(REPLY_BYTES_MAX);
+    // At the maximum depth, arrays are rejected.
+    match read_nested(&mut reader, DEPTH_MAX) {
+        Ok(Value::Error(Refusal(text))) if text.starts_with("NOAUTH") => bail!(WANTS_PASSWORD),
+        Ok(Value::Error(refusal)) => bail!("the server says: {refusal}"),
+        Err(_) if reader.limit() == 0 => bail!("the reply exceeds {REPLY_BYTES_MAX} bytes"),
+        value => Ok(plain(&value?.text()?)),
+    }
+}
+
+/// Escapes all control characters except line ends.
+pub(super) fn plain(text: &str) -> String {
+    let is_shown = |c: &char| !c.is_control() || matches!(c, '\r' | '\n');
+    let mut plain = String::new();
+    for c in text.chars() {
+        match is_shown(&c) {
+            true => plain.push(c),
+            false => plain.extend(c.escape_default()),
+        }
+    }
+    plain
 }
 
 /// The next reply. It takes memory as its bytes come, whatever lengths it claims.
@@ -186,25 +295,28 @@ impl std::fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-impl Patient {
+impl TimedStream {
     fn repeat<T>(&mut self, mut act: impl FnMut(&mut Stream) -> io::Result<T>) -> io::Result<T> {
         let began = Instant::now();
         loop {
             match act(&mut self.stream) {
-                Err(error) if is_late(&error) && !self.polls => check_silence(began)?,
+                Err(error) if is_late(&error) && !self.polls => {
+                    // A socket timeout can fire slightly early.
+                    check_timeout(began.elapsed() + POLL_WAIT, self.timeout)?;
+                }
                 outcome => return outcome,
             }
         }
     }
 }
 
-impl Read for Patient {
+impl Read for TimedStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.repeat(|stream| stream.read(buffer))
     }
 }
 
-impl Write for Patient {
+impl Write for TimedStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.repeat(|stream| stream.write(bytes))
     }
@@ -215,12 +327,27 @@ impl Write for Patient {
 }
 
 pub fn check_silence(heard_at: Instant) -> io::Result<()> {
-    if heard_at.elapsed() < SILENCE_MAX {
+    check_timeout(heard_at.elapsed(), SILENCE_MAX)
+}
+
+fn check_timeout(elapsed: Duration, timeout: Duration) -> io::Result<()> {
+    if elapsed < timeout {
         return Ok(());
     }
-    Err(io::Error::other(format!("the server is silent for {} s", SILENCE_MAX.as_secs())))
+    Err(io::Error::other(format!("timeout: no answer within {} s", timeout.as_secs())))
 }
 
 fn is_late(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_bring_no_control_characters_to_a_terminal() {
+        assert_eq!(plain("a:é\r\nb: c\n"), "a:é\r\nb: c\n");
+        assert_eq!(plain("\x1b[2J\u{9b}1m\x07\t"), r"\u{1b}[2J\u{9b}1m\u{7}\t");
+    }
 }
