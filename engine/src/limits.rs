@@ -164,3 +164,10 @@ pub const SCAN_IN_PLACE_COUNT_MAX: usize = 10_000;
 /// Longest inline command, and longest line that announces a count or a length; a longer one is a
 /// protocol error, which closes the connection.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
+
+/// XPENDING lists so many entries in about 100 µs, which is less than a thread would cost.
+pub const PENDING_LISTED_IN_PLACE_MAX: usize = 256;
+
+/// The removal of a group or consumer with more pending entries logs so many of their ids. At two
+/// bytes or more each, followers count that log entry as large.
+pub const PENDING_REMOVED_SILENTLY_MAX: usize = 100_000;

@@ -18,7 +18,7 @@ use engine::settings::Settings;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
-use sha2::{Digest, Sha256};
+use sha2::Digest;
 
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::Message;
@@ -32,6 +32,7 @@ use auth::Auth;
 use base::config::Config;
 use base::config::shared::node::NodeSettings;
 use base::directory::orders::{StorageOperation, VerifyOrder};
+use base::directory::public_id;
 use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
@@ -145,11 +146,8 @@ impl Context {
         self.last_ticket
     }
 
-    /// The id of the data for clients. The real one seeds the hash of keys and the log's checksums.
     pub(crate) fn public_id(&self) -> u128 {
-        let digest = Sha256::digest(self.node.cluster.to_le_bytes());
-        let id = u128::from_le_bytes(std::array::from_fn(|at| digest[at]));
-        if self.node.cluster == 0 { 0 } else { id }
+        public_id(self.node.cluster)
     }
 
     pub(crate) fn is_home(&self, shard: usize) -> bool {

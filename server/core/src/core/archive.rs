@@ -13,6 +13,7 @@ use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
+use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
@@ -50,6 +51,12 @@ fn schedule(core: &mut Core) {
     own.has_peers = replication.membership.other_nodes().next().is_some();
     let lead = (!replication.leadership.has_left_lead()).then_some(replication.leadership.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
+    own.note_leader(context, replication.leadership.leader(context));
+    if is_for_cut && own.has_other_history() {
+        replication
+            .membership
+            .send_to_all(&mut replication.links, &CutMessage::bare(Step::OtherHistory, 0).encode());
+    }
     match lead {
         Some(period @ LeaderEpoch::SPREAD) => {
             if is_for_step {

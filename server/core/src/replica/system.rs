@@ -19,6 +19,7 @@ use replication::version::Version;
 use super::Replication;
 use super::lead::Serving;
 use super::members::Membership;
+use super::members::peers::unmet_founder;
 use super::settings_exchange::SettingsExchange;
 use super::spread::Spread;
 use crate::context::Context;
@@ -69,6 +70,10 @@ struct Report {
     partial_count: u64,
 }
 
+fn reads_data(spec: &CommandSpec) -> bool {
+    spec.needs_primary() || matches!(spec.run, Run::Server(ServerCommand::Exec))
+}
+
 impl Replication {
     /// Whether this follower's users may be older than a change that was answered.
     pub(crate) fn lacks_lease(&self, context: &Context) -> bool {
@@ -100,6 +105,9 @@ impl Replication {
             () if context.system.currency.is_behind || self.has_just_joined(context) => {
                 "LOADING This node is loading its users"
             }
+            () if self.is_unaccepted(context) && reads_data(spec) => {
+                "LOADING This node has no data, and waits until the other nodes accept it"
+            }
             () => return None,
         };
         let tells_state = matches!(spec.run, Run::Server(Cluster | Info | Nodes | Role));
@@ -109,6 +117,14 @@ impl Replication {
     /// Whether the first core may change the system keyspace without a client's command.
     pub(crate) fn may_edit_system(&self, context: &Context, store: &Store) -> bool {
         self.decides(context) && !self.leadership.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
+    }
+
+    /// Such a founder may have lost its directory, so its lack of keys means nothing.
+    fn is_unaccepted(&self, context: &Context) -> bool {
+        self.replicas
+            .iter()
+            .next()
+            .is_some_and(|(_, it)| unmet_founder(&self.links, context, it).is_some())
     }
 
     /// Such a node may have keys before it knows the cluster's password.

@@ -413,7 +413,7 @@ pub(crate) fn unmet_founder(links: &Links, context: &Context, replica: &Replica)
 // A machine that joins gets no number that another directory had.
 && context.config.join.is_none()
 && !is_planted(Fault::VotesUnmet);
-    voters.iter().copied().find(|node| is_new && !links.has_met(*node))
+    is_new.then(|| voters.iter().copied().find(|node| !links.has_met(*node)))?
 }
 
 /// A node without replicas has nodes to talk to all the same: in tests.
