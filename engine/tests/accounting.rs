@@ -3,6 +3,7 @@
 
 mod allocator;
 
+use allocator::allocated_bytes;
 use engine::args::OwnedArgs;
 use engine::command::call::{self, Call, Run};
 use engine::command::table;
@@ -11,8 +12,6 @@ use engine::keyspace::{Shard, Shards, Space};
 use engine::reply::{Protocol, Reply};
 use engine::rng::Rng;
 use engine::settings::Settings;
-
-use allocator::allocated_bytes;
 
 const START_MS: i64 = 1_767_225_600_000;
 

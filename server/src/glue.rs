@@ -1,6 +1,7 @@
 //! The translation of storage orders into the runtime's operations, and back.
 
 use replication::checkpoint::FileOperation;
+use replication::link::channel::Channel;
 use replication::log::{BlockBuffer, LogOperation};
 
 use crate::core::Core;
@@ -16,7 +17,6 @@ use crate::storage::checkpoint_files::{read_piece, verify_checkpoint};
 use crate::storage::orders::{LogDone, StorageOperation};
 use crate::storage::rebuild_files::rebuild_shard;
 use crate::storage::segments::read_log_piece;
-use replication::link::channel::Channel;
 
 /// A core with the real disk behind it. Neither the core's crate nor the runtime's knows the other.
 pub struct DrivenCore(pub Core);

@@ -4,12 +4,11 @@
 #[path = "../../engine/tests/allocator/mod.rs"]
 mod allocator;
 
+use allocator::allocated_bytes;
 use engine::args::OwnedArgs;
 use server::connection::Transaction;
 use server::connection::replies::Replies;
 use server::connection::watched::{Watched, WatchedKey};
-
-use allocator::allocated_bytes;
 
 /// By how much what `fill` has made says something else than the allocator, and that at most.
 fn check<T>(what: &str, fill: impl FnOnce() -> T, says: impl FnOnce(&T) -> usize, off_max: f64) {

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+use super::contents::Contents;
+use super::parts::{Parts, PartsError};
+use super::record::{self, Head, Record};
 use crate::effect::decode::{DecodeError, Reader};
 use crate::hash::Hasher64;
 use crate::image::{self, STRING};
@@ -14,10 +17,6 @@ use crate::limits::{DATABASE_COUNT, EMBEDDED_STRING_BYTES_MAX, PREFETCHED_KEYS_M
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{Probe, Table};
 use crate::value::limits::EncodingLimits;
-
-use super::contents::Contents;
-use super::parts::{Parts, PartsError};
-use super::record::{self, Head, Record};
 
 /// Why blocks do not make a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,15 +25,14 @@ pub mod walker;
 
 use std::ops::Range;
 
-use crate::keyspace::Shard;
-use crate::keyspace::entry::{Value, ValueRef};
-use crate::value::limits::EncodingLimits;
-
 pub use contents::Contents;
 pub use load::{LoadError, Loader};
 pub use walker::Progress;
-
 use walker::Walker;
+
+use crate::keyspace::Shard;
+use crate::keyspace::entry::{Value, ValueRef};
+use crate::value::limits::EncodingLimits;
 
 impl Shard {
     /// Begins a checkpoint of the shard as it is after its last closed entry, whose index it

@@ -11,6 +11,10 @@
 
 use std::collections::BTreeMap;
 
+use super::contents::Contents;
+use super::output::Output;
+use super::record::{self, Head};
+use super::text::TextWalk;
 use crate::image;
 use crate::keyspace::entry::{Entry, Value, ValueMut, ValueRef};
 use crate::keyspace::shard::Database;
@@ -18,11 +22,6 @@ use crate::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_WHOLE_BYTES_MAX, DATABASE
 use crate::system::Records;
 use crate::value::limits::EncodingLimits;
 use crate::value::walk::Piece;
-
-use super::contents::Contents;
-use super::output::Output;
-use super::record::{self, Head};
-use super::text::TextWalk;
 
 /// What a key, and what a segment of the table, counts in a slice's budget of bytes: walking
 /// small keys costs as much as their lookups.

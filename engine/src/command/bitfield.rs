@@ -4,16 +4,15 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::args::Args;
-use crate::error::{CommandError, CommandResult, SYNTAX};
-use crate::keyspace::space::StringRef;
-use crate::number::parse_i64;
-
 use super::bitmap::parse_offset;
 use super::call::Call;
 use super::overlay::Overlay;
 use super::parse::integer;
 use super::spec::KeyFlags;
+use crate::args::Args;
+use crate::error::{CommandError, CommandResult, SYNTAX};
+use crate::keyspace::space::StringRef;
+use crate::number::parse_i64;
 
 const INVALID_TYPE: CommandError = CommandError::new(
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 \

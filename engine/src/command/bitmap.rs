@@ -2,16 +2,15 @@
 
 use std::ops::Range;
 
+use super::call::Call;
+use super::parse::integer;
+use super::vector::vectorized;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::Value;
 use crate::keyspace::space::StringRef;
 use crate::number::parse_i64;
 use crate::value::Text;
-
-use super::call::Call;
-use super::parse::integer;
-use super::vector::vectorized;
 
 /// BITOP combines its sources block by block, so that the result stays in the first cache.
 const BLOCK_BYTES: usize = 8192;

@@ -2,12 +2,11 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::call::Call;
+use super::spec::KeyFlags;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, wrong_arity};
 use crate::keyspace::space::StringRef;
-
-use super::call::Call;
-use super::spec::KeyFlags;
 
 const DIGEST_DIGITS: usize = 16;
 

@@ -3,15 +3,14 @@
 
 use std::fmt::Write;
 
+use super::call::Call;
+use super::generic::encoding_of;
+use super::parse::integer;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX};
 use crate::image;
 use crate::keyspace::digest::{Digest, digest_of_database, digest_of_value};
 use crate::keyspace::{Expiry, ValueRef};
 use crate::limits::DATABASE_COUNT;
-
-use super::call::Call;
-use super::generic::encoding_of;
-use super::parse::integer;
 
 pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;

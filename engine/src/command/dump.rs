@@ -1,13 +1,12 @@
 //! DUMP and RESTORE: a value as a payload that Redis and Valkey read and write too.
 
+use super::call::Call;
+use super::parse::{TimeForm, integer};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, SYNTAX, invalid_expire};
 use crate::keyspace::access::Usage;
 use crate::keyspace::{Space, Value};
 use crate::rdb::{self, RdbError, input::Input};
-
-use super::call::Call;
-use super::parse::{TimeForm, integer};
 
 #[derive(Default)]
 struct Options {

@@ -1,10 +1,9 @@
 //! A key's time: EXPIRE, TTL, PERSIST and their kin.
 
-use crate::error::{CommandError, CommandResult, c_text, invalid_expire};
-use crate::keyspace::Entry;
-
 use super::call::Call;
 use super::parse::{TimeForm, integer};
+use crate::error::{CommandError, CommandResult, c_text, invalid_expire};
+use crate::keyspace::Entry;
 
 pub fn expire(call: &mut Call<'_, '_>) -> CommandResult {
     set_time(call, TimeForm::EX, "expire")

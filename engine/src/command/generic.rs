@@ -1,14 +1,13 @@
 //! Keys whatever they hold: DEL, RENAME, COPY, TYPE, OBJECT, whole databases.
 
+use super::call::Call;
+use super::parse;
+use super::scan::type_of;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::string::string_encoding;
 use crate::keyspace::{Entry, ValueRef};
 use crate::limits::DATABASE_COUNT;
 use crate::number;
-
-use super::call::Call;
-use super::parse;
-use super::scan::type_of;
 
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     call.bound.admit(call.space.elements_to_save(call.args.iter_from(1)))?;

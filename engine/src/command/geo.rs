@@ -9,14 +9,14 @@ mod grid;
 mod query;
 pub mod search;
 
-use crate::error::{CommandError, CommandResult, SYNTAX};
-use crate::reply::Reply;
-use crate::value::ZSet;
+use grid::Point;
+use query::{parse_point, parse_unit};
 
 use super::call::Call;
 use super::zset::{AddOptions, add_pairs};
-use grid::Point;
-use query::{parse_point, parse_unit};
+use crate::error::{CommandError, CommandResult, SYNTAX};
+use crate::reply::Reply;
+use crate::value::ZSet;
 
 pub fn geoadd(call: &mut Call<'_, '_>) -> CommandResult {
     let (mut words, mut options) = (call.args.tail(2), AddOptions::default());

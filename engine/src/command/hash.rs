@@ -2,17 +2,16 @@
 //!
 //! Handlers only read through the space and change through the mutators of a hash.
 
+use super::call::Call;
+use super::parse::{extended, integer};
+use super::random::{self, parse_count};
+use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 use crate::error::{CommandError, CommandResult, NAN_OR_INFINITY, OVERFLOW, wrong_arity};
 use crate::keyspace::Missing;
 use crate::number::extended::Extended;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::value::LiveFields;
-
-use super::call::Call;
-use super::parse::{extended, integer};
-use super::random::{self, parse_count};
-use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 
 const HASH_VALUE_NOT_AN_INTEGER: CommandError =
     CommandError::new("ERR hash value is not an integer");

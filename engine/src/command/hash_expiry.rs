@@ -4,15 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use super::call::{Call, check_reply_length};
+use super::hash::update_hash;
+use super::parse::{TimeForm, integer};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, c_text, invalid_expire};
 use crate::keyspace::{Missing, Space};
 use crate::number::parse_i64;
 use crate::reply::Reply;
-
-use super::call::{Call, check_reply_length};
-use super::hash::update_hash;
-use super::parse::{TimeForm, integer};
 
 /// The latest deadline that Redis takes in a command.
 const GIVEN_DEADLINE_MS_MAX: i64 = (1 << 46) - 1;

@@ -12,13 +12,13 @@ mod sparse;
 use std::borrow::Cow;
 use std::cell::RefCell;
 
-use crate::error::{CommandError, CommandResult, c_text};
-use crate::keyspace::Space;
-use crate::keyspace::space::StringRef;
+use estimate::{Histogram, estimate, observe};
 
 use super::call::Call;
 use super::overlay::Overlay;
-use estimate::{Histogram, estimate, observe};
+use crate::error::{CommandError, CommandResult, c_text};
+use crate::keyspace::Space;
+use crate::keyspace::space::StringRef;
 
 const INDEX_BITS: usize = 14;
 const REGISTER_COUNT: usize = 1 << INDEX_BITS;

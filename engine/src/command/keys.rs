@@ -3,15 +3,14 @@
 
 use smallvec::SmallVec;
 
-use crate::args::Args;
-use crate::number::parse_i64;
-
 use super::geo::search::target_position;
 use super::migrate::{Migrate, SINGLE_KEY};
 use super::sort;
 use super::spec::flag::{ALL_SHARDS, PATTERN_KEYS};
 use super::spec::{Begin, CommandSpec, Find, KeyFlags, KeySpec};
 use super::stream::read::streams_position;
+use crate::args::Args;
+use crate::number::parse_i64;
 
 /// Positions of key arguments, nearly always few.
 pub type KeyPositions = SmallVec<[u32; 8]>;

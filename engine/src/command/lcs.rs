@@ -1,10 +1,9 @@
 //! LCS: the longest common subsequence of two strings, by the table of all prefixes' lengths.
 
-use crate::error::{CommandError, CommandResult, SYNTAX};
-use crate::keyspace::space::string_of;
-
 use super::call::Call;
 use super::parse::integer;
+use crate::error::{CommandError, CommandResult, SYNTAX};
+use crate::keyspace::space::string_of;
 
 #[derive(Default)]
 struct LcsOptions {

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use super::call::Call;
+use super::parse::integer;
 use crate::effect::EFFECT_BYTES;
 use crate::error::{
     CommandError, CommandResult, INDEX_OUT_OF_RANGE, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX,
@@ -9,9 +11,6 @@ use crate::error::{
 use crate::keyspace::{Missing, Update};
 use crate::value::List;
 use crate::value::list::End;
-
-use super::call::Call;
-use super::parse::integer;
 
 type ListUpdate<'a> = Update<'a, List>;
 

@@ -1,14 +1,13 @@
 //! Moving elements between lists, popping from the first of several, and waiting for either.
 
+use super::call::{Block, Call, NothingReply, ServedBy};
+use super::list::{drop_from, ends, push_one};
 use crate::error::{CommandError, CommandResult, SYNTAX, TIMEOUT_NEGATIVE, TIMEOUT_NOT_A_FLOAT};
 use crate::keyspace::{Missing, Update};
 use crate::number::extended::Extended;
 use crate::number::{parse_f64, parse_i64};
 use crate::value::List;
 use crate::value::list::End;
-
-use super::call::{Block, Call, NothingReply, ServedBy};
-use super::list::{drop_from, ends, push_one};
 
 fn parse_end(text: &[u8]) -> Result<End, CommandError> {
     match text.to_ascii_lowercase().as_slice() {

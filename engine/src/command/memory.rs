@@ -1,10 +1,9 @@
 //! MEMORY USAGE: what a key costs. The figures are exact, as every value counts its own memory.
 
-use crate::error::{CommandResult, SYNTAX};
-use crate::keyspace::Entry;
-
 use super::call::Call;
 use super::parse::integer;
+use crate::error::{CommandResult, SYNTAX};
+use crate::keyspace::Entry;
 
 /// What the table keeps for an entry, on average (see `table`).
 const TABLE_BYTES_PER_ENTRY: usize = 11;

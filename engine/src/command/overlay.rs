@@ -1,7 +1,8 @@
 //! Scattered changes to a string, collected so that only the changed bytes are logged.
 
-use smallvec::{SmallVec, smallvec};
 use std::collections::BTreeMap;
+
+use smallvec::{SmallVec, smallvec};
 
 /// Offsets and the bytes that belong there, in ascending order.
 pub type Patches = SmallVec<[(usize, SmallVec<[u8; 16]>); 2]>;

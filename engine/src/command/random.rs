@@ -4,10 +4,9 @@
 use std::collections::HashSet;
 use std::hash::Hash;
 
+use super::parse::integer;
 use crate::error::CommandError;
 use crate::rng::Rng;
-
-use super::parse::integer;
 
 /// Most elements of one reply with repetitions.
 const REPEATED_MAX: u64 = 1 << 24;

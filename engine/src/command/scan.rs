@@ -1,15 +1,14 @@
 //! Walking over keys: SCAN, KEYS, RANDOMKEY, and what HSCAN and its kin share.
 
+use super::call::Call;
+use super::glob;
+use super::parse::integer;
+use super::slots::as_slot;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
 use crate::keyspace::shard::Database;
 use crate::keyspace::{Entry, Shards, ValueRef};
 use crate::number::{parse_i64, parse_u64};
-
-use super::call::Call;
-use super::glob;
-use super::parse::integer;
-use super::slots::as_slot;
 
 /// MATCH, COUNT, TYPE, NOVALUES and NOSCORES of a scan.
 pub struct ScanOptions<'a> {

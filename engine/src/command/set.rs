@@ -1,15 +1,14 @@
 //! Sets: SADD, SPOP and their kin; what combines several sets is in `set_store`.
 
+use super::call::Call;
+use super::parse::integer;
+use super::random::{self, parse_count};
+use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 use crate::error::{CommandError, CommandResult, NOT_POSITIVE, SYNTAX};
 use crate::keyspace::{Missing, Update};
 use crate::reply::Reply;
 use crate::value::Set;
 use crate::value::set::Member;
-
-use super::call::Call;
-use super::parse::integer;
-use super::random::{self, parse_count};
-use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 
 /// SPOP leaves the members in the smallest form if so many times more were popped than are left.
 const REPACK_RATIO: usize = 5;

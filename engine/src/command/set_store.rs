@@ -3,12 +3,11 @@
 //! The sets lie in several shards. Each is first looked up as a command's key (its time, its type,
 //! its access), then all are borrowed at once; nothing changes before the result stands by itself.
 
+use super::call::Call;
+use super::parse::integer;
 use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::{Space, Value, ValueRef};
 use crate::value::Set;
-
-use super::call::Call;
-use super::parse::integer;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {

@@ -6,15 +6,14 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use super::call::{self, Call};
+use super::parse::integer;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use crate::keyspace::{Space, Value, ValueRef};
 use crate::number::{Fit, parse_f64_leniently};
 use crate::value::List;
 use crate::value::list::End;
-
-use super::call::{self, Call};
-use super::parse::integer;
 
 type Element = Box<[u8]>;
 

@@ -2,17 +2,16 @@
 
 use std::ops::Range;
 
+use super::call::Call;
+use super::compare::Comparison;
+use super::parse::{TimeForm, extended, integer, positive_time};
+use super::spec::KeyFlags;
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, NAN_OR_INFINITY, OVERFLOW, SYNTAX, wrong_arity};
 use crate::keyspace::space::{StringRef, string_of};
 use crate::keyspace::{Entry, Expiry, ValueRef};
 use crate::limits::STRING_ELEMENT_BYTES;
 use crate::number::extended::Extended;
-
-use super::call::Call;
-use super::compare::Comparison;
-use super::parse::{TimeForm, extended, integer, positive_time};
-use super::spec::KeyFlags;
 
 pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let value = call.space.string(call.args.at(1))?;

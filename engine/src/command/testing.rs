@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use super::call::{self, Call, Run};
+use super::spec::flag::WRITE;
+use super::table;
 use crate::args::OwnedArgs;
 use crate::effect::apply::apply;
 use crate::hash::Hasher64;
@@ -11,10 +14,6 @@ use crate::limits::DATABASE_COUNT;
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
 use crate::settings::Settings;
-
-use super::call::{self, Call, Run};
-use super::spec::flag::WRITE;
-use super::table;
 
 /// 2026-01-01; any moment that is not near 0 does.
 const START_MS: i64 = 1_767_225_600_000;

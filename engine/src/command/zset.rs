@@ -1,16 +1,15 @@
 //! Sorted sets: members and their scores. Ranges are in `zset_range`, pops in `zset_pop`, what
 //! combines several in `zset_store`.
 
+use super::call::Call;
+use super::parse::float;
+use super::random::{self, parse_count};
+use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 use crate::error::{CommandError, CommandResult, OUT_OF_RANGE, SYNTAX, wrong_arity};
 use crate::keyspace::{Missing, Update};
 use crate::number::format_double;
 use crate::reply::Reply;
 use crate::value::ZSet;
-
-use super::call::Call;
-use super::parse::float;
-use super::random::{self, parse_count};
-use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 
 pub(super) type ZSetUpdate<'a> = Update<'a, ZSet>;
 

@@ -1,16 +1,15 @@
 //! Taking the lowest or highest members out, from one sorted set or the first of several that has
 //! some, and waiting for it.
 
+use super::call::{Block, Call};
+use super::list_move::parse_timeout;
+use super::zset::{ZSetUpdate, write_members};
 use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult, NOT_POSITIVE, SYNTAX};
 use crate::keyspace::Missing;
 use crate::number::parse_i64;
 use crate::value::ZSet;
 use crate::value::zset::Side;
-
-use super::call::{Block, Call};
-use super::list_move::parse_timeout;
-use super::zset::{ZSetUpdate, write_members};
 
 /// Members with their scores, taken out.
 type Popped = Vec<(Vec<u8>, f64)>;

@@ -2,17 +2,16 @@
 
 use std::ops::{Bound, Range};
 
+use super::call::{Call, WorkBound};
+use super::list::index_range;
+use super::parse::integer;
+use super::zset::{ZSetUpdate, write_members};
 use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult, MIN_OR_MAX_NOT_A_FLOAT, SYNTAX};
 use crate::keyspace::{Missing, Value};
 use crate::number::parse_f64_leniently;
 use crate::value::ZSet;
 use crate::value::zset::LexBound;
-
-use super::call::{Call, WorkBound};
-use super::list::index_range;
-use super::parse::integer;
-use super::zset::{ZSetUpdate, write_members};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum By {

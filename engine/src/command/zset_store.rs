@@ -3,16 +3,15 @@
 
 use std::collections::HashMap;
 
+use super::call::{Call, WorkBound};
+use super::parse::integer;
+use super::zset::write_members;
+use super::zset_range::store;
 use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use crate::keyspace::{Entry, Space, ValueRef};
 use crate::number::{parse_f64, parse_i64};
 use crate::value::ZSet;
 use crate::value::set::Member;
-
-use super::call::{Call, WorkBound};
-use super::parse::integer;
-use super::zset::write_members;
-use super::zset_range::store;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {

@@ -3,6 +3,7 @@
 
 use smallvec::SmallVec;
 
+use super::decode::{Change, DecodeError, Decoder, Effect};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
 use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update};
@@ -11,8 +12,6 @@ use crate::settings::Settings;
 use crate::system::{SYSTEM_SHARD, Section};
 use crate::value::stream::Edit;
 use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
-
-use super::decode::{Change, DecodeError, Decoder, Effect};
 
 /// Why a payload could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]

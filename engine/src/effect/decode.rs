@@ -1,8 +1,7 @@
 //! Reads a payload back, checking every length: it may come from a disk or from another node.
 
-use crate::value::stream::{Edit, Element};
-
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
+use crate::value::stream::{Edit, Element};
 
 /// Why a payload cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]

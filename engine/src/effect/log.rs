@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 
+use super::{FORMAT_VERSION, Kind, SAME_KEY};
 use crate::shared::{SharedBytes, Spliced};
 use crate::value::stream::{Edit, Element};
-
-use super::{FORMAT_VERSION, Kind, SAME_KEY};
 
 /// An append-only buffer in the format of `FORMAT.md`.
 #[derive(Debug, Default)]

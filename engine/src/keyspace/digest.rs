@@ -7,10 +7,9 @@ use std::ops::BitXorAssign;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::value::stream::{Edit, Sequence, Stream, pack};
-
 use super::entry::ValueRef;
 use super::shard::Shard;
+use crate::value::stream::{Edit, Sequence, Stream, pack};
 
 /// That of a database is its keys' combined by XOR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,14 +16,13 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
+use super::access::AccessClock;
+pub use super::value::{Value, ValueMut, ValueRef};
 use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
 use crate::table::{Noted, alloc_size};
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
-
-use super::access::AccessClock;
-pub use super::value::{Value, ValueMut, ValueRef};
 
 mod small_hash;
 

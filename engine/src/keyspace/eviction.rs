@@ -6,16 +6,15 @@
 //! that was used since it was sampled is passed over, and keys with an expiry are found through
 //! the deadlines of the table's segments, however few they are.
 
+use super::access::AccessClock;
+use super::entry::Entry;
+use super::shard::{Database, Shard};
+use super::shards::Shards;
 use crate::classes::Classes;
 use crate::limits::{EVICTION_POOL_LEN, EVICTION_TRIES, SAMPLED_KEYS_MAX, SAMPLED_SEGMENTS_MAX};
 use crate::rng::Rng;
 use crate::settings::{Eviction, Policy};
 use crate::table::NO_DEADLINE;
-
-use super::access::AccessClock;
-use super::entry::Entry;
-use super::shard::{Database, Shard};
-use super::shards::Shards;
 
 /// After so many choices the numbers of keys are read again.
 const PLACES_FRESH_FOR: usize = 64;

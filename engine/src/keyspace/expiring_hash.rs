@@ -1,13 +1,12 @@
 //! Mutators of hashes whose fields may expire. They have the names of a plain hash's mutators.
 
-use crate::effect::Kind;
-use crate::error::CommandError;
-use crate::value::{ExpiringHash, Hash};
-
 use super::entry::{Entry, Value, ValueMut, ValueRef};
 use super::space::Space;
 use super::undo_log::Part;
 use super::update::{Collection, Missing, Update};
+use crate::effect::Kind;
+use crate::error::CommandError;
+use crate::value::{ExpiringHash, Hash};
 
 impl Collection for ExpiringHash {
     const NOTES_ACCESS: bool = false;

@@ -2,12 +2,11 @@
 //! values, whole databases and parts from an undo log, freed in slices between turns. Lives in the
 //! shard. Its bytes count as used until they are freed.
 
-use crate::limits::{FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
-use crate::table::alloc_size;
-
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::Database;
 use super::undo_log::Part;
+use crate::limits::{FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
+use crate::table::alloc_size;
 
 #[derive(Default)]
 pub struct Garbage {

@@ -1,11 +1,10 @@
 //! Mutators of hashes.
 
-use crate::effect::Kind;
-use crate::value::Hash;
-
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
+use crate::effect::Kind;
+use crate::value::Hash;
 
 impl Collection for Hash {
     const MAY_BE_EMBEDDED: bool = true;

@@ -1,15 +1,14 @@
 //! Mutators of keys whatever their value: deletion, expiry, renaming, whole databases.
 
-use crate::effect::{EFFECT_BYTES, Kind};
-use crate::error::{CommandError, CommandResult, VERSION_NOT_RAISED};
-use crate::image;
-use crate::limits::EMBEDDED_STRING_BYTES_MAX;
-
 use super::access::AccessClock;
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::Shard;
 use super::space::Space;
 use super::undo_log::Was;
+use crate::effect::{EFFECT_BYTES, Kind};
+use crate::error::{CommandError, CommandResult, VERSION_NOT_RAISED};
+use crate::image;
+use crate::limits::EMBEDDED_STRING_BYTES_MAX;
 
 impl Space<'_> {
     /// Deletes a key. Returns whether it was there.

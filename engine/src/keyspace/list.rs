@@ -1,12 +1,11 @@
 //! Mutators of lists. Positions count from the front, from 0.
 
-use crate::effect::Kind;
-use crate::value::List;
-use crate::value::list::End;
-
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
+use crate::effect::Kind;
+use crate::value::List;
+use crate::value::list::End;
 
 impl Collection for List {
     fn empty() -> Value {

@@ -1,11 +1,10 @@
 //! A database of a shard made anew from the images of its values: what DEBUG RELOAD does.
 
+use super::entry::{Entry, Value};
+use super::shard::Shard;
 use crate::effect::decode::DecodeError;
 use crate::image;
 use crate::value::limits::EncodingLimits;
-
-use super::entry::{Entry, Value};
-use super::shard::Shard;
 
 impl Shard {
     /// Deletes every key of a database whose time is over.

@@ -1,11 +1,10 @@
 //! Mutators of sets.
 
-use crate::effect::Kind;
-use crate::value::Set;
-
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
+use crate::effect::Kind;
+use crate::value::Set;
 
 impl Collection for Set {
     fn empty() -> Value {

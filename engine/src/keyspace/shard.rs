@@ -3,6 +3,13 @@
 
 use std::cell::Cell;
 
+use super::entry::{Entry, Value, ValueRef};
+use super::garbage::Garbage;
+use super::notices::{Notice, Notices};
+use super::touched::Touched;
+use super::undo_log::{UndoLog, Was};
+use super::waiters::Waiters;
+use super::watched::Watched;
 use crate::checkpoint::export::Export;
 use crate::checkpoint::walker::{Left, Walker};
 use crate::classes::Classes;
@@ -15,14 +22,6 @@ use crate::system::System;
 use crate::table::Table;
 use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
-
-use super::entry::{Entry, Value, ValueRef};
-use super::garbage::Garbage;
-use super::notices::{Notice, Notices};
-use super::touched::Touched;
-use super::undo_log::{UndoLog, Was};
-use super::waiters::Waiters;
-use super::watched::Watched;
 
 /// The keys of one database that lie in one shard.
 pub struct Database {

@@ -1,14 +1,13 @@
 //! The shards that a core holds at this moment: its own, or those of a gathering.
 
+use super::ShardBits;
+use super::entry::ValueRef;
+use super::shard::Shard;
 use crate::args::Args;
 use crate::hash::Hasher64;
 use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 use crate::shared::SharedBytes;
 use crate::slot::{shard_of_slot, slot_of};
-
-use super::ShardBits;
-use super::entry::ValueRef;
-use super::shard::Shard;
 use crate::table::prefetch_lookups;
 
 /// Where a key belongs: the same on every core.

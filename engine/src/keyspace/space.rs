@@ -5,15 +5,14 @@ use std::ops::{Deref, Range};
 
 use smallvec::SmallVec;
 
-use crate::error::{CommandError, WRONG_TYPE};
-use crate::limits::PREFETCHED_KEYS_MAX;
-use crate::settings::Settings;
-use crate::value::{List, LiveFields, Set, Stream, ZSet};
-
 use super::access::AccessClock;
 use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
 use super::shards::{KeyPlace, Shards};
+use crate::error::{CommandError, WRONG_TYPE};
+use crate::limits::PREFETCHED_KEYS_MAX;
+use crate::settings::Settings;
+use crate::value::{List, LiveFields, Set, Stream, ZSet};
 
 /// A view of the keyspace for the length of one command.
 pub struct Space<'a> {

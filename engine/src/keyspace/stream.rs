@@ -1,11 +1,10 @@
 //! The mutator of streams.
 
+use super::entry::{Value, ValueMut};
+use super::update::{Collection, Update};
 use crate::effect::Kind;
 use crate::value::Stream;
 use crate::value::stream::Edit;
-
-use super::entry::{Value, ValueMut};
-use super::update::{Collection, Update};
 
 impl Collection for Stream {
     const WATCHED_WHOLE: bool = false;

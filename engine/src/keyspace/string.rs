@@ -1,14 +1,13 @@
 //! Mutators of strings.
 
+use super::entry::{Entry, Replaced, Value, ValueMut, ValueRef};
+use super::shard::Shard;
+use super::space::{Space, StringBytes, StringRef, string_of};
 use crate::effect::Kind;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, WRONG_TYPE};
 use crate::limits::UNLOGGED_STRING_BYTES_MIN;
 use crate::number::parse_i64;
 use crate::shared::SharedBytes;
-
-use super::entry::{Entry, Replaced, Value, ValueMut, ValueRef};
-use super::shard::Shard;
-use super::space::{Space, StringBytes, StringRef, string_of};
 
 /// A rewritten string is compared with the old one, and logged, in blocks of this size.
 const COMPARED_BYTES: usize = 16;

@@ -2,15 +2,14 @@
 //!
 //! Invariant: such a key is listed with a time that is not after its earliest deadline.
 
+use super::entry::{ValueMut, ValueRef};
+use super::shard::{Database, Shard};
+use super::update::Collection;
 use crate::effect::{EffectLog, Kind};
 use crate::limits::{ENTRY_CLOSED_BYTES, TIMERS_PACKED_MAX};
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::Edit;
 use crate::value::{ExpiringHash, Stream, ZSet};
-
-use super::entry::{ValueMut, ValueRef};
-use super::shard::{Database, Shard};
-use super::update::Collection;
 
 impl ValueRef<'_> {
     /// The earliest deadline of its parts.

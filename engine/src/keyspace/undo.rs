@@ -2,16 +2,15 @@
 //!
 //! Undoing passes the same places as any change, so a checkpoint under way stays right.
 
-use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
-use crate::settings::Settings;
-use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
-
 use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
 use super::shards::Shards;
 use super::space::Space;
 use super::undo_log::{Part, Step, UndoLog, Was};
 use super::update::{Collection, Missing, Update};
+use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
+use crate::settings::Settings;
+use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
 
 impl Shard {
     /// From now on changes can be undone. The open entry must stay open until that is decided.

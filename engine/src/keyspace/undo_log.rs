@@ -6,12 +6,11 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use crate::limits::UNDO_STEPS_SEARCHED_MAX;
-use crate::system::System;
-
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::{Database, Shard, ShardStats};
 use super::space::{Space, string_of};
+use crate::limits::UNDO_STEPS_SEARCHED_MAX;
+use crate::system::System;
 
 #[derive(Default)]
 pub(crate) struct UndoLog {

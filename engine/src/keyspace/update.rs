@@ -1,17 +1,16 @@
 //! The change of a collection: looked up once, changed through its mutators, its key deleted when
 //! nothing is left in it. The mutators of each type are in the files named after the types.
 
+use super::entry::{Entry, Value, ValueMut};
+use super::shard::Shard;
+use super::space::Space;
+use super::undo_log::Part;
 use crate::effect::log::Arguments;
 use crate::effect::{EFFECT_BYTES, EffectLog, Kind};
 use crate::error::{CommandError, CommandResult, WRONG_TYPE};
 use crate::hash::Hasher64;
 use crate::settings::EntryLimits;
 use crate::value::limits::EncodingLimits;
-
-use super::entry::{Entry, Value, ValueMut};
-use super::shard::Shard;
-use super::space::Space;
-use super::undo_log::Part;
 
 /// What to do where the key is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,10 @@
 //! Mutators of sorted sets.
 
-use crate::effect::Kind;
-use crate::value::ZSet;
-
 use super::entry::{Value, ValueMut};
 use super::undo_log::Part;
 use super::update::{Collection, Update};
+use crate::effect::Kind;
+use crate::value::ZSet;
 
 impl Collection for ZSet {
     fn empty() -> Value {

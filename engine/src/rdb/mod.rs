@@ -19,9 +19,8 @@ pub mod walk;
 mod write;
 pub mod writer;
 
-use crc::{CRC_64_REDIS, Crc, Table};
-
 pub use build::build;
+use crc::{CRC_64_REDIS, Crc, Table};
 pub use write::{Format, dump, dump_as, dump_portable};
 
 /// The checksum of payloads and files.

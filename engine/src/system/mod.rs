@@ -9,12 +9,13 @@ mod tests;
 
 use std::collections::VecDeque;
 
+pub use records::{Bytes, Records, Section, Table};
+
 use crate::effect::{EFFECT_BYTES, Kind};
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Shard;
 use crate::limits::{SYSTEM_BYTES_MAX, SYSTEM_RECORD_BYTES_MAX, SYSTEM_RECORDS_MAX};
 use crate::settings::Settings;
-pub use records::{Bytes, Records, Section, Table};
 
 pub const SYSTEM_SHARD: u16 = 0;
 

@@ -37,15 +37,14 @@ mod walk;
 pub use entry::{Occupied, Probe, Vacant};
 pub use memory::alloc_size;
 pub(crate) use noted::Noted;
+pub(crate) use prefetch::prefetch_slice;
 pub use scan::SegmentView;
-
+use segment::{SPLIT_CHUNKS, Segment};
+use slab::Slab;
 use smallvec::SmallVec;
 
 use crate::hash::Hasher64;
 use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
-pub(crate) use prefetch::prefetch_slice;
-use segment::{SPLIT_CHUNKS, Segment};
-use slab::Slab;
 
 /// What a table holds: an owned pointer of eight bytes, `Option` of it also eight, to something
 /// that knows its key. The key must not change while the entry is in a table.

@@ -6,15 +6,14 @@
 
 use std::ops::Bound;
 
+use super::limits::EncodingLimits;
+use super::walk::Piece;
+use super::{Hash, HashRef, ZSet, pick};
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::rng::Rng;
 use crate::table::alloc_size;
-
-use super::limits::EncodingLimits;
-use super::walk::Piece;
-use super::{Hash, HashRef, ZSet, pick};
 
 /// The latest deadline that Redis stores. A double holds it exactly.
 pub const DEADLINE_MS_MAX: i64 = (1 << 48) - 1;

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the packed form keeps its pairs in the order in which their fields were first set.
 
+use small::{Pairs, length_of};
+pub use view::HashRef;
+
 use super::compact::{Compact, Form, Never};
 use super::limits::EncodingLimits;
 use super::thin::{ThinBox, ThinBytes};
@@ -9,8 +12,6 @@ use super::walk::{Piece, TableWalk};
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Entry, Probe, Table};
-use small::{Pairs, length_of};
-pub use view::HashRef;
 
 mod small;
 mod view;

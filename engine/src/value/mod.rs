@@ -22,7 +22,6 @@ pub mod thin;
 pub mod walk;
 pub mod zset;
 
-pub use crate::table::alloc_size;
 pub use expiring_hash::{ExpiringHash, LiveFields};
 pub use hash::{Hash, HashRef};
 pub use list::List;
@@ -30,6 +29,8 @@ pub use set::Set;
 pub use stream::Stream;
 pub use text::Text;
 pub use zset::ZSet;
+
+pub use crate::table::alloc_size;
 
 /// A number below `below` from random bits, as even as 64 bits allow.
 pub(crate) fn pick(random: u64, below: usize) -> usize {

@@ -1,10 +1,9 @@
 //! The catalogue of a shard's checkpoints: the one to begin with, what may be removed, and from
 //! where on the log is needed. A pure decision over what was found in the directory.
 
+use super::file::{CheckpointIdentity, FileError};
 use crate::cipher::CipherError;
 use crate::ids::{Index, ShardId};
-
-use super::file::{CheckpointIdentity, FileError};
 use crate::version::NotApplied;
 
 const SUFFIX: &str = ".ckpt";

@@ -6,7 +6,6 @@ use super::file::{
     BLOCK_HEADER_BYTES, BlockHeader, FileError, OfGroup, PAGE_BYTES, Summary, block_crc,
     decode_summary, start_crc,
 };
-
 use crate::cipher::Keyring;
 use crate::fault::{Fault, is_planted};
 

@@ -8,13 +8,12 @@
 //! A failure costs this checkpoint and nothing else: the log still has everything. A failed sync
 //! is not tried again; the next checkpoint is another file.
 
-use crate::cipher::Keyring;
-use crate::fault::{Fault, is_planted};
-use crate::log::{BlockBuffer, Lack};
-
 use super::catalogue::{file_name, temporary_name};
 use super::encrypted::FileEncryptor;
 use super::file::{CheckpointIdentity, Encoder, OfGroup};
+use crate::cipher::Keyring;
+use crate::fault::{Fault, is_planted};
+use crate::log::{BlockBuffer, Lack};
 
 /// Bytes of a write, a multiple of 4096: long enough for the device, short beside the log's.
 pub const WRITE_BYTES: usize = 256 * 1024;

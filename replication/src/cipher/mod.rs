@@ -15,7 +15,6 @@ use std::fmt;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-
 pub use keyring::{DataKey, KeyId, Keyring};
 
 pub const TAG_BYTES: usize = 16;

@@ -3,12 +3,11 @@
 //! on.
 
 use protobuf::Message as _;
+use raft::ProgressState;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, EntryType, Message,
     MessageType,
 };
-
-use raft::ProgressState;
 
 use super::roster::Roster;
 use super::{Group, Members, NodeId, Refusal, Role};

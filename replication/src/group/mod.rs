@@ -45,24 +45,24 @@ pub mod work;
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-use protobuf::Message as _;
-use raft::eraftpb::{ConfChangeV2, EntryType, HardState, Message, MessageType};
-use raft::{RawNode, Ready, SnapshotStatus};
-
-use crate::buggify::{self, Point, is_taken};
-use crate::fault::{Fault, is_planted};
-use crate::ids::{Index, Term};
-use crate::version::Version;
 pub use admission::Loss;
+use bytes::Bytes;
 use chance::Chance;
 pub use entry::{Base, Entry, EntryKind, Members, Vote};
 pub use lease::DRIFT_PER_MILLE;
 use lease::{Lease, Length, Round};
 use outgoing::{into_envelope, without_superseded};
 use promise::Promise;
+use protobuf::Message as _;
+use raft::eraftpb::{ConfChangeV2, EntryType, HardState, Message, MessageType};
+use raft::{RawNode, Ready, SnapshotStatus};
 use storage::EntryStore;
 pub use work::{Envelope, GroupConfig, GroupError, GroupStart, Refusal, Role, Work};
+
+use crate::buggify::{self, Point, is_taken};
+use crate::fault::{Fault, is_planted};
+use crate::ids::{Index, Term};
+use crate::version::Version;
 
 /// A node of the cluster. A wiped one comes back under a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -5,9 +5,10 @@ mod loss;
 mod promise;
 mod world;
 
+use world::{CONFIG, NODES, Node, TICK_NS, World};
+
 use super::*;
 use crate::fault::plant;
-use world::{CONFIG, NODES, Node, TICK_NS, World};
 
 fn run(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed);

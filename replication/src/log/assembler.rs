@@ -2,11 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::ids::Incarnation;
-
 use super::limits::PAYLOAD_BYTES_MAX;
 use super::record::RecordHeader;
 use super::recovery::Entry;
+use crate::ids::Incarnation;
 use crate::release::resolve::Content;
 
 /// Takes the records of a log in order; each entry is handed on once its last fragment has come.

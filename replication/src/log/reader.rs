@@ -4,18 +4,17 @@
 //! Every record has to continue the chain, or nothing more is given; and of the shard's entries
 //! only the one of each index that the group has there now, which its term tells.
 
+use super::envelope::Decryptor;
+use super::limits::BLOCK_BYTES;
+use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
+use super::runs::Place;
+use super::segment::{LogIdentity, file_name};
 use crate::cipher::Keyring;
 use crate::fault::{Fault, is_planted};
 use crate::group::Entry;
 use crate::group::payload::from_record;
 use crate::ids::{Index, Lsn, ShardId, Term};
 use crate::release::resolve::{Content, Placed};
-
-use super::envelope::Decryptor;
-use super::limits::BLOCK_BYTES;
-use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
-use super::runs::Place;
-use super::segment::{LogIdentity, file_name};
 
 /// Why a log cannot be read for others. The replica gets a checkpoint instead.
 #[derive(Clone, Debug, PartialEq, Eq)]

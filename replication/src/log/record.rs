@@ -1,11 +1,10 @@
 //! Records: their 72 byte header, checksum and chain.
 
-use crate::fault::{Fault, is_planted};
-use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
-
 use super::buffer::BlockBuffer;
 use super::limits::RECORD_BYTES_MAX;
 use super::segment::field;
+use crate::fault::{Fault, is_planted};
+use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 pub const HEADER_BYTES: usize = 72;
 const MAGIC: &[u8; 4] = b"QREC";

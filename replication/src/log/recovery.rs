@@ -3,11 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::cipher::{CipherError, Keyring};
-use crate::fault::{Fault, is_planted};
-use crate::group::{NodeId, Vote};
-use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
-
 use super::assembler::Assembler;
 use super::envelope::Decryptor;
 use super::kept::Kept;
@@ -18,6 +13,10 @@ use super::segment::{HeaderError, LogIdentity, SegmentHeader, file_name};
 use super::uses::{self, SegmentUse};
 use super::walk::walk_segment;
 use super::window::Window;
+use crate::cipher::{CipherError, Keyring};
+use crate::fault::{Fault, is_planted};
+use crate::group::{NodeId, Vote};
+use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use crate::release::resolve::Content;
 
 /// Where the segments of a log are read from.

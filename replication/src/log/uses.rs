@@ -1,9 +1,8 @@
 //! The entries that a segment holds, to know when it is needed no more: once a checkpoint of every
 //! shard with entries in it has them.
 
-use crate::ids::{Index, ShardId};
-
 use super::segment::field;
+use crate::ids::{Index, ShardId};
 
 /// A segment and the last index of each shard in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

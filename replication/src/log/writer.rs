@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::buggify::{Point, is_taken};
-use crate::cipher::Keyring;
-use crate::fault::{Fault, is_planted};
-use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
+use lacking::Lacking;
+pub use operation::{Lack, LogFailed, LogOperation};
+use planned::Planned;
+pub use reading::{KeptFor, Readable};
 
 use super::buffer::BlockBuffer;
 use super::entries::Subject;
@@ -28,11 +28,11 @@ use super::recovery::Tail;
 use super::runs::{Place, Runs};
 use super::segment::{LogIdentity, SegmentHeader};
 use super::uses::{self, SegmentUse};
+use crate::buggify::{Point, is_taken};
+use crate::cipher::Keyring;
+use crate::fault::{Fault, is_planted};
 use crate::group::{Members, Vote};
-use lacking::Lacking;
-pub use operation::{Lack, LogFailed, LogOperation};
-use planned::Planned;
-pub use reading::{KeptFor, Readable};
+use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 mod batches;
 mod lacking;

@@ -25,9 +25,10 @@ pub mod transaction;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+pub use transaction::{Participant, Transaction};
+
 use crate::fault::{Fault, is_planted};
 use crate::ids::{Index, ShardId, TransactionId};
-pub use transaction::{Participant, Transaction};
 
 /// "My part of this transaction is committed, and so is what it rests on", one shard to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

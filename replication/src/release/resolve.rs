@@ -7,12 +7,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use super::Transaction;
 use crate::fault::{Fault, is_planted};
 use crate::group::Members;
 use crate::ids::{Incarnation, Index, ShardId, Term, TransactionId};
 use crate::log::record::RecordKind;
-
-use super::Transaction;
 
 /// An entry of a shard, or a void, in the order of the shard's indexes.
 pub struct Placed<P> {

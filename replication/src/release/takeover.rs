@@ -15,10 +15,9 @@
 
 use std::sync::Arc;
 
+use super::{Participant, Release, Transaction};
 use crate::fault::{Fault, is_planted};
 use crate::ids::{Index, ShardId, TransactionId};
-
-use super::{Participant, Release, Transaction};
 
 /// A shard's log as its new leader has it, all of it committed.
 #[derive(Clone, Debug, Default)]

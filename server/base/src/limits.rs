@@ -262,8 +262,9 @@ pub const MEMORY_STEP_BYTES_MIN: u64 = 1024;
 /// a millisecond. More wait for the next trip.
 pub const GATHERED_OPERATIONS_MAX: usize = 128;
 
-pub use crate::machine::limits::*;
 pub use engine::limits::INLINE_BYTES_MAX;
+
+pub use crate::machine::limits::*;
 
 /// An unused socket of MIGRATE is closed after this time, as in Redis.
 pub const MIGRATE_IDLE_NS_MAX: u64 = 10_000_000_000;

@@ -11,6 +11,7 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 
+use base::machine::io::{ConnId, Input, Machine, OsError, Port};
 use engine::shared::Spliced;
 
 use super::buffers::Buffers;
@@ -23,7 +24,6 @@ use super::ring::Ring;
 use super::scattered::Scattered;
 use super::socket;
 use super::token::{Completion, GENERATION_MASK, Kind, Token};
-use base::machine::io::{ConnId, Input, Machine, OsError, Port};
 
 #[derive(Default)]
 pub struct Connections {

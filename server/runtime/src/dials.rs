@@ -8,12 +8,13 @@
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 
+use base::machine::io::OsError;
+
 use super::error::RuntimeError;
 use super::limits::CONNECT_NS_MAX;
 use super::ring::Ring;
 use super::socket;
 use super::token::{Completion, GENERATION_MASK, Kind, Target, Token};
-use base::machine::io::OsError;
 
 /// What became of a connect.
 pub struct Dialed {

@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::ptr::NonNull;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use base::directory::SEGMENT_SUFFIX;
+pub use base::directory::segment_path;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use super::config::LogSync;
 use super::error::RuntimeError;
 use super::limits::BLOCK_BYTES;
-use base::directory::SEGMENT_SUFFIX;
-pub use base::directory::segment_path;
 
 /// A disk that has not done a write for so long does not come back by itself.
 const OLD_WRITES_MAX: Duration = Duration::from_secs(60);

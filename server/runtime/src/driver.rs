@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use base::machine::io::{Input, Machine, Output, Port};
+
 use super::buffers::Buffers;
 use super::config::Config;
 use super::connections::Connections;
@@ -24,7 +26,6 @@ use super::socket::{self, CoreListeners};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Token};
 use super::wake::Bell;
-use base::machine::io::{Input, Machine, Output, Port};
 
 /// Fields are dropped in this order: the ring before whatever memory it may know.
 pub struct Driver<M: Drives> {

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
+use files::FileThreads;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::{Errno, ioctl_fionbio};
 
@@ -24,7 +25,6 @@ use super::file::call::FileCall;
 use super::limits::{EVENTS_MAX, TAKES_ENTER};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Target, Token};
-use files::FileThreads;
 
 /// What epoll calls the eventfd of `files`, instead of a socket's descriptor.
 const FILES: u64 = u64::MAX;

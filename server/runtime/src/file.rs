@@ -14,6 +14,11 @@ use std::fs::{self, File};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
+use base::machine::io::OsError;
+use call::{FileCall, LogBuffer, path_for_kernel};
+use prepare::{Pace, Prepare, PrepareSegment, Step};
+use side::{SideFile, SidePending};
+
 use super::config::{LogConfig, LogSync};
 use super::disk;
 use super::error::RuntimeError;
@@ -23,10 +28,6 @@ use super::newest::NewestFile;
 use super::ring::Ring;
 use super::shared::CoreId;
 use super::token::{Completion, Kind, Token};
-use base::machine::io::OsError;
-use call::{FileCall, LogBuffer, path_for_kernel};
-use prepare::{Pace, Prepare, PrepareSegment, Step};
-use side::{SideFile, SidePending};
 
 pub mod call;
 pub mod prepare;

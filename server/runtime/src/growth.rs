@@ -3,10 +3,10 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
+use base::machine::founding::{Preparation, Prepared};
 use replication::link::proof::Key;
 
 use super::socket::try_port_for_nodes;
-use base::machine::founding::{Preparation, Prepared};
 
 /// An error is a refusal for the operator.
 pub fn prepare_growth(Preparation { order, listen }: &Preparation) -> Result<Prepared, String> {

@@ -8,6 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use base::machine::audit::AuditQueue;
+use base::machine::host::Host;
+use base::machine::keyring::Keyring;
+use base::machine::known_peers::KnownPeers;
+use base::machine::tls::{TlsFigures, TlsSettings};
 use replication::link::channel::Credential;
 
 use super::newest::note_reach;
@@ -15,11 +20,6 @@ use super::process;
 use super::restart::Restart;
 use super::tls::{Acceptor, NodeTls};
 use super::{disk, timer};
-use base::machine::audit::AuditQueue;
-use base::machine::host::Host;
-use base::machine::keyring::Keyring;
-use base::machine::known_peers::KnownPeers;
-use base::machine::tls::{TlsFigures, TlsSettings};
 
 /// What the cores leave for the end of the process.
 #[derive(Default)]
@@ -198,10 +198,10 @@ fn write_whole(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use base::machine::known_peers::Remembered;
     use replication::link::hello::DirectoryId;
 
     use super::*;
-    use base::machine::known_peers::Remembered;
 
     #[test]
     fn a_file_is_replaced_whole_or_not_at_all() {

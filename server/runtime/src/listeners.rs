@@ -7,6 +7,8 @@
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 
+use base::machine::io::Port;
+
 use super::config::Config;
 use super::error::RuntimeError;
 use super::limits::ACCEPT_BACKOFF_NS;
@@ -15,7 +17,6 @@ use super::shared::CoreId;
 use super::socket::{self, AcceptFailure, CoreListeners};
 use super::timer;
 use super::token::{Completion, Kind, Token};
-use base::machine::io::Port;
 
 pub struct Listeners {
     core: CoreId,

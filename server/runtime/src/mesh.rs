@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
+use base::machine::io::Port;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::limits::MESH_SNAPSHOT_TRIES;
-use base::machine::io::Port;
 
 /// What travels between cores.
 pub enum Packet<M> {

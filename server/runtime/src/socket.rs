@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use base::machine::io::Port;
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
@@ -16,7 +17,6 @@ use super::limits::{
     BIND_PAUSE_MS, BIND_TRIES, LISTEN_BACKLOG, PEER_KEEPALIVE_INTERVAL_S, PEER_KEEPALIVE_S,
     PEER_SILENCE_MS_MAX,
 };
-use base::machine::io::Port;
 
 /// All listeners of one core: those of `Config::listen`, of `peer_listen`, then of `core_listen`.
 pub type CoreListeners = Vec<(Port, OwnedFd)>;

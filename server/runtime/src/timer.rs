@@ -1,8 +1,7 @@
 //! Clocks, and how long a core may sleep. Any core; must never block.
 
-use rustix::time::{ClockId, clock_gettime};
-
 use base::machine::io::Now;
+use rustix::time::{ClockId, clock_gettime};
 
 const NS_PER_S: u64 = 1_000_000_000;
 

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use http::{Exchange, Route};
+use rounds::{Health, Mailbox, Scrape};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::config::Config;
@@ -20,8 +22,6 @@ use crate::limits::{METRICS_CONNECTIONS_MAX, METRICS_TICK_MS};
 use crate::runtime::socket::listen_early;
 use crate::runtime::threads::Messenger;
 use crate::storage::error::StartError;
-use http::{Exchange, Route};
-use rounds::{Health, Mailbox, Scrape};
 
 /// The port closes when this is dropped.
 pub struct Endpoint {

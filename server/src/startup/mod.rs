@@ -33,13 +33,18 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use access::AccessStart;
+use banner::Banner;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
+use reception::{Hearing, Reception};
 use replication::ids::{Index, ShardId};
 use replication::log::Tail;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
+pub use split::probe;
+use tls::TlsStart;
 
 use crate::config::cluster::Cluster;
 use crate::config::{Config, Durability};
@@ -68,12 +73,6 @@ use crate::storage::replay::{self, Replayed};
 use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::split::disk::RealDisk;
 use crate::storage::{checkpoint_files, keys, origin};
-use access::AccessStart;
-use banner::Banner;
-use reception::{Hearing, Reception};
-use tls::TlsStart;
-
-pub use split::probe;
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 /// For a split of its cluster's shards the process starts again instead.

@@ -7,15 +7,15 @@
 
 use std::path::Path;
 
+use base::config::cluster::id_of_token;
 use replication::cipher::Keyring;
 use replication::link::proof::Key;
+use runtime::disk::DataLock;
 
 use super::archive::copies;
 use super::error::StartError;
 use super::identity::{Identity, new_directory};
 use super::origin::Origin;
-use base::config::cluster::id_of_token;
-use runtime::disk::DataLock;
 
 /// The node goes on alone. Its server must be stopped: the directory is locked meanwhile. Returns
 /// what it is now.

@@ -7,10 +7,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use engine::keyspace::Shards;
 use engine::settings::Settings;
 use replication::ids::{Index, ShardId};
+use runtime::jobs::spawn_scoped;
 
 use super::error::StartError;
 use super::replay::{Applier, Decided, Failed, Replayed};
-use runtime::jobs::spawn_scoped;
 
 /// Entries and bytes that are handed over at once, and such batches that may wait.
 const BATCH_ENTRIES: usize = 4 << 10;

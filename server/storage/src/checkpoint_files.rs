@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use base::limits::TRANSFER_PIECE_BYTES;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::limits::DATABASE_COUNT;
@@ -13,6 +14,9 @@ use replication::checkpoint::CheckpointSource;
 use replication::checkpoint::catalogue::parse_name;
 use replication::ids::ShardId;
 use replication::version::Versions;
+use runtime::disk::{FileReader, list_files};
+use runtime::error::RuntimeError;
+use runtime::jobs::spawn_scoped;
 
 use super::catalogue::Files;
 use super::checkpoints::{CheckpointDirectory, LoadPlan, LoadedShard};
@@ -21,10 +25,6 @@ use super::identity::Identity;
 use super::orders::{Piece, PieceOrder, VerifyOrder};
 use super::progress::Progress;
 use super::replay::Bases;
-use base::limits::TRANSFER_PIECE_BYTES;
-use runtime::disk::{FileReader, list_files};
-use runtime::error::RuntimeError;
-use runtime::jobs::spawn_scoped;
 
 /// Where checkpoints lie in a data directory.
 pub const DIRECTORY: &str = "checkpoints";

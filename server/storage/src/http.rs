@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use archive::Result;
 use roxmltree::ParsingOptions;
+use runtime::tls::https;
 use ureq::http::Uri;
 use ureq::{Agent, Error};
-
-use runtime::tls::https;
 
 /// For a name's address, and again for the connection.
 const CONNECT_MAX: Duration = Duration::from_secs(5);

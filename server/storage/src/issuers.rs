@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
-
-use crate::http::{Client, Request, Url};
 use base::acl::token::issuers::{Issuer, Issuers};
 use base::acl::token::jwks::KeySet;
 use base::limits::ISSUER_DOCUMENT_BYTES_MAX;
 use base::machine::keyring::{KeyCache, Keyring, Trust};
+use serde_json::Value;
+
+use crate::http::{Client, Request, Url};
 
 /// Between two readings of a file.
 const FILE_PERIOD: Duration = Duration::from_secs(1);

@@ -5,15 +5,15 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use base::machine::founding::{Founding, FoundingError};
+use base::machine::known_peers::{Announced, KnownPeer, KnownPeers};
+use base::machine::split::SplitPlan;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
 use replication::link::start::{KnownStart, Start};
 
 use super::identity::{Identity, random};
 use super::marker::Marker;
-use base::machine::founding::{Founding, FoundingError};
-use base::machine::known_peers::{Announced, KnownPeer, KnownPeers};
-use base::machine::split::SplitPlan;
 
 pub struct Noted {
     directory: PathBuf,

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use base::config::Config;
 use replication::fault::{Fault, is_planted};
 
 use super::identity::Identity;
 use super::origin::write_whole;
-use base::config::Config;
 
 /// Inside an empty directory for whose node a cluster has asked.
 const INNER_FILE: &str = "lost.cluster";

@@ -6,20 +6,20 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use base::config::encryption::Encryption;
+use base::limits::SEGMENT_BYTES_LEAST;
 use engine::checkpoint::Contents;
 use engine::checkpoint::output::Output;
 use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation};
 use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogIdentity;
+use runtime::disk::DataLock;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::{Identity, new_directory, random};
 use super::segments::create_first_segment;
-use base::config::encryption::Encryption;
-use base::limits::SEGMENT_BYTES_LEAST;
-use runtime::disk::DataLock;
 
 /// One line about the source of the data, which their next archive repeats.
 pub(super) const PARENT_FILE: &str = "restored-from";

@@ -9,11 +9,11 @@ use replication::fault::{Fault, is_planted};
 use replication::ids::{Incarnation, Index, Lsn, ShardId};
 use replication::log::Tail;
 use replication::log::segment::file_name;
+use runtime::newest::{NewestFiles, may_lack};
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::Identity;
-use runtime::newest::{NewestFiles, may_lack};
 
 /// Which segment of each core's log was made last, as of a start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,13 +10,13 @@ use replication::ids::Incarnation;
 use replication::log::recovery::read_chain;
 use replication::log::{SegmentSource, Tail, recover};
 use replication::release::resolve::{Content, Placed};
+use runtime::jobs::spawn_scoped;
 
 use super::error::StartError;
 use super::identity::Identity;
 use super::progress::Progress;
 use super::replay::{Bases, EntryStream, Replayed, place};
 use super::segments::SegmentFiles;
-use runtime::jobs::spawn_scoped;
 
 /// Payload bytes and entries that a reading thread hands over at once, and such batches that may
 /// wait: together the most that a log's reader is ahead, but for one entry that is longer.

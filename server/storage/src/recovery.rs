@@ -9,6 +9,9 @@ use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::settings::Settings;
 use replication::log::Tail;
+use runtime::disk::{
+    await_writes, flush, list_segments, remove_file, remove_leftovers, segment_path,
+};
 
 use super::appliers::apply_by_threads;
 use super::catalogue::Files;
@@ -19,9 +22,6 @@ use super::newest::Newest;
 use super::readers::{Reading, read_logs};
 use super::replay::{Bases, Replayed, take_in_order};
 use super::segments::{core_directories, lacks_logs};
-use runtime::disk::{
-    await_writes, flush, list_segments, remove_file, remove_leftovers, segment_path,
-};
 
 pub struct Recovered {
     pub shards: Shards,

@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
+use base::limits::SEGMENT_BYTES_LEAST;
 use replication::checkpoint::catalogue::file_name as file_name_of;
 use replication::cipher::Keyring;
 use replication::ids::ShardId;
@@ -20,6 +21,9 @@ use replication::log::Tail;
 use replication::log::limits::{BLOCK_BYTES, WRITE_BUFFER_BYTES};
 use replication::log::segment::{SegmentHeader, file_name};
 use replication::version::Versions;
+use runtime::disk::{DataLock, FileReader, SegmentFile, list_segments, remove_file};
+use runtime::newest::NewestFiles;
+use salvage::Salvage;
 
 use super::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
 use super::error::StartError;
@@ -28,10 +32,6 @@ use super::newest::Newest;
 use super::recovery::check_what_is_there;
 use super::replay::Bases;
 use super::segments::{core_directories, create_first_segment, lacks_logs};
-use base::limits::SEGMENT_BYTES_LEAST;
-use runtime::disk::{DataLock, FileReader, SegmentFile, list_segments, remove_file};
-use runtime::newest::NewestFiles;
-use salvage::Salvage;
 
 /// What was done.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use replication::checkpoint::catalogue::parse_name;
 use replication::log::segment::SegmentHeader;
 use replication::log::{LogIdentity, SegmentSource};
-
-use super::checkpoint_files::DIRECTORY;
-use super::error::StartError;
-use super::orders::LogPieceOrder;
 use runtime::disk::{
     FileReader, SegmentFile, SegmentReader, create_segment, list_files, list_segments, segment_path,
 };
 use runtime::error::RuntimeError;
+
+use super::checkpoint_files::DIRECTORY;
+use super::error::StartError;
+use super::orders::LogPieceOrder;
 
 /// `core-0`, `core-1` …, each there: one that is missing among them had entries of its own.
 pub fn core_directories(directory: &Path) -> Result<Vec<PathBuf>, StartError> {

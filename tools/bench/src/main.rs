@@ -25,7 +25,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-
 use options::{Command, Options};
 use report::results::Run;
 

@@ -21,10 +21,9 @@ use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
 use base::config::archive::duration_text;
 use engine::limits::DATABASE_COUNT;
-use storage::archive::Hold;
-
 use fetcher::Fetcher;
 use location::Location;
+use storage::archive::Hold;
 use time::utc;
 
 /// The server may write the next object first.

@@ -17,17 +17,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use draft::Draft;
 use engine::checkpoint::{Contents, values::Values};
 use engine::hash::Hasher64;
 use engine::number::parse_i64;
 use engine::rdb::Format;
 use engine::rdb::writer::{Counts, FileWriter};
 use indicatif::{ProgressBar, ProgressStyle};
+use session::{Refusal, Session};
 
 use super::client::{Server, UNEXPECTED};
 use super::masters::are_spread;
-use draft::Draft;
-use session::{Refusal, Session};
 
 /// Well below the time for which a server keeps new checkpoints away.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

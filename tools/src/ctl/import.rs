@@ -25,21 +25,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use commands::Arrival;
 use engine::hash::Hasher64;
 use engine::limits::DATABASE_COUNT;
 use engine::rdb::{self, file::Record};
 use engine::value::limits::EncodingLimits;
+use pipeline::{Moved, Pipeline};
+use progress::Progress;
+use routes::Routes;
+use source::{Entry, Source, Unreadable};
 
 pub use super::client as link;
 use super::client::{self, Server};
 use super::destination::Destination;
 use super::masters::{Masters, are_spread};
 use super::status::Info;
-use commands::Arrival;
-use pipeline::{Moved, Pipeline};
-use progress::Progress;
-use routes::Routes;
-use source::{Entry, Source, Unreadable};
 
 pub(super) const RESUME: &str = "--resume continues from there";
 

@@ -18,6 +18,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use engine::rdb::file::Record;
+use feed::Feed;
+pub use options::Options;
+use psync::Psync;
+use scan::Scan;
+use shard::Shard;
 
 use super::client::{self, Link, Server};
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
@@ -25,11 +30,6 @@ use super::import::{has_keys, source::skip_value, stores::spool_file};
 use super::masters::require_together;
 use super::status::Info;
 use super::unfinished;
-use feed::Feed;
-pub use options::Options;
-use psync::Psync;
-use scan::Scan;
-use shard::Shard;
 
 const IDLE_WAIT: Duration = Duration::from_millis(5);
 const REPORT_EVERY: Duration = Duration::from_secs(2);

@@ -10,6 +10,7 @@ use anyhow::{Error, Result, anyhow, ensure};
 use archive::catalogue::Catalogue;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
+use delivery::Delivery;
 use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
@@ -23,7 +24,6 @@ use super::client::Server;
 use super::destination::{self, Destination};
 use super::import::{self, Existing};
 use super::{parallel, unfinished};
-use delivery::Delivery;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "latest"])))]

@@ -12,10 +12,10 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use placement::{Placement, Shard};
 
 use super::client::{Server, command};
 use super::status::Info;
-use placement::{Placement, Shard};
 
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 /// The least time between two lines of progress.

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
+use super::parse::{self, Options};
+use super::trim::{Trim, TrimOptions};
+use super::{StreamUpdate, update, write};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::command::parse::integer;
@@ -11,10 +14,6 @@ use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX, wrong_arity
 use crate::keyspace::Missing;
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Element, Id, Idempotence, Word, Words};
-
-use super::parse::{self, Options};
-use super::trim::{Trim, TrimOptions};
-use super::{StreamUpdate, update, write};
 
 pub fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
     let addition = Addition::parse(call.args, &call.space.settings.encoding)?;

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::consume::{Batch, next_count};
+use super::parse::{self, Options};
+use super::{error_with, no_key_or_group, update, write};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult, SYNTAX};
@@ -10,10 +13,6 @@ use crate::keyspace::Missing;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::value::stream::{Delivery, Edit, Id, Pending, StreamEntry};
-
-use super::consume::{Batch, next_count};
-use super::parse::{self, Options};
-use super::{error_with, no_key_or_group, update, write};
 
 /// XAUTOCLAIM's default COUNT, its highest, and the pending entries that it looks at for each.
 const COUNT_DEFAULT: usize = 100;

@@ -2,6 +2,8 @@
 
 use smallvec::SmallVec;
 
+use super::read::Read;
+use super::{StreamUpdate, error_with, parse, update, write};
 use crate::command::call::{Block, Call, check_reply_length};
 use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult};
@@ -10,9 +12,6 @@ use crate::keyspace::waiters::Reading;
 use crate::limits::REPLY_BYTES_MAX;
 use crate::reply::Reply;
 use crate::value::stream::{Delivery, Edit, Element, Id, Ids, Sequence, UNKNOWN};
-
-use super::read::Read;
-use super::{StreamUpdate, error_with, parse, update, write};
 
 pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
     let now_ms = call.space.now_ms();

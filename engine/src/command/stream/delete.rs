@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use super::parse::{self, Options, References};
+use super::{StreamUpdate, update};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult, SYNTAX};
@@ -9,9 +11,6 @@ use crate::keyspace::Missing;
 use crate::number::parse_i64;
 use crate::value::Stream;
 use crate::value::stream::{Edit, Element, Id, Ids, pack};
-
-use super::parse::{self, Options, References};
-use super::{StreamUpdate, update};
 
 /// The answer of XDELEX and XACKDEL for one id.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,8 @@
 //! XGROUP: groups and consumers are created, moved and removed.
 
+use super::consume::Batch;
+use super::parse::{self, Options};
+use super::{StreamUpdate, no_group, update};
 use crate::args::Args;
 use crate::command::call::{Call, WorkBound};
 use crate::command::parse::integer;
@@ -8,10 +11,6 @@ use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Missing;
 use crate::limits::PENDING_REMOVED_SILENTLY_MAX;
 use crate::value::stream::{Edit, Id, Ids, Pending, UNKNOWN, pack};
-
-use super::consume::Batch;
-use super::parse::{self, Options};
-use super::{StreamUpdate, no_group, update};
 
 const NO_STREAM: CommandError = CommandError::new(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \

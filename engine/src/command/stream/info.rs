@@ -1,5 +1,7 @@
 //! XINFO and XPENDING: the state of a stream and its groups.
 
+use super::parse::{self, Options};
+use super::{no_group, no_key_or_group, write};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::command::parse::integer;
@@ -9,9 +11,6 @@ use crate::limits::PENDING_LISTED_IN_PLACE_MAX;
 use crate::reply::Reply;
 use crate::value::Stream;
 use crate::value::stream::{Group, Id, Pending, UNKNOWN};
-
-use super::parse::{self, Options};
-use super::{no_group, no_key_or_group, write};
 
 /// Entries and pending entries that XINFO STREAM FULL lists by default.
 const FULL_COUNT: usize = 10;

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use super::parse::{self, Options};
+use super::{error_with, write};
 use crate::args::{Args, OwnedArgs};
 use crate::command::call::{Block, Call, check_reply_length};
 use crate::command::parse::integer;
@@ -9,9 +11,6 @@ use crate::error::{CommandError, CommandResult, SYNTAX, TIMEOUT_NEGATIVE};
 use crate::keyspace::waiters::Reading;
 use crate::value::Stream;
 use crate::value::stream::Id;
-
-use super::parse::{self, Options};
-use super::{error_with, write};
 
 const IDLE_NEGATIVE: CommandError =
     CommandError::new("ERR min-idle-time must be a positive integer");

@@ -1,14 +1,13 @@
 //! XTRIM, and the same options in XADD.
 
+use super::parse::{self, Options, References};
+use super::{StreamUpdate, update};
 use crate::command::call::{Call, WorkBound};
 use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::Missing;
 use crate::value::Stream;
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Element, Id, Ids};
-
-use super::parse::{self, Options, References};
-use super::{StreamUpdate, update};
 
 pub fn xtrim(call: &mut Call<'_, '_>) -> CommandResult {
     let (mut options, mut given) = (Options::new(call.args, 2), TrimOptions::default());

@@ -18,12 +18,13 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
+use nodes::Nodes;
+
 use super::compact::{Compact, Form, Never};
 use super::limits::{EncodingLimits, NodeLimit};
 use super::packed::{Packed, packed_bytes};
 use super::thin::ThinBox;
 use super::walk::Piece;
-use nodes::Nodes;
 
 type Repr = Compact<Packed, ThinBox<Nodes>, Never>;
 

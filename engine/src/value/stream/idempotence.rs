@@ -4,11 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::table::alloc_size;
-
 use super::edit::Edit;
 use super::id::Id;
 use super::sorted::{Item, Sorted, arc_bytes};
+use crate::table::alloc_size;
 
 #[derive(Clone)]
 pub struct Idempotence {

@@ -15,21 +15,19 @@ mod sequence;
 mod sorted;
 mod walk;
 
-use crate::limits::STREAM_FREED_UNIT_BYTES;
-use crate::table::alloc_size;
-
-use super::limits::EncodingLimits;
-
 pub use edit::Edit;
 pub use group::{Consumer, Group, Pending, UNKNOWN};
 pub use id::Id;
 pub use idempotence::Idempotence;
+use node::Node;
 pub use node::StreamEntry;
 pub use sequence::{Delivery, Element, Ids, Sequence, Word, Words, pack};
-
-use node::Node;
 use sorted::Sorted;
 use walk::Walk;
+
+use super::limits::EncodingLimits;
+use crate::limits::STREAM_FREED_UNIT_BYTES;
+use crate::table::alloc_size;
 
 /// A stream value. Unlike other collections it may be empty. A key holds it in a box.
 #[derive(Default)]

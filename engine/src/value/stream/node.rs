@@ -10,13 +10,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::limits::STREAM_NODE_BYTES_MAX;
-use crate::table::alloc_size;
-use crate::value::limits::EncodingLimits;
-
 use super::id::Id;
 use super::sequence::{Element, Word, Words, take_bytes};
 use super::sorted::{Item, arc_bytes};
+use crate::limits::STREAM_NODE_BYTES_MAX;
+use crate::table::alloc_size;
+use crate::value::limits::EncodingLimits;
 
 /// An entry of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,9 @@
 
 use std::marker::PhantomData;
 
+use super::id::Id;
 use crate::effect::log::put_varint;
 use crate::number::parse_i64;
-
-use super::id::Id;
 
 /// A value with a packed form.
 pub trait Element<'a>: Sized {

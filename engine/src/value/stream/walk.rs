@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::limits::{CHECKPOINT_PIECE_BYTES, STREAM_CHUNK_LEN};
-use crate::value::walk::Piece;
-
 use super::sequence::{Element, Sequence, pack};
 use super::{Consumer, Edit, Group, Id, Stream, StreamEntry};
+use crate::limits::{CHECKPOINT_PIECE_BYTES, STREAM_CHUNK_LEN};
+use crate::value::walk::Piece;
 
 /// A checkpoint's walk over one stream.
 pub(super) struct Walk {

@@ -1,16 +1,15 @@
 //! A sorted set made of members that come in any order: they are sorted once and the tree is built
 //! from its leaves up.
 
+use super::item::Item;
+use super::large::Large;
+use super::member::Member;
+use super::{Repr, ZSet};
 use crate::hash::Hasher64;
 use crate::table::{Probe, Table};
 use crate::value::compact::Form;
 use crate::value::limits::EncodingLimits;
 use crate::value::thin::ThinBox;
-
-use super::item::Item;
-use super::large::Large;
-use super::member::Member;
-use super::{Repr, ZSet};
 
 pub struct Gathered {
     table: Table<Member>,

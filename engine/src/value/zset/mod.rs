@@ -27,6 +27,7 @@ use std::ops::{Bound, Range};
 
 pub use bounds::LexBound;
 pub use gathered::Gathered;
+use large::Large;
 
 use super::compact::{Compact, Form, Never};
 use super::limits::EncodingLimits;
@@ -35,7 +36,6 @@ use super::pick;
 use super::thin::ThinBox;
 use super::walk::Piece;
 use crate::hash::Hasher64;
-use large::Large;
 
 type Repr = Compact<Packed, ThinBox<Large>, Never>;
 

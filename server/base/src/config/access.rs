@@ -3,11 +3,12 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use replication::cipher::Keyring;
+
 use crate::acl::file;
 use crate::acl::password::Hash;
 use crate::acl::selector::Reading;
 use crate::acl::user::User;
-use replication::cipher::Keyring;
 
 /// The name of the setting that may stand many times, once for each user.
 pub const USER: &str = "user";

@@ -12,10 +12,6 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
 use engine::command::glob;
 
-use crate::limits::CORES_MAX;
-use crate::limits::MEMBER_ENTRY;
-use crate::machine::toml_fault::toml_fault;
-
 use super::access::USER;
 use super::cluster::{Cluster, Token};
 use super::fixed::FIXED;
@@ -24,8 +20,10 @@ use super::nearest::nearest;
 use super::redis_conf::{self, is_redis_conf};
 use super::redis_flags::{self, Words};
 use super::settings::{self, PASSWORD, Setting, TOPICS};
-
 use super::{Config, Durability, Told, rewrite};
+use crate::limits::CORES_MAX;
+use crate::limits::MEMBER_ENTRY;
+use crate::machine::toml_fault::toml_fault;
 
 /// Names and values of settings. A value need not be text.
 type Named = Vec<(String, Vec<u8>)>;

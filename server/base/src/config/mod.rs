@@ -38,9 +38,14 @@ pub mod tls;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use cluster::{Cluster, Token};
+use discovery::Discovery;
 use engine::classes::Classes;
 use engine::settings::{EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
+use io_backend::Io;
+use join::Join;
+use output_limits::{ClientMemory, OutputLimits};
 use replication::version::Versions;
 
 use crate::acl::table::Users;
@@ -48,11 +53,6 @@ use crate::limits::{
     CLIENTS_MAX, GROUP_ELECTION_TICKS, QUERY_BUFFER_BYTES_MAX, QUERY_BUFFER_BYTES_POSSIBLE,
     SLOWLOG_ENTRIES_MAX,
 };
-use cluster::{Cluster, Token};
-use discovery::Discovery;
-use io_backend::Io;
-use join::Join;
-use output_limits::{ClientMemory, OutputLimits};
 
 /// When a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -19,14 +19,14 @@ mod values;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+pub use row::{Change, Set, Setting};
+pub use rows::TOPICS;
+pub use values::SetError;
+
 use super::access::USER;
 use super::fixed::{self, FIXED, Fixed};
 use super::{Config, Durability};
 use crate::acl::password::Hash;
-
-pub use row::{Change, Set, Setting};
-pub use rows::TOPICS;
-pub use values::SetError;
 
 pub const PASSWORD: &str = "requirepass";
 pub const PASSPHRASE: &str = "tls-key-file-pass";

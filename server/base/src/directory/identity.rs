@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use file::{directory_of, hex};
 use replication::cipher::Keyring;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -22,7 +23,6 @@ use crate::config::Config;
 use crate::config::cluster::{Cluster, Token};
 use crate::limits::ELECTION_TIMEOUT_MS;
 use crate::machine::split::SplitPlan;
-use file::{directory_of, hex};
 
 pub const FILE: &str = "node.toml";
 /// The text of that file while a split replaces the others. No program takes it for an identity.

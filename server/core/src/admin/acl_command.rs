@@ -3,6 +3,15 @@
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
+use base::acl::changes::{Changes, Present};
+use base::acl::check::{Reason, Request};
+use base::acl::commands::{CATEGORIES, categories};
+use base::acl::error::quoting;
+use base::acl::file;
+use base::acl::method::Method;
+use base::acl::selector::Selector;
+use base::acl::table::Users;
+use base::acl::user::User;
 use engine::args::Args;
 use engine::command::parse::integer;
 use engine::command::table::{self, find_command, unknown_or_arity};
@@ -17,15 +26,6 @@ use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::{Answer, Question};
 use crate::metrics::stats::CoreStats;
-use base::acl::changes::{Changes, Present};
-use base::acl::check::{Reason, Request};
-use base::acl::commands::{CATEGORIES, categories};
-use base::acl::error::quoting;
-use base::acl::file;
-use base::acl::method::Method;
-use base::acl::selector::Selector;
-use base::acl::table::Users;
-use base::acl::user::User;
 
 /// The subcommands that change no user.
 pub(crate) fn acl_command(

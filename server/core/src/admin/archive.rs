@@ -1,5 +1,6 @@
 //! ARCHIVE and its subcommands.
 
+use base::limits::MARK_BYTES_MAX;
 use engine::args::Args;
 
 use crate::connection::Connection;
@@ -7,7 +8,6 @@ use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::archive::ArchiveOrder;
 use crate::mesh::question::Question;
-use base::limits::MARK_BYTES_MAX;
 
 pub(crate) fn archive_command(
     context: &Context,

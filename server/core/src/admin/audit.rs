@@ -2,13 +2,13 @@
 //!
 //! Invariant: a line has no password, no hash of one, and no value of a setting.
 
+use base::acl::changes::Changes;
+use base::acl::record::Record;
+use base::acl::user::sets_passwords;
 use engine::args::Args;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use base::acl::changes::Changes;
-use base::acl::record::Record;
-use base::acl::user::sets_passwords;
 
 /// ACL SETUSER, DELUSER or LOAD has made these records. SETUSER shows its own rules, and LOAD the
 /// whole user.

@@ -7,6 +7,7 @@
 
 use std::ops::RangeInclusive;
 
+use base::placement::shards_of;
 use engine::args::Args;
 use engine::command::slots::NO_CLUSTER;
 use engine::command::table::{unknown_or_arity, write_help};
@@ -19,7 +20,6 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::members::topology::{Endpoint, Topology};
-use base::placement::shards_of;
 
 const REFUSED: CommandError = CommandError::new(
     "ERR This subcommand is not supported. --join adds a node; quoring-ctl removes one, and \

@@ -1,5 +1,6 @@
 //! COMMAND: the command table as clients read it.
 
+use base::acl::commands::categories;
 use engine::args::Args;
 use engine::command::glob;
 use engine::command::keys::{key_positions, keys_with_flags};
@@ -10,7 +11,6 @@ use engine::reply::Reply;
 
 use super::docs::write_docs;
 use crate::connection::Connection;
-use base::acl::commands::categories;
 
 pub(crate) fn command_command(connection: &mut Connection, spec: &CommandSpec, args: Args<'_>) {
     connection.reply(|reply| match spec.name {

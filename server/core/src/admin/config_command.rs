@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base::config::rewrite::rewrite;
+use base::config::{Config, settings};
 use engine::args::Args;
 use engine::command::glob;
 use engine::reply::Reply;
@@ -13,8 +15,6 @@ use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::mesh::system::SettingsChange;
 use crate::replica::Replication;
-use base::config::rewrite::rewrite;
-use base::config::{Config, settings};
 
 pub(crate) fn config_command(
     context: &Context,

@@ -1,6 +1,9 @@
 //! DEBUG's subcommands that concern the server. Those that look at data are the engine's. Nobody
 //! may use any of them unless `enable-debug-command` says so.
 
+use base::config::DebugAccess;
+use base::config::memory_text::parse_memory;
+use base::limits::DEBUG_SLEEP_NS_MAX;
 use engine::args::Args;
 use engine::error::{CommandError, NOT_A_FLOAT};
 use engine::number::{parse_f64, parse_i64};
@@ -11,9 +14,6 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::{DebugSetting, Question};
-use base::config::DebugAccess;
-use base::config::memory_text::parse_memory;
-use base::limits::DEBUG_SLEEP_NS_MAX;
 
 const REFUSAL: CommandError = CommandError::new(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you \

@@ -1,7 +1,8 @@
 //! The nodes' settings as an operator sees them, in NODES and INFO.
 
-use crate::context::Context;
 use base::config::shared::{ARCHIVE, MAXMEMORY, shown};
+
+use crate::context::Context;
 
 /// Further fields for a node's line in NODES. None before it has reported.
 pub(super) fn node_fields(context: &Context, node: u64) -> String {

@@ -1,5 +1,7 @@
 //! ENCRYPTION and its subcommands. They name no key: a client must not choose one.
 
+use base::directory::orders::{KeysOrder, StorageOperation};
+use base::machine::io::Output;
 use engine::args::Args;
 
 use super::audit::audit_order;
@@ -7,8 +9,6 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::{Answer, Asker, Question};
-use base::directory::orders::{KeysOrder, StorageOperation};
-use base::machine::io::Output;
 
 pub(crate) fn encryption_command(
     context: &Context,

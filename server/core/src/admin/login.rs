@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use base::acl::check::Reason;
+use base::acl::password::Passwords;
+use base::acl::table::WRONG_PASSWORD;
+use base::acl::token::{Rejection, is_like_token, reject};
+use base::acl::user::{DEFAULT, User};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
@@ -13,11 +18,6 @@ use crate::connection::login::Login;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
-use base::acl::check::Reason;
-use base::acl::password::Passwords;
-use base::acl::table::WRONG_PASSWORD;
-use base::acl::token::{Rejection, is_like_token, reject};
-use base::acl::user::{DEFAULT, User};
 
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the \
     default user. Are you sure your configuration is correct?";

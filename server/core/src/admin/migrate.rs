@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use base::machine::exchange::{Commands, Exchange, Failure, Outcome, Packed, PackedKey, Target};
 use engine::args::{Args, OwnedArgs};
 use engine::command::migrate::Migrate;
 use engine::error::CommandError;
@@ -24,7 +25,6 @@ use crate::connection::watched::WatchedKey;
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
 use crate::store::Store;
-use base::machine::exchange::{Commands, Exchange, Failure, Outcome, Packed, PackedKey, Target};
 
 const CHANGED: CommandError = CommandError::new(
     "TRYAGAIN a key changed during MIGRATE and was not deleted; the target has its earlier value",

@@ -3,6 +3,8 @@
 
 use std::net::SocketAddr;
 
+use base::config::cluster::id_of_token;
+use base::machine::founding::GrowthOrder;
 use engine::args::Args;
 use engine::number::parse_i64;
 use replication::group::NodeId;
@@ -21,8 +23,6 @@ use crate::mesh::question::{Answer, Question};
 use crate::metrics::groups::GroupsSeen;
 use crate::replica::Replication;
 use crate::store::Store;
-use base::config::cluster::id_of_token;
-use base::machine::founding::GrowthOrder;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
 /// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use base::acl::check::{Reason, Request};
+use base::acl::log::Refusal;
+use base::acl::table::Users;
+use base::limits::ACL_LOGGED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
@@ -14,10 +18,6 @@ use crate::connection::subscriptions::Kind;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
 use crate::mesh::question::Question;
-use base::acl::check::{Reason, Request};
-use base::acl::log::Refusal;
-use base::acl::table::Users;
-use base::limits::ACL_LOGGED_BYTES_MAX;
 
 /// The moment of a check.
 #[derive(Clone, Copy, PartialEq, Eq)]

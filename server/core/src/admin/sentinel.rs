@@ -9,6 +9,7 @@ use engine::command::glob;
 use engine::command::table::{find_command, unknown_command};
 use engine::error::{CommandError, CommandResult, wrong_arity};
 use engine::reply::{Protocol, Reply};
+use instances::Watched;
 use replication::group::NodeId;
 
 use super::rights::{Way, check_rights};
@@ -20,7 +21,6 @@ use crate::context::Context;
 use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::Replication;
 use crate::replica::members::topology::Topology;
-use instances::Watched;
 
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 

@@ -1,16 +1,16 @@
 //! Logins by token: their wait for keys, their check, and their end (ADR 49).
 
-use replication::fault::{Fault, is_planted};
-
-use crate::clients::Clients;
-use crate::connection::Connection;
-use crate::context::Context;
 use base::acl::method::Method;
 use base::acl::token::jwt::{Jwt, Verified};
 use base::acl::token::{Rejection, iam, reject};
 use base::acl::user::User;
 use base::limits::{KEYS_POLL_NS, KEYS_WAIT_NS, LOGIN_EXPIRY_STEP_NS};
 use base::machine::io::ConnId;
+use replication::fault::{Fault, is_planted};
+
+use crate::clients::Clients;
+use crate::connection::Connection;
+use crate::context::Context;
 
 /// A token that has passed.
 pub(super) struct Pass {

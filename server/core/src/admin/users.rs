@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use base::acl::record::Record;
+use base::acl::table::Users;
+use base::acl::user::User;
+use base::machine::io::ConnId;
 use engine::command::spec::flag::SYSTEM;
 use engine::error::CommandError;
 use engine::system::{SYSTEM_SHARD, Section};
@@ -11,10 +15,6 @@ use crate::clients::Clients;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
-use base::acl::record::Record;
-use base::acl::table::Users;
-use base::acl::user::User;
-use base::machine::io::ConnId;
 
 /// The first core of a leader stores the users of its configuration that have no record yet.
 pub(crate) fn store_configured(

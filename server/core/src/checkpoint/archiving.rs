@@ -9,6 +9,10 @@ use archive::catalogue::Catalogue;
 use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX};
 use archive::node::{CoreView, Owner, Policy, Share, Situation};
 use archive::spread::WaitingCuts;
+use base::config::archive::duration_text;
+use base::directory::orders::{ArchiveStep, StorageOperation};
+use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_OBJECTION_CUTS, ARCHIVE_WATCH_STEPS};
+use base::machine::io::Output;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
@@ -20,10 +24,6 @@ use crate::mesh::cuts::Departure;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::question::Asker;
 use crate::metrics::archive::ArchiveFigures;
-use base::config::archive::duration_text;
-use base::directory::orders::{ArchiveStep, StorageOperation};
-use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_OBJECTION_CUTS, ARCHIVE_WATCH_STEPS};
-use base::machine::io::Output;
 
 const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
 const UNCONFIRMED: &str = "only a leader can confirm that the archive is this cluster's. Repeat \

@@ -1,5 +1,9 @@
 //! The turn of the checkpoints: one begins, advances by a slice, ends or is removed.
 
+use base::directory::catalogue::Files;
+use base::directory::orders::StorageOperation;
+use base::limits::{CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOOK_NS, CHECKPOINT_RETRY_NS};
+use base::machine::io::{OsError, Output};
 use replication::buggify::{Point, is_taken};
 use replication::checkpoint::{FileOperation, OfGroup, Outcome};
 use replication::fault::{Fault, is_planted};
@@ -14,10 +18,6 @@ use crate::mesh::message::Message;
 use crate::mesh::question::Asker;
 use crate::metrics::stats::CheckpointStats;
 use crate::store::Store;
-use base::directory::catalogue::Files;
-use base::directory::orders::StorageOperation;
-use base::limits::{CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOOK_NS, CHECKPOINT_RETRY_NS};
-use base::machine::io::{OsError, Output};
 
 impl Checkpoints {
     /// Goes on with the checkpoint under way, or begins one. Returns a finished one of a group.

@@ -16,18 +16,18 @@ pub mod space;
 
 use std::collections::VecDeque;
 
+use archiving::Archiving;
+use base::directory::catalogue::Files;
+use base::limits::CHECKPOINT_HURRY;
 use engine::keyspace::ShardBits;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Incarnation, Index, ShardId};
+use round::Round;
+use space::Space;
 
 use crate::mesh::question::Asker;
 use crate::metrics::stats::CheckpointStats;
-use archiving::Archiving;
-use base::directory::catalogue::Files;
-use base::limits::CHECKPOINT_HURRY;
-use round::Round;
-use space::Space;
 
 /// A core's share of the node's checkpoints.
 pub struct Checkpoints {

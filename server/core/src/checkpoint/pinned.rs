@@ -6,10 +6,11 @@
 //! A shard's older checkpoint never has its last entry: one that nobody writes to gets an entry
 //! that changes nothing, so that a second checkpoint can stand behind its last change.
 
+use base::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
+
 use super::Checkpoints;
 use crate::context::Context;
 use crate::store::Store;
-use base::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
 
 impl Checkpoints {
     /// How much of a shard's entries brings the next checkpoint.
@@ -86,10 +87,10 @@ impl Checkpoints {
 
 #[cfg(test)]
 mod tests {
+    use base::directory::catalogue::Files;
     use replication::ids::{Incarnation, Index};
 
     use super::*;
-    use base::directory::catalogue::Files;
 
     #[test]
     fn a_checkpoint_is_worth_its_size_or_what_the_setting_says() {

@@ -1,14 +1,14 @@
 //! The log's files while the server runs: writes go on into one that somebody has removed or put
 //! elsewhere, and no start would find them. Lives on each core.
 
+use base::config::Durability;
+use base::directory::segment_path;
+use base::limits::SEGMENT_RETRY_NS;
 use replication::ids::Lsn;
 
 use super::Checkpoints;
 use crate::context::Context;
 use crate::store::Store;
-use base::config::Durability;
-use base::directory::segment_path;
-use base::limits::SEGMENT_RETRY_NS;
 
 impl Checkpoints {
     /// At most once a second, before a write and while there are some, or none is taken: whether

@@ -1,6 +1,7 @@
 //! One checkpoint under way: blocks from the walk of the shard to the writer of its file, no more a
 //! turn than a core's other work allows, no more a second than the operator does.
 
+use base::limits::{CHECKPOINT_SLICE_BYTES, CHECKPOINT_SLICES_PER_SECOND_MIN};
 use engine::checkpoint::{Contents, Progress};
 use engine::keyspace::Shard;
 use engine::value::limits::EncodingLimits;
@@ -8,8 +9,6 @@ use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, OfGroup};
 use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogIdentity;
-
-use base::limits::{CHECKPOINT_SLICE_BYTES, CHECKPOINT_SLICES_PER_SECOND_MIN};
 
 pub struct Round {
     pub writer: CheckpointWriter,

@@ -11,6 +11,10 @@
 //! - New segments are made of those that were let go.
 //! - Clients wait a moment for what that frees. Then what may grow is refused.
 
+use base::limits::{
+    LOG_LOOKS, LOG_PARTS, SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST, SEGMENT_RETRY_NS,
+    SEGMENTS_LEAST, SEGMENTS_PER_VOLUME, SPACE_WAIT_NS_MAX,
+};
 use engine::keyspace::ShardBits;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
@@ -19,10 +23,6 @@ use replication::log::{Lack, LogWriter};
 use super::Checkpoints;
 use crate::context::Context;
 use crate::store::Store;
-use base::limits::{
-    LOG_LOOKS, LOG_PARTS, SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST, SEGMENT_RETRY_NS,
-    SEGMENTS_LEAST, SEGMENTS_PER_VOLUME, SPACE_WAIT_NS_MAX,
-};
 
 /// Of how writes are refused the log tells once that lasts, and no more often.
 const TOLD_NS_MIN: u64 = 1_000_000_000;

@@ -1,14 +1,14 @@
 //! Reads a client's pipeline some commands ahead, so that the keys' cache misses overlap: looking a
 //! key up in a large table is mostly waiting for memory.
 
+use base::limits::{COMMANDS_AHEAD_MAX, HASHED_AHEAD_BYTES_MAX, IDLE_RANGES_MAX};
+use base::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 use engine::args::{ArgRange, Args};
 use engine::keyspace::KeyPlace;
 
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::store::Store;
-use base::limits::{COMMANDS_AHEAD_MAX, HASHED_AHEAD_BYTES_MAX, IDLE_RANGES_MAX};
-use base::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 
 /// Whole commands at the start of a client's bytes, parsed but not run.
 #[derive(Default)]

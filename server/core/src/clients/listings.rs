@@ -2,9 +2,10 @@
 //!
 //! Invariant: a client that stays connected meanwhile has exactly one line.
 
+use base::machine::io::ConnId;
+
 use crate::connection::filter::ClientFilter;
 use crate::mesh::question::Asker;
-use base::machine::io::ConnId;
 
 /// One core's part of a CLIENT LIST.
 pub struct Listing {

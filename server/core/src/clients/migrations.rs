@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::directory::orders::StorageOperation;
+use base::limits::{MIGRATE_IDLE_NS_MAX, MIGRATE_SOCKETS_MAX};
+use base::machine::exchange::{Exchange, Outcome, Socket, Target};
+use base::machine::io::{ConnId, Output};
 use engine::args::OwnedArgs;
 
 use crate::connection::watched::WatchedKey;
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
-use base::directory::orders::StorageOperation;
-use base::limits::{MIGRATE_IDLE_NS_MAX, MIGRATE_SOCKETS_MAX};
-use base::machine::exchange::{Exchange, Outcome, Socket, Target};
-use base::machine::io::{ConnId, Output};
 
 #[derive(Default)]
 pub struct Migrations {

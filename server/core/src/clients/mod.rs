@@ -16,16 +16,17 @@ pub mod waiting_room;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use crate::connection::Connection;
-use crate::connection::query::Query;
-use crate::connection::watched::Watched;
-use crate::context::Context;
-use crate::metrics::slowlog::SlowCommand;
 use ahead::Ahead;
 use base::limits::SENDS_PER_TURN_MAX;
 use base::machine::io::ConnId;
 use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
 use table::Connections;
+
+use crate::connection::Connection;
+use crate::connection::query::Query;
+use crate::connection::watched::Watched;
+use crate::context::Context;
+use crate::metrics::slowlog::SlowCommand;
 
 #[derive(Default)]
 pub struct Clients {

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use crate::connection::Connection;
 use base::limits::DEEP_ANSWERS_MAX;
 use base::machine::io::ConnId;
 use base::machine::line_rate::LineRate;
+
+use crate::connection::Connection;
 
 /// A connection is taken out while its commands run, so that they can reach everything else.
 #[derive(Default)]

@@ -1,9 +1,10 @@
 //! `client-output-buffer-limit`: a client that leaves too much unread is closed. Checked where its
 //! replies leave, and for the limit over time a few times a second.
 
-use crate::connection::Connection;
 use base::config::output_limits::OutputLimit;
 use base::limits::UNAUTHENTICATED_UNREAD_BYTES_MAX;
+
+use crate::connection::Connection;
 
 /// Of clients that have yet to give the password.
 pub(crate) const UNAUTHENTICATED: OutputLimit =

@@ -6,6 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
+use base::limits::TOKEN_CHECKS_PER_TURN_MAX;
+use base::machine::io::ConnId;
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::keyspace::waiters::Waiter;
 use engine::keyspace::{Shard, Shards};
@@ -16,9 +19,6 @@ use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
 use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
-use base::limits::TOKEN_CHECKS_PER_TURN_MAX;
-use base::machine::io::ConnId;
-use base::placement::{ShardSet, add_shard};
 
 /// A place in the line for a shard of this core that is away.
 pub enum Parked {

@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
+use base::acl::table::Users;
+use base::machine::io::Now;
 use engine::args::Args;
 use engine::number::parse_i64;
 
 use super::Connection;
-use base::acl::table::Users;
-use base::machine::io::Now;
 
 /// A client has to fit everything that is set.
 #[derive(Clone, Debug, Default)]

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use base::machine::io::ConnId;
 use engine::classes::Classes;
 use engine::keyspace::notices::Client;
 
 use super::subscriptions::Name;
-use base::machine::io::ConnId;
 
 /// The part that every core knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

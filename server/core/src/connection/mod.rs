@@ -17,18 +17,17 @@ pub mod watched;
 
 use std::net::SocketAddr;
 
-use engine::command::spec::CommandSpec;
-use engine::reply::{Protocol, Reply};
-use engine::table::alloc_size;
-use replication::group::NodeId;
-
 use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX};
 use base::machine::io::{ConnId, Now};
 use base::resp::parser::Parser;
+use engine::command::spec::CommandSpec;
+use engine::reply::{Protocol, Reply};
+use engine::table::alloc_size;
 use listener::Listening;
 use login::Login;
 use pieces::Pieces;
 use query::Query;
+use replication::group::NodeId;
 use replies::Replies;
 use subscriptions::{Kind, Subscriptions};
 pub use transaction::{Extent, Transaction};

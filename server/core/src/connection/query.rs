@@ -1,9 +1,8 @@
 //! The bytes of a client that have not run. Whoever writes much before it reads is kept here until
 //! it reads, so taking from the front must not move the rest each time.
 
-use engine::shared::SharedBytes;
-
 use base::limits::{IDLE_BUFFER_BYTES_MAX, QUERY_GROWTH, QUERY_SLACK_BYTES};
+use engine::shared::SharedBytes;
 
 #[derive(Debug, Default)]
 pub struct Query {

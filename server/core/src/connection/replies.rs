@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use engine::table::alloc_size;
-
-use super::tunnel::scanner::{Scanner, What};
 use base::limits::{
     EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSWERS_MAX, FIRST_ANSWER_BYTES, IDLE_BUFFER_BYTES_MAX,
     PIPELINE_GROWTH, UNSENT_REPLY_BYTES_MAX,
 };
+use engine::table::alloc_size;
+
+use super::tunnel::scanner::{Scanner, What};
 
 mod shared;
 

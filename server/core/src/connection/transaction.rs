@@ -1,5 +1,7 @@
 //! The commands between MULTI and EXEC. What EXEC has to know of them is noted as they come.
 
+use base::limits::LARGE_WORDS_MIN;
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::parse;
@@ -8,9 +10,6 @@ use engine::command::spec::flag::{ALL_SHARDS, FAST, SYSTEM, WRITE};
 use engine::effect::bytes_of_words;
 use engine::table::alloc_size;
 use smallvec::SmallVec;
-
-use base::limits::LARGE_WORDS_MIN;
-use base::placement::{ShardSet, add_shard};
 
 /// The work that a command may do, as far as its words tell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,5 +1,6 @@
 //! The reasons for which a client's next command does not run yet.
 
+use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::ServedBy;
 use engine::keyspace::waiters::{Awaited, Reading};
@@ -7,7 +8,6 @@ use replication::group::NodeId;
 
 use super::publication::Publication;
 use super::tunnel::Until;
-use base::placement::ShardSet;
 
 /// Why a connection's next command does not run yet.
 #[derive(Debug, Default)]

@@ -1,8 +1,9 @@
 //! Events for the audit log. Without one, no line is even made.
 
+use base::machine::audit::Line;
+
 use super::Context;
 use crate::connection::Connection;
-use base::machine::audit::Line;
 
 impl Context {
     /// An event of the node itself.

@@ -1,12 +1,11 @@
 //! The work that this turn may still do, and what the last one had to leave to it. Lives on its
 //! core.
 
-use replication::buggify::{self, Point};
-
 use base::limits::{
     ANSWERED_BYTES_PER_TURN_MAX, COMMANDS_PER_CLOCK_READING, COMMANDS_PER_TURN_MAX,
     TURN_COMMANDS_NS,
 };
+use replication::buggify::{self, Point};
 
 #[derive(Debug, Default)]
 pub struct Budget {

@@ -1,5 +1,6 @@
 //! Counting and timing of commands and turns.
 
+use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::FAST;
@@ -9,7 +10,6 @@ use crate::connection::Connection;
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::{SlowCommand, kept_args};
 use crate::metrics::turns::TurnTimes;
-use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
 
 impl Context {
     /// A command begins: counts it, and tells when that was if it is timed.

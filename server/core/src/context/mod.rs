@@ -13,21 +13,6 @@ pub mod pause;
 pub mod system;
 pub mod tokens;
 
-use engine::rng::Rng;
-use engine::settings::Settings;
-use replication::fault::{Fault, is_planted};
-use replication::ids::{Index, ShardId};
-use replication::log::LogIdentity;
-use sha2::Digest;
-
-use crate::mesh::lead::CoordinatorMessage;
-use crate::mesh::message::Message;
-use crate::mesh::outbox::Outbox;
-use crate::mesh::question::Question;
-use crate::mesh::spread::SpreadNews;
-use crate::metrics::measure::Measures;
-use crate::metrics::stats::CoreStats;
-use crate::metrics::turns::TurnMeter;
 use auth::Auth;
 use base::config::Config;
 use base::config::shared::node::NodeSettings;
@@ -38,9 +23,24 @@ use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
 use base::placement::{home_of, shards_of};
 use budget::{Backpressure, Budget, Housekeeping};
+use engine::rng::Rng;
+use engine::settings::Settings;
 use lifecycle::Lifecycle;
 use pause::Pause;
+use replication::fault::{Fault, is_planted};
+use replication::ids::{Index, ShardId};
+use replication::log::LogIdentity;
+use sha2::Digest;
 use system::SystemCopy;
+
+use crate::mesh::lead::CoordinatorMessage;
+use crate::mesh::message::Message;
+use crate::mesh::outbox::Outbox;
+use crate::mesh::question::Question;
+use crate::mesh::spread::SpreadNews;
+use crate::metrics::measure::Measures;
+use crate::metrics::stats::CoreStats;
+use crate::metrics::turns::TurnMeter;
 
 /// The environment of all parts of a core.
 pub struct Context {

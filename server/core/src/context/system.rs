@@ -1,10 +1,10 @@
 //! A core's read-only copy of the system keyspace.
 
+use base::config::shared::node::NodeSettings;
+use base::machine::io::ConnId;
 use engine::system::Records;
 
 use crate::mesh::system::Currency;
-use base::config::shared::node::NodeSettings;
-use base::machine::io::ConnId;
 
 #[derive(Default)]
 pub struct SystemCopy {

@@ -6,6 +6,7 @@
 
 use archive::archiver::Need;
 use archive::node::CoreView;
+use base::directory::orders::ArchiveStep;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -17,7 +18,6 @@ use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
-use base::directory::orders::ArchiveStep;
 
 pub(super) const NOT_SERVING: &str =
     "no cut: this node is not the leader, or a failover is in progress";

@@ -8,6 +8,7 @@
 //! cut has no write without those that were answered before it was sent.
 
 use archive::spread::MadeCut;
+use base::placement::add_shard;
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -25,7 +26,6 @@ use crate::replica::spread::limits::{
     CUT_DOUBLINGS_MAX, CUT_HOLD_MS_MIN, CUT_NS_MAX, CUTS_MISSED_MAX,
 };
 use crate::replica::spread::verdict::Verdict;
-use base::placement::add_shard;
 
 const SHARD_DOWN: &str = "no cut: a shard has no leader. See quoring-ctl shards";
 const NO_ARCHIVE: &str = "no cut: a node runs without --archive";

@@ -1,5 +1,6 @@
 //! The flow by which a lone server becomes a node. [`crate::replica::lead::growth`] has its steps.
 
+use base::machine::founding::Prepared;
 use replication::fault::{Fault, is_planted};
 use replication::ids::ShardId;
 
@@ -7,7 +8,6 @@ use super::Core;
 use crate::mesh::growth::GrowthStep;
 use crate::mesh::question::Answer;
 use crate::replica::lead::growth::tell_others;
-use base::machine::founding::Prepared;
 
 /// On the first core: the work beside it is done.
 #[cold]

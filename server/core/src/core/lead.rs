@@ -1,5 +1,7 @@
 //! Flows between replication and clients: the lead comes or goes, and the node stops.
 
+use base::limits::UNREAD_DRAIN_NS_MAX;
+use base::machine::io::{ConnId, Output};
 use replication::fault::{Fault, is_planted};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
@@ -13,8 +15,6 @@ use crate::mesh::lead::{CoordinatorMessage, Step};
 use crate::replica::lead::Serving;
 use crate::replica::lead::handover::is_settled;
 use crate::replica::shard::Replica;
-use base::limits::UNREAD_DRAIN_NS_MAX;
-use base::machine::io::{ConnId, Output};
 
 impl Core {
     /// Ends the turn of the groups: what they want written goes with the turn's entries.

@@ -26,6 +26,10 @@ pub mod storage;
 pub mod system;
 pub mod turn;
 
+use base::config::Config;
+use base::directory::catalogue::Files;
+use base::machine::founding::GrowthOrder;
+use base::machine::host::Host;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::system::Records;
@@ -34,6 +38,7 @@ use replication::ids::{Incarnation, Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
 use replication::release::Release;
 use replication::version::Version;
+use seen::Inspection;
 
 use crate::checkpoint::Checkpoints;
 use crate::clients::Clients;
@@ -56,11 +61,6 @@ use crate::script::Scripts;
 use crate::store::Store;
 use crate::store::transaction::Transactions;
 use crate::tunnel::Tunnels;
-use base::config::Config;
-use base::directory::catalogue::Files;
-use base::machine::founding::GrowthOrder;
-use base::machine::host::Host;
-use seen::Inspection;
 
 /// One pinned thread's share of the server. Lives on its core from start to end.
 pub struct Core {

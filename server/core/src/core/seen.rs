@@ -1,5 +1,6 @@
 //! A simulation's view of a core, to compare it with others. Nothing else reads it.
 
+use base::config::cluster::Cluster;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use replication::group::roster::Roster;
 use replication::group::{Members, Role};
@@ -9,7 +10,6 @@ use replication::version::Version;
 
 use super::Core;
 use crate::replica::shard::Standing;
-use base::config::cluster::Cluster;
 
 /// A replica between two turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

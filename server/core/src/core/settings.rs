@@ -1,13 +1,13 @@
 //! Flows of settings: a change by CONFIG or by the cluster reaches the parts of a core (ADR 60).
 
+use base::config::settings::PASSWORD;
+use base::config::shared::{ClusterSettings, RECORD, shown};
+use base::machine::io::Output;
 use engine::system::Section;
 
 use super::Core;
 use crate::mesh::question::{Answer, Asker, Question};
 use crate::mesh::system::SettingsChange;
-use base::config::settings::PASSWORD;
-use base::config::shared::{ClusterSettings, RECORD, shown};
-use base::machine::io::Output;
 
 /// Applies values that a CONFIG SET has checked. Those of the cluster take precedence.
 pub(crate) fn change(core: &mut Core, values: &[(String, Vec<u8>)]) {

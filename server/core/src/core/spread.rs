@@ -4,6 +4,7 @@
 //! Invariant: when a shard's lead ends, nothing waits any more for an entry of it that is not
 //! committed. Another leader's entry will have that index.
 
+use base::machine::io::ConnId;
 use engine::slot::{shard_of_slot, slot_of};
 
 use super::lead::IN_DOUBT;
@@ -18,7 +19,6 @@ use crate::mesh::spread::{LocalLeadState, SpreadNews};
 use crate::replica::leadership::Mode;
 use crate::store::gate::Waiter;
 use crate::tunnel::redirect::moved_to;
-use base::machine::io::ConnId;
 
 /// Ends the turn of the shards' leads, behind that of their groups.
 pub(super) fn drive(core: &mut Core) {

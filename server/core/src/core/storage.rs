@@ -1,5 +1,7 @@
 //! Flows between memory and disk: effects become entries, the disk answers, keys expire.
 
+use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
+use base::placement::ShardSet;
 use bytes::Bytes;
 use engine::limits::DATABASE_COUNT;
 use replication::buggify::{self, Point};
@@ -15,8 +17,6 @@ use crate::mesh::question::Answer;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::shard::Replica;
 use crate::store::lack::tell_lack;
-use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
-use base::placement::ShardSet;
 
 impl Core {
     /// Hands the effects of every touched shard to the log, one entry each.

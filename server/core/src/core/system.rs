@@ -1,5 +1,6 @@
 //! The flows of the system keyspace: from an edit to the copies of all cores and nodes (ADR 42).
 
+use base::config::cluster::NODES_MAX;
 use engine::args::Args;
 use engine::command::call::ServerCommand;
 use engine::command::spec::CommandSpec;
@@ -21,7 +22,6 @@ use crate::mesh::message::Message;
 use crate::mesh::system::{Currency, SystemNews};
 use crate::replica::lead::serving::READ_ONLY;
 use crate::replica::settings::PERIOD_NS;
-use base::config::cluster::NODES_MAX;
 
 const PLACE: usize = SYSTEM_SHARD as usize;
 

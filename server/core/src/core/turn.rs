@@ -1,6 +1,9 @@
 //! One turn of a core: inputs are run as they come, then the turn is closed: one entry for each
 //! touched shard, one log write for all, then what is released is sent.
 
+use base::directory::orders::StorageOperation;
+use base::limits::MESH_WAITING_MAX;
+use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use engine::system::Records;
 use replication::buggify::{Point, is_taken};
 use replication::link::channel::Channel;
@@ -15,9 +18,6 @@ use crate::completion::LogDone;
 use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker};
 use crate::replica::members::hanging::awaits_disk;
-use base::directory::orders::StorageOperation;
-use base::limits::MESH_WAITING_MAX;
-use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 
 impl Machine for Core {
     type Message = Message;

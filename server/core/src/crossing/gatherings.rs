@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::mesh::message::Gather;
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 use base::placement::ShardSet;
+
+use crate::mesh::message::Gather;
 
 /// The gatherings that this core started.
 #[derive(Default)]

@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 
+use base::machine::io::ConnId;
+
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::listener::Tracking;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::mesh::question::{Answer, Question};
-use base::machine::io::ConnId;
 
 /// What is done with the answers.
 #[derive(Clone, Debug, PartialEq, Eq)]

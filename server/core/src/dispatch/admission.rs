@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use base::placement::ShardSet;
+use base::resp::is_of_a_browser;
 use engine::args::{Args, ArgsBatch, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
@@ -30,8 +32,6 @@ use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
 use crate::tunnel::redirect::redirect_to_core;
 use crate::tunnel::session;
-use base::placement::ShardSet;
-use base::resp::is_of_a_browser;
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.

@@ -3,6 +3,8 @@
 //! A follower applies each shard by itself. A trip that has collected unaligned shards visits the
 //! homes of those that are behind, which apply just the missing entries.
 
+use base::limits::TUNNEL_PRIMARY_NS_MAX;
+use base::machine::io::ConnId;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, SHARD_CURSOR};
 use engine::error::CommandError;
@@ -13,8 +15,6 @@ use crate::jobs::job::{Hand, LongJob};
 use crate::mesh::alignment::{Alignment, State};
 use crate::mesh::message::{Gather, Message};
 use crate::replica::lead::Serving;
-use base::limits::TUNNEL_PRIMARY_NS_MAX;
-use base::machine::io::ConnId;
 
 const CATCHING_UP: &str = "LOADING This follower is catching up, and cannot read \
                            several shards consistently yet. READWRITE reads at the leader";

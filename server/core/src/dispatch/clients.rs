@@ -1,5 +1,13 @@
 //! Connections come, send bytes, read replies and go.
 
+use base::config::output_limits::ClientClass;
+use base::limits::{
+    COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX, UNSENT_REPLY_BYTES_MAX,
+    WAITING_QUERY_BYTES_MAX,
+};
+use base::machine::io::{ConnId, Output};
+use base::placement::ShardSet;
+use base::resp::parser::ProtocolError;
 use engine::args::Args;
 use engine::reply::Reply;
 use replication::buggify::{Point, is_taken};
@@ -17,14 +25,6 @@ use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::mesh::question::Question;
 use crate::tunnel::upstream::end_upstream;
-use base::config::output_limits::ClientClass;
-use base::limits::{
-    COMMANDS_PER_CLIENT_AND_TURN_MAX, LOG_QUEUED_BYTES_MAX, UNSENT_REPLY_BYTES_MAX,
-    WAITING_QUERY_BYTES_MAX,
-};
-use base::machine::io::{ConnId, Output};
-use base::placement::ShardSet;
-use base::resp::parser::ProtocolError;
 
 impl Core {
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8]) {

@@ -5,6 +5,10 @@
 //! [`Core::end_operation`]. [`Core::run_operation`] does all of them; its caller says only where
 //! the reply goes.
 
+use base::limits::{DEFERRED_ENDS_MAX, FORWARDED_BYTES_MAX, LARGE_WORDS_MIN};
+use base::machine::io::ConnId;
+use base::machine::large::has_many_words;
+use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, ServerCommand, WorkBound, reply_too_long};
 use engine::command::events::{Observation, Observed};
@@ -33,10 +37,6 @@ use crate::mesh::message::{AnswerRef, ForwardedHead, Message};
 use crate::replica::lead::serving::READ_ONLY;
 use crate::store::gate::Waiter;
 use crate::store::lack::refusal;
-use base::limits::{DEFERRED_ENDS_MAX, FORWARDED_BYTES_MAX, LARGE_WORDS_MIN};
-use base::machine::io::ConnId;
-use base::machine::large::has_many_words;
-use base::placement::ShardSet;
 
 impl Core {
     /// Runs a command of this core's client.

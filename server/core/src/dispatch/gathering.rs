@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base::limits::{COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, GATHERED_OPERATIONS_MAX};
+use base::machine::io::ConnId;
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::Run;
 use engine::command::spec::flag::{ADMIN, BLOCKING};
@@ -33,9 +36,6 @@ use crate::replica::members::versions::follow_version;
 use crate::replica::spread::verdict::Verdict;
 use crate::store::away::Figures;
 use crate::store::gate::Waiter;
-use base::limits::{COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX, GATHERED_OPERATIONS_MAX};
-use base::machine::io::ConnId;
-use base::placement::{ShardSet, add_shard};
 
 impl Core {
     /// Queues a client's operation for the next trip; the client runs nothing else before it.

@@ -4,6 +4,10 @@
 //!
 //! Invariant: a command that finds itself large has changed nothing yet.
 
+use base::limits::SCRIPT_SLICE_NS_MAX;
+use base::machine::io::ConnId;
+use base::machine::large::{LargeCommand, LargeEntry, LargeUndo, LargeWork};
+use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::Run;
 use engine::command::keys::key_positions;
@@ -30,10 +34,6 @@ use crate::core::Core;
 use crate::jobs::job::{Hand, LongJob, Work};
 use crate::mesh::message::{ForwardedHead, Message};
 use crate::mesh::question::{Answer, Asker};
-use base::limits::SCRIPT_SLICE_NS_MAX;
-use base::machine::io::ConnId;
-use base::machine::large::{LargeCommand, LargeEntry, LargeUndo, LargeWork};
-use base::placement::ShardSet;
 
 /// A large command with its caller.
 pub(super) struct Invocation {

@@ -1,5 +1,6 @@
 //! One run of MIGRATE as an operation. `admin::migrate` has its steps.
 
+use base::machine::exchange::Packed;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::table::find_command;
@@ -10,7 +11,6 @@ use crate::admin::migrate::{Step, step};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::jobs::job::LongJob;
-use base::machine::exchange::Packed;
 
 pub(super) fn migrate(
     core: &mut Core,

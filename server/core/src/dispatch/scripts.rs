@@ -4,6 +4,11 @@
 //! another shard, it is undone and runs again with all. If it outlasts its slice, it is undone and
 //! runs again as a long job, which has its shards to itself over several turns.
 
+use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
+use base::machine::io::ConnId;
+use base::machine::large::LargeWork;
+use base::placement::{ShardSet, add_shard};
+use base::resp::write_reply;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
@@ -28,11 +33,6 @@ use crate::jobs::timer::Timer;
 use crate::mesh::message::Gather;
 use crate::mesh::scripts::JobNews;
 use crate::replica::members::versions::follow_version;
-use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
-use base::machine::io::ConnId;
-use base::machine::large::LargeWork;
-use base::placement::{ShardSet, add_shard};
-use base::resp::write_reply;
 
 pub(super) const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";

@@ -1,5 +1,7 @@
 //! The commands that the server runs itself, and the questions that they ask of every core.
 
+use base::limits::IDLE_BUFFER_BYTES_MAX;
+use base::resp::write_reply;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
@@ -50,8 +52,6 @@ use crate::metrics::probe::{Asked, Probe, Told};
 use crate::metrics::snapshot::Snapshot;
 use crate::metrics::stats::CheckpointStats;
 use crate::pubsub::tracking::{NO_TARGET, find_target};
-use base::limits::IDLE_BUFFER_BYTES_MAX;
-use base::resp::write_reply;
 
 impl Core {
     pub(crate) fn run_server_command(

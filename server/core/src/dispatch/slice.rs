@@ -1,5 +1,7 @@
 //! One slice of a job: its commands, and those that its scripts call, until it ends or halts.
 
+use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
@@ -30,8 +32,6 @@ use crate::jobs::timer::Timer;
 use crate::mesh::scripts::Flags;
 use crate::pubsub::monitor::Origin;
 use crate::replica::lead::serving::READ_ONLY;
-use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
-use base::placement::{ShardSet, add_shard};
 
 pub(super) const NOT_IN_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 

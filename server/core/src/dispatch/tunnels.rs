@@ -1,5 +1,6 @@
 //! Flows of a follower's clients: their commands at the follower, and at the leader.
 
+use base::machine::io::{ConnId, OsError, Output};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::Place;
@@ -25,7 +26,6 @@ use crate::tunnel::follower::{concerns_tracking, place_of, refuse_in_transaction
 use crate::tunnel::redirect::{redirect, refuse_unscoped};
 use crate::tunnel::session::session_of;
 use crate::tunnel::upstream::resume_upstream;
-use base::machine::io::{ConnId, OsError, Output};
 
 impl Core {
     /// Runs a command where another node leads.

@@ -1,5 +1,7 @@
 //! Commands that change users, and the check of a blocked command when it is woken.
 
+use base::acl::record::Record;
+use base::machine::io::ConnId;
 use engine::args::Args;
 use engine::command::table::find_command;
 use engine::error::CommandError;
@@ -11,8 +13,6 @@ use crate::admin::rights::{Way, check_rights};
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::core::{Core, system};
-use base::acl::record::Record;
-use base::machine::io::ConnId;
 
 const AWAITS_VERSION: CommandError = CommandError::new(
     "ERR The rule login= needs version 5 of the cluster. Upgrade all nodes, then run quoring-ctl \

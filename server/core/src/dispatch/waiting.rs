@@ -4,6 +4,9 @@
 //! first in line. If that is a client of another core, the shard is lent to that core at once:
 //! whoever wants the key next stands behind that client, as on a single thread.
 
+use base::limits::HOUSEKEEPING_PERIOD_NS;
+use base::machine::io::ConnId;
+use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
@@ -20,9 +23,6 @@ use crate::connection::waiting::Waiting;
 use crate::context::pause::Pause;
 use crate::core::Core;
 use crate::mesh::message::{Gather, Loan, Message};
-use base::limits::HOUSEKEEPING_PERIOD_NS;
-use base::machine::io::ConnId;
-use base::placement::ShardSet;
 
 impl Core {
     /// Runs what waited for a shard that came home, until it leaves again, or the turn has no room

@@ -5,8 +5,9 @@
 //! cut into equal parts, one for each shard of the node that holds most. The shards that a node
 //! leads share their parts, and only they count. A shard may have a loan beyond its part.
 
-use crate::mesh::message::MemoryReport;
 use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
+
+use crate::mesh::message::MemoryReport;
 
 #[derive(Debug, Default)]
 pub struct Account {

@@ -6,15 +6,15 @@
 
 pub mod account;
 
+use account::Account;
+use base::limits::{
+    EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
+};
 use engine::keyspace::eviction::Evictor;
 
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
-use account::Account;
-use base::limits::{
-    EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
-};
 
 /// The memory in use, and eviction.
 pub struct Memory {

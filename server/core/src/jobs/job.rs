@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use base::machine::io::ConnId;
+use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
 use engine::keyspace::Shard;
@@ -14,8 +16,6 @@ use crate::mesh::message::ForwardedHead;
 use crate::mesh::scripts::Flags;
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::SlowCommand;
-use base::machine::io::ConnId;
-use base::placement::ShardSet;
 
 /// One attempt at a job.
 #[derive(Default)]

@@ -11,7 +11,12 @@ pub mod timer;
 
 use std::collections::VecDeque;
 
+use base::limits::{
+    SCRIPT_GRACE_NS, SCRIPT_HURRIED_NS, SCRIPT_SLICE_NS_MAX, SCRIPT_SLICE_NS_MIN, SCRIPT_YIELD_NS,
+};
+use base::placement::ShardSet;
 use engine::command::spec::flag::WRITE;
+use job::{Hand, LongJob, Work};
 use replication::buggify::{self, Point};
 
 use crate::context::Context;
@@ -21,11 +26,6 @@ use crate::mesh::question::Question;
 use crate::mesh::question::{Answer, Asker};
 use crate::mesh::scripts::JobNews;
 use crate::mesh::scripts::{Occupation, RunningFunction};
-use base::limits::{
-    SCRIPT_GRACE_NS, SCRIPT_HURRIED_NS, SCRIPT_SLICE_NS_MAX, SCRIPT_SLICE_NS_MIN, SCRIPT_YIELD_NS,
-};
-use base::placement::ShardSet;
-use job::{Hand, LongJob, Work};
 
 /// The long jobs of this core, and the shards that jobs of any core occupy.
 #[derive(Default)]

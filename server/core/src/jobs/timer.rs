@@ -1,10 +1,10 @@
 //! The end of a script's slice, and of the time for which it may hold up its core.
 
+use base::limits::SCRIPT_SLICE_QUESTIONS_MAX;
 use lua::Pace;
 use replication::buggify::{self, Point};
 
 use crate::context::Context;
-use base::limits::SCRIPT_SLICE_QUESTIONS_MAX;
 
 pub struct Timer {
     slice_ns: u64,

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
+use base::machine::io::ConnId;
 use replication::group::NodeId;
 use replication::link::channel::Channel;
 use replication::link::frame::FrameReader;
@@ -14,8 +15,6 @@ use replication::link::hello::{Agreed, DirectoryId, Hello};
 use replication::link::outbox::Outbox;
 use replication::link::proof::{Caller, Exchange, Key, PROOF_BYTES};
 use replication::link::start::Start;
-
-use base::machine::io::ConnId;
 
 pub struct Connection {
     id: ConnId,

@@ -3,14 +3,14 @@
 
 use std::net::SocketAddr;
 
+use base::limits::LINK_HELLO_NS_MAX;
+use base::machine::io::{ConnId, OsError, Output};
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 
 use super::Links;
 use super::connection::Connection;
 use super::peer::{self, Peer, Route};
-use base::limits::LINK_HELLO_NS_MAX;
-use base::machine::io::{ConnId, OsError, Output};
 
 /// A connect under way.
 pub struct Dial {

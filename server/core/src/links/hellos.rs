@@ -1,5 +1,6 @@
 //! This node's hello, where a link, or a client's connection, begins.
 
+use base::machine::io::ConnId;
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::hello::{FIRST_BYTES, Hello, Notice, Purpose};
@@ -8,7 +9,6 @@ use replication::link::meeting::{Answer, Question};
 use super::place::Place;
 use super::{Links, peer};
 use crate::mesh::members::Out;
-use base::machine::io::ConnId;
 
 impl Links {
     /// What this core says to a core of another node.

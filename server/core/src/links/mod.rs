@@ -38,7 +38,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::limits::{LINK_HELLOS_MAX, LINK_LONG_BYTES_MIN, LINK_SILENCE_NS_MAX};
+use base::machine::founding::Founding;
+use base::machine::io::{ConnId, Output};
+use base::machine::known_peers::KnownPeers;
+use connection::{Connection, Flush, Stage, Table, Trust};
+use dials::Dial;
 use engine::rng::Rng;
+use peer::{Peer, Route};
+pub use place::Place;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -50,18 +58,9 @@ use replication::link::hello::{DirectoryId, FIRST_BYTES, HELLO_BYTES, Hello, Pur
 use replication::link::meeting::{Answer, Question};
 use replication::link::proof::{Key, ONLY_ASKS};
 use replication::version::Version;
-
-use crate::mesh::members::Out;
-use base::limits::{LINK_HELLOS_MAX, LINK_LONG_BYTES_MIN, LINK_SILENCE_NS_MAX};
-use base::machine::founding::Founding;
-use base::machine::io::{ConnId, Output};
-use base::machine::known_peers::KnownPeers;
-use connection::{Connection, Flush, Stage, Table, Trust};
-use dials::Dial;
-use peer::{Peer, Route};
 use stats::LinkStats;
 
-pub use place::Place;
+use crate::mesh::members::Out;
 
 pub struct Links {
     place: Place,

@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+use base::limits::GOSSIP_NS;
+use base::machine::io::ConnId;
+use base::placement::home_of;
 use replication::ids::ShardId;
 use replication::link::backoff::Backoff;
 use replication::link::channel::Credential;
@@ -11,9 +14,6 @@ use replication::version::Versions;
 
 use super::addresses::Addresses;
 use super::place::Place;
-use base::limits::GOSSIP_NS;
-use base::machine::io::ConnId;
-use base::placement::home_of;
 
 pub struct Peer {
     pub addresses: Addresses,

@@ -5,6 +5,7 @@
 //! While a token is replaced, node by node, the one before holds too: until
 //! all nodes have the newest.
 
+use base::machine::io::ConnId;
 use replication::link::LinkError;
 use replication::link::hello::{FIRST_BYTES, Hello};
 use replication::link::meeting::{Answer, Question};
@@ -15,7 +16,6 @@ use replication::link::proof::{
 
 use super::Links;
 use super::connection::{Stage, Trust};
-use base::machine::io::ConnId;
 
 /// A connection begins with it that another core of this process has handed over: then the seal,
 /// and the proof that this side owes.

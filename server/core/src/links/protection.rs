@@ -4,6 +4,7 @@
 //! Invariant: a link is plain only with a program that cannot encrypt, and only while the cluster's
 //! version admits such programs.
 
+use base::machine::io::ConnId;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::group::roster::Roster;
@@ -16,7 +17,6 @@ use replication::version::{NotApplied, Version, Versions};
 
 use super::Links;
 use super::connection::{Stage, Trust};
-use base::machine::io::ConnId;
 
 impl Links {
     /// From now on a node is known by the key that this roster has for it. Links by other keys

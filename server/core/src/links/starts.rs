@@ -2,6 +2,8 @@
 //! old state of it, lacks what its node has voted for and acknowledged since; and two processes
 //! with one must not both be taken for the node (`docs/adr/0024`).
 
+use base::limits::LINK_SILENCE_NS_MAX;
+use base::machine::io::ConnId;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::link::LinkError;
@@ -11,8 +13,6 @@ use replication::link::start::Start;
 use super::Links;
 use super::connection::Stage;
 use super::peer::Route;
-use base::limits::LINK_SILENCE_NS_MAX;
-use base::machine::io::ConnId;
 
 impl Links {
     /// A node has this directory, by what the cluster says of it.

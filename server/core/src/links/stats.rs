@@ -3,12 +3,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base::machine::io::OsError;
+use base::machine::line_rate::LineRate;
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::channel::Credential;
-
-use base::machine::io::OsError;
-use base::machine::line_rate::LineRate;
 
 #[derive(Clone, Debug, Default)]
 pub struct LinkStats {

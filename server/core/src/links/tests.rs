@@ -5,6 +5,10 @@ mod net;
 mod proofs;
 mod protection;
 
+use base::limits::{GOSSIP_NS, LINK_HELLO_NS_MAX, LINK_SILENCE_NS_MAX};
+use base::machine::io::OsError;
+use base::machine::known_peers::Remembered;
+use net::{Net, address_of};
 use replication::ids::ShardId;
 use replication::link::LINK_BYTES_MAX;
 use replication::link::frame::{Frame, FrameWriter};
@@ -14,10 +18,6 @@ use replication::link::start::Start;
 use replication::version::{NotApplied, Version, Versions};
 
 use super::*;
-use base::limits::{GOSSIP_NS, LINK_HELLO_NS_MAX, LINK_SILENCE_NS_MAX};
-use base::machine::io::OsError;
-use base::machine::known_peers::Remembered;
-use net::{Net, address_of};
 
 const CLUSTER: [u8; 16] = [9; 16];
 

@@ -1,6 +1,8 @@
 //! Messages on a link. With older programs heartbeats wait behind a long one, so its progress
 //! counts as a sign of life.
 
+use base::limits::LINK_LONG_BYTES_MIN;
+use base::machine::io::ConnId;
 use bytes::Bytes;
 use replication::group::NodeId;
 use replication::ids::ShardId;
@@ -10,8 +12,6 @@ use replication::link::outbox::Outbox;
 
 use super::Links;
 use super::connection::{Stage, Standing};
-use base::limits::LINK_LONG_BYTES_MIN;
-use base::machine::io::ConnId;
 
 impl Links {
     /// Sends a message to a node's replica of a shard, on a link that this core has with it: always

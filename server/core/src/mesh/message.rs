@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::machine::io::ConnId;
 use engine::args::{ArgsBatch, OwnedArgs};
 use engine::command::spec::CommandSpec;
 use engine::keyspace::waiters::Waiter;
@@ -24,7 +25,6 @@ use super::spread::SpreadNews;
 use super::system::SystemNews;
 use crate::connection::publication::Publication;
 use crate::metrics::slowlog::SlowCommand;
-use base::machine::io::ConnId;
 
 pub enum Message {
     /// Several messages of one turn, in order. None of them is a parcel.

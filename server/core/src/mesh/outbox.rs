@@ -8,6 +8,8 @@
 
 use std::sync::Arc;
 
+use base::limits::{FORWARDED_BYTES_MAX, PARCEL_MESSAGES_MAX};
+use base::machine::io::Output;
 use engine::args::{Args, ArgsBatch};
 use replication::group::NodeId;
 use replication::ids::ShardId;
@@ -17,8 +19,6 @@ use super::message::{
     AnswerRef, Answers, ForwardedCommands, ForwardedHead, GroupMessages, Message,
 };
 use crate::connection::publication::Publication;
-use base::limits::{FORWARDED_BYTES_MAX, PARCEL_MESSAGES_MAX};
-use base::machine::io::Output;
 
 pub struct Outbox {
     own: u16,
@@ -216,12 +216,12 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use base::machine::io::ConnId;
     use engine::args::OwnedArgs;
     use engine::reply::Protocol;
     use engine::rng::Rng;
 
     use super::*;
-    use base::machine::io::ConnId;
 
     fn forward(outbox: &mut Outbox, to: u16, ticket: u64) {
         let head = ForwardedHead {

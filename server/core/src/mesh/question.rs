@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base::acl::log::{Entry, Refusal};
+use base::machine::founding::GrowthOrder;
 use engine::keyspace::notices::Client;
 use replication::group::NodeId;
 
@@ -17,8 +19,6 @@ use crate::metrics::histogram::Histogram;
 use crate::metrics::slowlog::SlowEntry;
 use crate::metrics::snapshot::Snapshot;
 use crate::metrics::stages::SlowPassage;
-use base::acl::log::{Entry, Refusal};
-use base::machine::founding::GrowthOrder;
 
 #[derive(Clone, Debug)]
 pub enum Question {

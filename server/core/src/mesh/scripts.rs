@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use base::placement::ShardSet;
 use engine::args::OwnedArgs;
 use lua::{Bytecode, Sha};
 use replication::group::NodeId;
-
-use base::placement::ShardSet;
 
 #[derive(Clone, Debug)]
 pub enum ScriptNews {

@@ -8,12 +8,12 @@
 //! | a report | shard u16, over u8; term, index, revision, keys, bytes, load; voters, learners |
 //! | a goal | revision u64, leader u64 (0: any), voters |
 
+use base::machine::io::ConnId;
 use replication::group::NodeId;
 use replication::group::roster::take;
 
 use super::cuts::CutMessage;
 use super::kinds::{GOAL, REPORTS};
-use base::machine::io::ConnId;
 
 /// This node's part in the lead of a shard, as the shard's home says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

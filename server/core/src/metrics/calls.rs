@@ -139,8 +139,9 @@ pub fn info_commandstats(calls: &BTreeMap<String, CallCounts>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use engine::command::table;
+
+    use super::*;
 
     fn spec(name: &str) -> &'static CommandSpec {
         table::find(name.as_bytes()).unwrap()

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::config::Config;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::category::STRING;
@@ -20,7 +21,6 @@ use super::rates::Rates;
 use super::slowlog::Slowlog;
 use super::stage_times::STAGES;
 use super::stages::{BatchNews, Outcome, SlowPassage, Stages, TurnEnd};
-use base::config::Config;
 
 /// Below this threshold of SLOWLOG every command is timed.
 const TIME_ALL_BELOW_US: i64 = 1_000;

@@ -1,11 +1,11 @@
 //! Figures of memory, for INFO, MEMORY STATS and MEMORY DOCTOR alike. In bytes where nothing else
 //! is said.
 
+use base::config::Config;
+use base::machine::host::Host;
 use engine::limits::DATABASE_COUNT;
 
 use super::snapshot::Snapshot;
-use base::config::Config;
-use base::machine::host::Host;
 
 pub struct Figures {
     /// What data and clients take, as `maxmemory` counts it, and the log's buffers.

@@ -1,9 +1,9 @@
 //! The counters of a core, for INFO. Summed over the cores.
 
+use base::acl::check::Reason;
 use replication::log::Lack;
 
 use super::errors::ErrorCounts;
-use base::acl::check::Reason;
 
 #[derive(Clone, Debug, Default)]
 pub struct CoreStats {

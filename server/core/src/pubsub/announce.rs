@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::limits::ANNOUNCED_BYTES_MAX;
 use engine::hash::Hasher64;
 use engine::keyspace::notices::{Client, Notice};
 use engine::keyspace::{Shard, Shards};
@@ -14,7 +15,6 @@ use crate::connection::listener::{Listener, Mode, client_at};
 use crate::context::Context;
 use crate::mesh::news::News;
 use crate::store::Store;
-use base::limits::ANNOUNCED_BYTES_MAX;
 
 impl Pubsub {
     /// Runs once a turn, behind its entries and releases.

@@ -9,6 +9,11 @@
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
+use base::limits::{
+    DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX, DELIVERY_BYTES_MIN,
+    DELIVERY_ROUND_MESSAGES_MAX, DELIVERY_WINDOW_CLIENTS, IDLE_BUFFER_BYTES_MAX,
+};
+use base::machine::io::ConnId;
 use engine::reply::{Protocol, Reply};
 use replication::buggify::{self, Point};
 use smallvec::SmallVec;
@@ -19,11 +24,6 @@ use crate::connection::Connection;
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::connection::tunnel::words::PUSH;
-use base::limits::{
-    DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX, DELIVERY_BYTES_MIN,
-    DELIVERY_ROUND_MESSAGES_MAX, DELIVERY_WINDOW_CLIENTS, IDLE_BUFFER_BYTES_MAX,
-};
-use base::machine::io::ConnId;
 
 /// One message on its way to this core's subscribers.
 #[derive(Debug)]

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use base::machine::io::ConnId;
 use engine::command::glob;
 use smallvec::SmallVec;
 
 use super::channels::Channels;
 use crate::connection::subscriptions::{Kind, Name};
-use base::machine::io::ConnId;
 
 /// Who comes or goes.
 #[derive(Clone, Copy, Debug)]

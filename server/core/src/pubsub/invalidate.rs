@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use base::limits::{TRACKED_BYTES_MAX, UNTRACKED_PER_TURN_MAX};
 use engine::hash::Hasher64;
 use engine::keyspace::notices::Client;
 use replication::fault::{Fault, is_planted};
@@ -15,7 +16,6 @@ use crate::connection::listener::Mode;
 use crate::connection::subscriptions::Name;
 use crate::context::Context;
 use crate::mesh::news::News;
-use base::limits::{TRACKED_BYTES_MAX, UNTRACKED_PER_TURN_MAX};
 
 impl Pubsub {
     pub(super) fn on_read(&mut self, shard: u16, hasher: &Hasher64, key: &[u8], reader: Client) {

@@ -37,20 +37,20 @@ pub mod tracking;
 
 use std::collections::VecDeque;
 
+use base::limits::PUBLISHED_BYTES_MAX;
+use base::machine::io::ConnId;
+use deliver::{Delivery, Round};
+use directory::Directory;
 use engine::classes::Classes;
+use listeners::Listeners;
+use queues::{Pushes, Unreleased};
+use tracked::Tables;
 
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::Subscriptions;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::mesh::news::News;
-use base::limits::PUBLISHED_BYTES_MAX;
-use base::machine::io::ConnId;
-use deliver::{Delivery, Round};
-use directory::Directory;
-use listeners::Listeners;
-use queues::{Pushes, Unreleased};
-use tracked::Tables;
 
 /// A core's part of it.
 #[derive(Default)]

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::limits::MONITORED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::parse;
@@ -15,7 +16,6 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::news::Body;
 use crate::metrics::redact::is_secret;
-use base::limits::MONITORED_BYTES_MAX;
 
 /// The sender of a command.
 #[derive(Clone, Copy)]

@@ -5,6 +5,7 @@
 //! payload (u32 each, little-endian), then both. One without any says that the sender has dropped
 //! some.
 
+use base::limits::ANNOUNCED_BYTES_MAX;
 use engine::reply::Reply;
 
 use super::deliver::begin_push;
@@ -15,7 +16,6 @@ use crate::connection::subscriptions::{Kind, Name};
 use crate::context::Context;
 use crate::mesh::news::News;
 use crate::mesh::question::Question;
-use base::limits::ANNOUNCED_BYTES_MAX;
 
 impl Pubsub {
     /// A client's publication. Returns how many subscriptions of this node it meets.

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use base::limits::DELIVERY_BYTES_MIN;
 use engine::keyspace::notices::Client;
 
 use crate::connection::listener::Tracking;
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::Name;
 use crate::mesh::news::{Body, Push};
-use base::limits::DELIVERY_BYTES_MIN;
 
 #[derive(Default)]
 pub(super) struct Unreleased {

@@ -1,6 +1,8 @@
 //! SUBSCRIBE, UNSUBSCRIBE and their kin. A client's subscriptions lie on its core; the other cores
 //! know how many each core has.
 
+use base::limits::DEFERRED_ENDS_MAX;
+use base::machine::io::ConnId;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
@@ -13,8 +15,6 @@ use crate::connection::subscriptions::{Kind, Name, Subscriptions};
 use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
 use crate::context::Context;
 use crate::mesh::question::{Change, Question};
-use base::limits::DEFERRED_ENDS_MAX;
-use base::machine::io::ConnId;
 
 pub fn refused_while_subscribed(full_name: &str) -> CommandError {
     CommandError::from_text(format!(

@@ -1,5 +1,6 @@
 //! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
+use base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
 use engine::args::Args;
 use engine::command::parse::integer;
 use engine::error::{CommandError, CommandResult, SYNTAX, c_text};
@@ -14,7 +15,6 @@ use crate::connection::tunnel::words::TARGETED;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Pending, Purpose};
 use crate::mesh::question::{Answer, Question};
-use base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
 
 impl Pubsub {
     pub(crate) fn tracking_command(

@@ -3,10 +3,8 @@
 
 use std::collections::VecDeque;
 
-use replication::buggify::{Point, is_taken};
-
 use base::limits::COMMITTED_UNTOLD_NS_MAX;
-
+use replication::buggify::{Point, is_taken};
 #[cfg(doc)]
 use replication::group::Group;
 

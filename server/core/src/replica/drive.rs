@@ -1,5 +1,6 @@
 //! The turn of the groups: messages of other nodes, durable writes, ticks.
 
+use base::limits::GROUP_HEARTBEAT_TICKS;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::{Entry, NodeId, Role};
@@ -24,7 +25,6 @@ use crate::mesh::message::GroupMessages;
 use crate::replica::leadership::Mode;
 use crate::replica::members::peers::unmet_founder;
 use crate::store::Store;
-use base::limits::GROUP_HEARTBEAT_TICKS;
 
 impl Replication {
     /// A message of another node for the group of a shard that is at home on this core, if there is

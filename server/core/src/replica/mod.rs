@@ -33,9 +33,6 @@ pub mod spread;
 pub mod system;
 pub mod work;
 
-use replication::ids::ShardId;
-
-use crate::links::Links;
 use catchup::CatchUp;
 use dependencies::FloorQueries;
 use holders::Holders;
@@ -43,10 +40,13 @@ use lead::{Growth, Handover};
 use leadership::{Leadership, Mode};
 use members::Membership;
 use replicas::Replicas;
+use replication::ids::ShardId;
 use settings_exchange::SettingsExchange;
 use shard::Replica;
 use spread::Spread;
 use system::SystemLeases;
+
+use crate::links::Links;
 
 /// The part of a core that deals with other nodes. A lone server's has no replicas.
 pub struct Replication {

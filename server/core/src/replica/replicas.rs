@@ -4,6 +4,10 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
+use base::limits::{
+    GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS, GROUP_MESSAGE_BYTES_MAX,
+    GROUP_MESSAGES_IN_FLIGHT_MAX,
+};
 use engine::keyspace::ShardBits;
 use replication::group::{Group, GroupConfig, GroupError, GroupStart, NodeId, Role};
 
@@ -12,10 +16,6 @@ use super::commit_notices::CommitNotices;
 use super::dependencies::Dependencies;
 use super::leadership::Mode;
 use super::shard::{Replica, Standing};
-use base::limits::{
-    GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS, GROUP_MESSAGE_BYTES_MAX,
-    GROUP_MESSAGES_IN_FLIGHT_MAX,
-};
 
 /// The replicas of a core.
 #[derive(Default)]

@@ -3,6 +3,8 @@
 //!
 //! Invariant: an order is answered only when every node has its result or has lost its lease.
 
+use base::config::shared::{ClusterSettings, Electorate, Order, RECORD, Report};
+use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use engine::error::CommandError;
 use engine::system::{SYSTEM_SHARD, Section};
 use replication::group::NodeId;
@@ -19,8 +21,6 @@ use crate::mesh::kinds::SETTINGS;
 use crate::mesh::question::Asker;
 use crate::mesh::system::SettingsChange;
 use crate::store::Store;
-use base::config::shared::{ClusterSettings, Electorate, Order, RECORD, Report};
-use base::limits::TUNNEL_PRIMARY_NS_MAX;
 
 /// A node compares its report with the stored one so often, and repeats an order.
 pub const PERIOD_NS: u64 = 100_000_000;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::config::shared::{ARCHIVE, Order, Report};
 use engine::system::Table;
 use replication::group::NodeId;
 use replication::link::meeting::{Answer, Means};
@@ -9,7 +10,6 @@ use replication::link::meeting::{Answer, Means};
 use crate::context::Context;
 use crate::mesh::question::Asker;
 use crate::mesh::system::SettingsChange;
-use base::config::shared::{ARCHIVE, Order, Report};
 
 #[derive(Default)]
 pub struct SettingsExchange {

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::{SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::system::{Records, SYSTEM_SHARD};
@@ -29,7 +30,6 @@ use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::system::Currency;
 use crate::replica::leadership::Mode;
 use crate::store::Store;
-use base::limits::{SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
 
 #[derive(Default)]
 pub struct SystemLeases {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 use bytes::Bytes;
 use engine::effect::apply::apply_batch;
 use engine::keyspace::Shard;
@@ -24,7 +25,6 @@ use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
 use crate::replica::members::versions::takes_versions;
 use crate::store::Store;
-use base::limits::APPLIED_BYTES_PER_TURN_MAX;
 
 impl Replication {
     pub(crate) fn carry_out(

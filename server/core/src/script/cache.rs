@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use base::limits::SCRIPTS_UNPINNED_MAX;
+use base::machine::io::Now;
 use lua::{Function, Sha};
 
 use crate::mesh::scripts::{Load, Script};
-use base::limits::SCRIPTS_UNPINNED_MAX;
-use base::machine::io::Now;
 
 #[derive(Default)]
 pub struct Cache {

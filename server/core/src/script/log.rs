@@ -1,7 +1,8 @@
 //! The lines of `redis.log`, at a bounded rate.
 
-use crate::context::Context;
 use base::limits::SCRIPT_LOG_LINES_PER_S_MAX;
+
+use crate::context::Context;
 
 /// The second of the last line, and the lines in it.
 #[derive(Default)]

@@ -17,12 +17,18 @@ pub mod top_level;
 
 use std::sync::Arc;
 
+use base::limits::IDLE_BUFFER_BYTES_MAX;
+use cache::{Cache, Habits};
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::READONLY;
 use engine::error::{CommandError, CommandResult, NOT_AN_INTEGER};
+use libraries::{Libraries, NOT_FOUND};
+use log::Log;
 pub use lua::functions as offline;
 use lua::{Callee, Sandbox, Sha, sha_of};
+use source::{count_keys, parse_sha, split_shebang};
+use top_level::TopLevel;
 
 use crate::context::Context;
 use crate::jobs::LongJobs;
@@ -32,12 +38,6 @@ pub use crate::jobs::{self as long_jobs, job, timer};
 use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Load, Script, ScriptNews, Source};
 use crate::metrics::scripts::ScriptFigures;
-use base::limits::IDLE_BUFFER_BYTES_MAX;
-use cache::{Cache, Habits};
-use libraries::{Libraries, NOT_FOUND};
-use log::Log;
-use source::{count_keys, parse_sha, split_shebang};
-use top_level::TopLevel;
 
 const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
 

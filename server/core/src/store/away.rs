@@ -1,11 +1,10 @@
 //! Shards of this core that are away with an operation of another core: what INFO tells of them
 //! meanwhile, and what is made up for once they are home.
 
+use base::placement::ShardSet;
 use engine::keyspace::Shard;
 use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
-
-use base::placement::ShardSet;
 
 /// What is told of a shard.
 #[derive(Clone, Debug, Default)]

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use base::config::Durability;
+use base::directory::orders::StorageOperation;
+use base::machine::io::Output;
+use base::placement::{ShardSet, add_shard};
 use engine::keyspace::Shard;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, Lsn, ShardId};
@@ -12,10 +16,6 @@ use super::gate::Waiter;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::metrics::stages::TurnEnd;
-use base::config::Durability;
-use base::directory::orders::StorageOperation;
-use base::machine::io::Output;
-use base::placement::{ShardSet, add_shard};
 
 impl Store {
     /// Notes that a shard of this core has something for its entry.

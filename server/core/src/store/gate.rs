@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
+use base::machine::io::ConnId;
 use replication::fault::{Fault, is_planted};
 use replication::ids::Lsn;
 
 use crate::mesh::message::{AnswerRef, Answers};
 use crate::metrics::stages::BatchNews;
-use base::machine::io::ConnId;
 
 /// Who is told when entries are released.
 #[derive(Debug, PartialEq, Eq)]

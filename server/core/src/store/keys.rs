@@ -1,5 +1,6 @@
 //! The shards that a command needs, and the keys that serve a blocked one.
 
+use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
 use engine::command::keys::{key_positions, needs_all_shards};
@@ -13,7 +14,6 @@ use super::Store;
 use crate::connection::Connection;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
-use base::placement::{ShardSet, add_shard};
 
 impl Store {
     /// The shard of a command that has one key.

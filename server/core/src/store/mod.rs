@@ -13,19 +13,19 @@ pub mod keys;
 pub mod lack;
 pub mod transaction;
 
+use away::{Away, Figures};
+use base::limits::FREED_PER_TURN_MAX;
+use base::machine::io::ConnId;
 use engine::keyspace::{Shard, Shards};
+use gate::{Gate, Waiter};
 use replication::buggify::{self, Point};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 use replication::release::Release;
+use transaction::Transactions;
 
 use crate::context::Context;
 use crate::mesh::spread::LocalLeadState;
-use away::{Away, Figures};
-use base::limits::FREED_PER_TURN_MAX;
-use base::machine::io::ConnId;
-use gate::{Gate, Waiter};
-use transaction::Transactions;
 
 pub struct Store {
     /// The shards in hand: own ones that are not away, and those of a trip.

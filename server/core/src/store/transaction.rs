@@ -7,10 +7,9 @@
 
 use std::sync::Arc;
 
+use base::placement::ShardSet;
 use replication::ids::{CoreId, Incarnation, TransactionId};
 use replication::release::Transaction;
-
-use base::placement::ShardSet;
 
 /// The transactions of a core's open entries.
 pub struct Transactions {

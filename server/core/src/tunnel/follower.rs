@@ -4,6 +4,7 @@
 //! replies is held here: what this node answers at once gets its place in the queue, what takes
 //! longer waits until the queue is empty.
 
+use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::place::{ClientState, Place};
@@ -22,7 +23,6 @@ use crate::connection::tunnel::words::write_command;
 use crate::connection::tunnel::{Tunnel, Until};
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
-use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
 
 impl Tunnels {
     pub(crate) fn pass_on(

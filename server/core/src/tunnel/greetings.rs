@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 
+use base::limits::TUNNEL_GREETINGS_MAX;
+use base::machine::io::ConnId;
 use replication::group::NodeId;
 
 use super::Tunnels;
 use crate::clients::Clients;
 use crate::connection::tunnel::{Tunnel, Upstream};
-use base::limits::TUNNEL_GREETINGS_MAX;
-use base::machine::io::ConnId;
 
 #[derive(Default)]
 pub struct Greetings {

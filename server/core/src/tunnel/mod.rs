@@ -21,9 +21,8 @@ pub mod upstream;
 
 use std::collections::{BTreeSet, HashMap};
 
-use replication::group::NodeId;
-
 use base::machine::io::ConnId;
+use replication::group::NodeId;
 
 /// The tunnels of a core.
 #[derive(Default)]

@@ -11,7 +11,6 @@ use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
 use engine::slot::slot_of;
 use replication::fault::{Fault, is_planted};
-
 use replication::group::NodeId;
 use replication::version::Version;
 

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use base::acl::user::DEFAULT;
+use base::machine::io::Now;
 use engine::args::Args;
 use engine::classes::Classes;
 use engine::number::parse_i64;
@@ -11,8 +13,6 @@ use replication::fault::{Fault, is_planted};
 use crate::connection::tunnel::words::{CLIENT, END, MODE, SAY, SESSION, write_command};
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
-use base::acl::user::DEFAULT;
-use base::machine::io::Now;
 
 pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
     let (id, peer) = (connection.client_id.to_string(), connection.peer.to_string());

@@ -7,9 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use replication::group::NodeId;
-
 use base::limits::TUNNEL_SILENCE_NS_MAX;
+use replication::group::NodeId;
 
 /// When other nodes were heard, as long as this one leads.
 #[derive(Default)]

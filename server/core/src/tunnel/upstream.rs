@@ -5,6 +5,11 @@
 //! are answered with an error then: who lost a leader by what he asked must not lose the next. A
 //! primary that hands over says that the rest was not run; the next one gets it.
 
+use base::limits::{
+    TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
+    UNSENT_REPLY_BYTES_MAX,
+};
+use base::machine::io::{ConnId, Output};
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_planted};
 use replication::link::hello::HELLO_BYTES;
@@ -25,11 +30,6 @@ use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
-use base::limits::{
-    TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
-    UNSENT_REPLY_BYTES_MAX,
-};
-use base::machine::io::{ConnId, Output};
 
 const NO_PRIMARY: &str = "CLUSTERDOWN No primary was found in time. Nothing was done; READONLY \
                           first reads what this node has";

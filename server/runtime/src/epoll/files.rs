@@ -12,6 +12,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, JoinHandle};
 
+use base::machine::io::OsError;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 
@@ -19,7 +20,6 @@ use crate::file::call::FileCall;
 use crate::limits::FILE_STACK_BYTES;
 use crate::processors;
 use crate::token::{Completion, Token};
-use base::machine::io::OsError;
 
 pub struct FileThreads {
     shared: Arc<Shared>,

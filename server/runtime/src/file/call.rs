@@ -11,9 +11,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr::null;
 
-use io_uring::{opcode, squeue, types};
-
 use base::machine::io::OsError;
+use io_uring::{opcode, squeue, types};
 
 const MODE: libc::mode_t = 0o640;
 

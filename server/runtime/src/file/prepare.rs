@@ -9,12 +9,13 @@ use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
+use base::machine::io::OsError;
+
 use super::call::{FileCall, own, path_for_kernel};
 use crate::config::LogSync;
 use crate::disk::{self, AlignedBytes};
 use crate::limits::{BLOCK_BYTES, ZERO_SLICE_BYTES};
 use crate::newest::NewestFile;
-use base::machine::io::OsError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {

@@ -8,9 +8,10 @@
 use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
+use base::machine::io::OsError;
+
 use super::call::{FileCall, LogBuffer, name_for_kernel, own};
 use crate::limits::BLOCK_BYTES;
-use base::machine::io::OsError;
 
 /// What a machine asks beside its log: one file at a time in `LogConfig::side_directory`, one
 /// operation at a time. Names have no directory in them. An operation that failed leaves the file

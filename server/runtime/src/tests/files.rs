@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use base::machine::io::{Input, Machine, Now, OsError, Output};
 use tempfile::TempDir;
 
 use super::machines::Block;
@@ -16,7 +17,6 @@ use crate::file::{Done, Operation, Write};
 use crate::limits::OPEN_SEGMENTS_MAX;
 use crate::shared::CoreId;
 use crate::threads::start;
-use base::machine::io::{Input, Machine, Now, OsError, Output};
 
 pub const BLOCK: usize = 4096;
 const SIZE: u64 = 3 << 20;

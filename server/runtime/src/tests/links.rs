@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
 use super::machines::Block;
@@ -23,7 +24,6 @@ use crate::socket;
 use crate::threads::{Running, start};
 use crate::timer::Wait;
 use crate::token::{Completion, Kind, Token};
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 
 /// A connection that begins with this and a core's number goes to that core, if it is another.
 const TO: u8 = b'>';

@@ -3,12 +3,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::Sender;
 
+use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output};
+
 use crate::disk::AlignedBytes;
 use crate::driver::Drives;
 use crate::file::call::LogBuffer;
 use crate::file::{Done, Operation};
 use crate::shared::CoreId;
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output};
 
 /// A log buffer of the tests.
 pub struct Block {

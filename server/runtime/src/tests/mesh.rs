@@ -2,6 +2,8 @@
 
 use std::sync::mpsc::{Sender, channel};
 
+use base::machine::io::{Input, Machine, Now, Output};
+
 use super::machines::Block;
 use super::{WAIT_MAX, config, config_with};
 use crate::config::Config;
@@ -9,7 +11,6 @@ use crate::driver::Drives;
 use crate::file::{Done, Operation};
 use crate::shared::CoreId;
 use crate::threads::start;
-use base::machine::io::{Input, Machine, Now, Output};
 
 /// Core 0 keeps `window` messages on their way to core 1, which sends each back, up to `total`.
 /// Both check that numbers come in order.

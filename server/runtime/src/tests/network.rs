@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
+use base::machine::io::OsError;
+
 use super::machines::{Echo, Event, WANTED};
 use super::{WAIT_MAX, check_echo, config, config_with, connect, pattern};
 use crate::config::Config;
 use crate::error::RuntimeError;
 use crate::threads::{Running, start};
-use base::machine::io::OsError;
 
 const WAITING_MAX: usize = 256 * 1024;
 

@@ -3,6 +3,7 @@
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use base::machine::io::OsError;
 use tempfile::TempDir;
 
 use super::files::{
@@ -13,7 +14,6 @@ use super::pattern;
 use crate::config::LogSync;
 use crate::disk::{FileReader, list_files, list_segments, remove_file};
 use crate::file::{Operation, SideOperation};
-use base::machine::io::OsError;
 
 const LONG: usize = 8 << 20;
 

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use base::machine::tls::{ClientAuth, TlsFigures, TlsSettings, UserField};
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -18,7 +19,6 @@ use super::session::Session;
 use super::suites::provider;
 use super::tickets::Tickets;
 use super::x509::Fields;
-use base::machine::tls::{ClientAuth, TlsFigures, TlsSettings, UserField};
 
 pub struct Acceptor {
     /// Locked for a moment only.

@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 
+use base::machine::tls::TlsSettings;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
@@ -13,7 +14,6 @@ use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureSch
 use super::error::{TlsError, explain};
 use super::files::{read_authorities, read_identity};
 use super::suites::provider;
-use base::machine::tls::TlsSettings;
 
 /// The CAs of the system on Debian, on Red Hat, on SUSE and on Alpine.
 const SYSTEM_BUNDLES: [&str; 4] = [

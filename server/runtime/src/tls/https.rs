@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::machine::tls::TlsSettings;
 use rustls::{CertificateError, Error};
 use ureq::tls::{Certificate, TlsConfig};
 
@@ -9,7 +10,6 @@ use super::client::system_bundle;
 use super::error::TlsError;
 use super::files::read_certificates;
 use super::suites::provider;
-use base::machine::tls::TlsSettings;
 
 /// Trusts the CAs of a file, else those of the system. Only `needs_ca` makes their lack an error.
 pub fn config(ca_file: Option<&str>, needs_ca: bool) -> Result<TlsConfig, TlsError> {

@@ -7,6 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use base::machine::line_rate::LineRate;
+
 use super::acceptor::Acceptor;
 use super::error::TlsError;
 use super::wire::{Admitted, Handshake, Wire};
@@ -15,8 +18,6 @@ use crate::file::{Done, Operation};
 use crate::limits::{
     HANDSHAKE_BYTES_MAX, HANDSHAKES_BYTES_MAX, SEAL_AT_ONCE_BYTES_MAX, SEAL_TURN_BYTES_MAX,
 };
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
-use base::machine::line_rate::LineRate;
 
 type Outputs<M> = Vec<Output<<M as Machine>::Message, <M as Machine>::LogOperation>>;
 

@@ -9,6 +9,9 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use base::machine::line_rate::LineRate;
+use base::machine::tls::HELLO_BEGIN;
 use replication::link::channel::{Binding, Channel};
 
 use super::error::TlsError;
@@ -20,9 +23,6 @@ use crate::file::{Done, Operation};
 use crate::limits::{
     HANDSHAKE_BYTES_MAX, NODE_HANDSHAKE_STEPS_MAX, SEAL_AT_ONCE_BYTES_MAX, SEAL_TURN_BYTES_MAX,
 };
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
-use base::machine::line_rate::LineRate;
-use base::machine::tls::HELLO_BEGIN;
 
 type Out<M> = Output<<M as Machine>::Message, <M as Machine>::LogOperation>;
 type In<'a, M> = Input<'a, <M as Machine>::Message, <M as Machine>::LogDone>;

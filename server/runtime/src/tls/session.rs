@@ -3,12 +3,12 @@
 use std::io::{BufRead, Write};
 use std::sync::Arc;
 
+use base::machine::tls::HELLO_BEGIN;
 use replication::link::channel::Binding;
 use rustls::pki_types::CertificateDer;
 use rustls::{Connection, HandshakeKind, ServerConfig, ServerConnection};
 
 use super::error::{TlsError, explain, explain_of_node};
-use base::machine::tls::HELLO_BEGIN;
 
 /// Sent in the clear, so that a client without TLS can show it.
 const USE_TLS: &[u8] = b"-ERR This port speaks TLS. Connect with rediss:// or --tls\r\n";

@@ -1,11 +1,11 @@
 //! Protocol versions and cipher suites, by OpenSSL's names.
 
+use base::machine::tls::TlsSettings;
 use rustls::SupportedCipherSuite;
 use rustls::crypto::aws_lc_rs::{DEFAULT_KX_GROUPS, cipher_suite as suite, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 
 use super::error::TlsError;
-use base::machine::tls::TlsSettings;
 
 /// A suite with its name, followed by the keywords that select it.
 type Row = (&'static str, &'static SupportedCipherSuite);

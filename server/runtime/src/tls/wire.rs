@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::machine::io::{ConnId, Output};
 use engine::shared::Spliced;
 
 use super::acceptor::Policy;
 use super::error::TlsError;
 use super::session::Session;
 use crate::limits::{HANDSHAKE_BYTES_MAX, SEAL_SLICE_BYTES, SEALED_SPARE_BYTES_MAX};
-use base::machine::io::{ConnId, Output};
 
 /// Plaintext of a full record, and the most that sealing adds to it.
 const RECORD_BYTES: usize = 16 << 10;

@@ -13,10 +13,10 @@ use archive::Result;
 use archive::store::ObjectStore;
 use replication::cipher::chunks::{self, PLAIN_BYTES, STORED_BYTES};
 use replication::cipher::{Cipher, CipherError, DataKey, KeyId, Keyring, LABEL_BYTES, Label};
+use runtime::secrets::random_bytes;
 
 use crate::keys::file::KeysFile;
 use crate::keys::wrapper::{Wrapped, Wrapper};
-use runtime::secrets::random_bytes;
 
 const HEAD_BYTES: usize = archive::object::MAGIC_ENCRYPTED.len() + LABEL_BYTES;
 const KEYS: &str = "keys/";

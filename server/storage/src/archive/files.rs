@@ -9,9 +9,9 @@ use archive::Result;
 use archive::node::{NodeFiles, OpenCheckpoint, newest_checkpoint};
 use replication::ids::{Index, ShardId};
 use replication::log::limits::BLOCK_BYTES;
+use runtime::disk::{list_files, list_segments, segment_path};
 
 use crate::checkpoint_files::{DIRECTORY, FileSource};
-use runtime::disk::{list_files, list_segments, segment_path};
 
 pub struct Files {
     directory: PathBuf,

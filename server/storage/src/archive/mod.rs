@@ -20,17 +20,17 @@ use std::sync::Arc;
 use archive::Result;
 use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
-use engine::hash::Hasher64;
-
-use super::keys::wrapper::Wrapper;
-use super::orders::{ArchiveStep, KeysOrder};
 use base::config::archive::Archive;
 use base::config::encryption::Encryption;
 pub use directory::Directory;
 use encrypted::ArchiveKeys;
+use engine::hash::Hasher64;
 pub use files::Files;
 pub use hold::Hold;
 use s3::S3;
+
+use super::keys::wrapper::Wrapper;
+use super::orders::{ArchiveStep, KeysOrder};
 
 /// `may_create`: a new archive may begin there.
 pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>> {

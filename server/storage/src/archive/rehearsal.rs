@@ -12,6 +12,8 @@ use archive::catalogue::{Catalogue, End};
 use archive::node::{NodeFiles, OpenCheckpoint};
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
+use base::config::Config;
+use base::config::archive::{Archive, S3Settings};
 use engine::checkpoint::{Contents, Loader};
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
@@ -22,13 +24,11 @@ use engine::system::Records;
 use replication::checkpoint::CheckpointReader;
 use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId};
+use runtime::secrets::forbid_core_dumps;
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
 
 use super::{Files, Hold, open_own, random_hasher};
 use crate::keys::unlock;
-use base::config::Config;
-use base::config::archive::{Archive, S3Settings};
-use runtime::secrets::forbid_core_dumps;
 
 /// Set for the scratch process: the index that each shard's checkpoint must reach. The highest
 /// number stands for a shard that the node does not hold.

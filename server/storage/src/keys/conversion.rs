@@ -18,14 +18,14 @@ use replication::log::record::{Fragment, RecordHeader, RecordKind};
 use replication::log::segment::SegmentHeader;
 use replication::log::walk::{Stored, walk_segment};
 use replication::log::{BlockBuffer, LogIdentity, Tail, recover};
+use runtime::disk::{
+    FileReader, await_writes, list_files, remove_file, remove_leftovers, segment_path, volume_of,
+};
 
 use crate::checkpoint_files::{DIRECTORY, FileSource};
 use crate::error::StartError;
 use crate::identity::Identity;
 use crate::segments::{SegmentFiles, core_directories};
-use runtime::disk::{
-    FileReader, await_writes, list_files, remove_file, remove_leftovers, segment_path, volume_of,
-};
 
 /// Behind the name of a segment's successor.
 const SUFFIX: &str = ".encrypted";

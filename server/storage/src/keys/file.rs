@@ -6,12 +6,12 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use replication::cipher::{DataKey, Keyring};
+use runtime::disk::remove_file;
+use runtime::secrets::{random_bytes, read_bounded};
 use serde::{Deserialize, Serialize};
 
 use super::wrapper::{KEY_BYTES, Wrapped, Wrapper, decode_key, encode_key};
 use crate::origin::write_whole;
-use runtime::disk::remove_file;
-use runtime::secrets::{random_bytes, read_bounded};
 
 /// All data is lost with this file, so there are two.
 const NAMES: [&str; 2] = ["keys.toml", "keys.copy.toml"];

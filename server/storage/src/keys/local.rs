@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use replication::cipher::{CipherError, DataKey, KeyId, Keyring, Label};
+use runtime::secrets::{output_of, random_bytes, read_bounded};
 use rustix::process::geteuid;
 use sha2::{Digest, Sha256};
 
 use super::provider::{Provider, one_line};
-use runtime::secrets::{output_of, random_bytes, read_bounded};
 
 /// Some thousand keys.
 const TEXT_BYTES_MAX: usize = 64 << 10;

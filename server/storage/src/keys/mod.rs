@@ -18,17 +18,17 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use base::config::encryption::Encryption;
+use file::KeysFile;
 use replication::cipher::{DataKey, KeyId, Keyring};
 use replication::link::hello::DirectoryId;
+use runtime::secrets::random_bytes;
+use wrapper::Wrapper;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::Identity;
 use super::orders::KeysOrder;
-use base::config::encryption::Encryption;
-use file::KeysFile;
-use runtime::secrets::random_bytes;
-use wrapper::Wrapper;
 
 /// Between two looks at the files of the keys, and at the age of the newest.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use runtime::secrets::read_bounded;
 use serde_json::{Value, json};
 
 use super::provider::{Provider, one_line};
 use crate::http::{Client, Reply, Request, Url};
-use runtime::secrets::read_bounded;
 
 /// A token has about a hundred bytes.
 const TOKEN_BYTES_MAX: usize = 16 << 10;

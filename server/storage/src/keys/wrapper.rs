@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use base::config::encryption::{Encryption, KeySource};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use replication::cipher::{DataKey, KeyId};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use super::local::LocalKeys;
 use super::provider::Provider;
 use super::vault::Vault;
 pub use super::vault::read_reply as read_vault_reply;
-use base::config::encryption::{Encryption, KeySource};
 
 /// Of a data key with its name and time.
 pub(super) const KEY_BYTES: usize = 48;

@@ -14,11 +14,11 @@ use replication::log::recovery::{Entry, read_chain};
 use replication::log::segment::{SegmentHeader, number_of};
 use replication::log::uses::encode_release;
 use replication::log::{BlockBuffer, LogIdentity, RecoveryError, Tail, recover};
+use runtime::disk::{FileReader, SegmentFile, create_segment, list_segments, remove_file};
 
 use super::StartError;
 use super::fit::{Step, Steps};
 use crate::segments::SegmentFiles;
-use runtime::disk::{FileReader, SegmentFile, create_segment, list_segments, remove_file};
 
 /// A segment and an offset there: what stands behind it goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

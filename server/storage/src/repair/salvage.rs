@@ -8,6 +8,7 @@ use replication::ids::{Index, ShardId};
 use replication::log::Tail;
 use replication::log::segment::file_name;
 use replication::version::Versions;
+use runtime::disk::remove_file;
 
 use super::StartError;
 use super::core_log::{CoreLog, Damage, End};
@@ -16,7 +17,6 @@ use crate::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
 use crate::identity::Identity;
 use crate::recovery::{check_released, check_what_is_there};
 use crate::replay::Bases;
-use runtime::disk::remove_file;
 
 pub struct Salvage {
     logs: Vec<CoreLog>,

@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use base::limits::{SEGMENT_BYTES_LEAST, SPLIT_SHARDS_AT_ONCE};
 use engine::checkpoint::Contents;
 use engine::checkpoint::output::Output;
 use engine::checkpoint::packer::Packer;
@@ -21,14 +22,13 @@ use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
 use replication::log::record::{Fragment, RecordHeader, RecordKind};
 use replication::log::segment::SegmentHeader;
 use replication::log::uses::encode_release;
+use runtime::disk::segment_path;
 
 use super::disk::{Disk, Step};
 use crate::checkpoint_files::DIRECTORY;
 use crate::identity::Identity;
 use crate::progress::Progress;
 use crate::recovery::Recovered;
-use base::limits::{SEGMENT_BYTES_LEAST, SPLIT_SHARDS_AT_ONCE};
-use runtime::disk::segment_path;
 
 /// The folder of the only log. A start adds those of the other cores.
 pub const LOG: &str = "core-0";

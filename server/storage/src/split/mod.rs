@@ -18,8 +18,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use base::config::cluster::Cluster;
+use disk::{Disk, Step};
 use engine::hash::Hasher64;
 use engine::settings::Settings;
+use runtime::disk::volume_of;
+use runtime::newest::DIRECTORY_PREFIX;
+use summary::Summary;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
@@ -28,11 +33,6 @@ use super::new_directory::PARENT_FILE;
 use super::newest::next_incarnation;
 use super::recovery::{Recovered, recover_directory};
 use super::segments::core_directories;
-use base::config::cluster::Cluster;
-use disk::{Disk, Step};
-use runtime::disk::volume_of;
-use runtime::newest::DIRECTORY_PREFIX;
-use summary::Summary;
 
 /// The folder of the new files.
 pub const DRAFT: &str = "splitting";

@@ -2,6 +2,7 @@
 //! more waits as its comment says, and goes on once there is room. Those of one node are in
 //! `sim::bounds`.
 
+use harness::client::encode;
 use server::limits::{
     APPLIED_BYTES_PER_TURN_MAX, CATCH_UP_LOG_BYTES, CATCH_UP_MEMORY_BYTES, MEMBER_ENTRY,
     TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNCOMMITTED_BYTES_MAX,
@@ -14,7 +15,6 @@ use super::tests::plan;
 use super::wires::End;
 use super::world::{Event, World};
 use crate::sim::node::Waiting;
-use harness::client::encode;
 
 pub const MS: u64 = 1_000_000;
 const PATIENCE_NS: u64 = 20_000 * MS;

@@ -1,12 +1,12 @@
 //! Operations of clients: every value once, few keys.
 
 use engine::rng::Rng;
+use harness::client::encode;
 
 use super::history::Seen;
 use super::transaction::Transaction;
 use crate::sim::client::Reply;
 use crate::sim::tally;
-use harness::client::encode;
 
 pub const REGISTERS: u64 = 3;
 pub const COUNTERS: u64 = 2;

@@ -4,12 +4,13 @@
 //! The nodes have `replica-serve-stale-data no`, so this holds at those that are cut off too.
 //! Every third user logs in by a short-lived JWT, and no command of it runs after the token's end.
 
+use harness::client::encode;
+use harness::issuer::SigningKey;
+
 use super::client::Client;
 use super::probes::Probe;
 use super::world::{Event, World};
 use crate::sim::client::{Reply, parse};
-use harness::client::encode;
-use harness::issuer::SigningKey;
 
 const PROBES: usize = 3;
 const THINK_NS_MAX: u64 = 120_000_000;

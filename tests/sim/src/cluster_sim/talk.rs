@@ -2,6 +2,7 @@
 
 use engine::rng::Rng;
 use engine::slot::shard_of_slot;
+use harness::client::encode;
 use server::core::lead::IN_DOUBT;
 use server::placement::home_of;
 
@@ -12,7 +13,6 @@ use super::wires::{End, Parcel};
 use super::world::{Event, World};
 use crate::sim::client::Reply;
 use crate::sim::node::Waiting;
-use harness::client::encode;
 
 /// Clients wait so long for an answer, or less: some hardly, some longer than an election takes.
 const PATIENCE_NS_MAX: [u64; 2] = [150_000_000, 1_000_000_000];

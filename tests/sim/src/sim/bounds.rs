@@ -2,6 +2,7 @@
 //! comes more waits or is refused as its comment says, and goes on once there is room. Those of the
 //! log and of checkpoints are in `log_bounds`.
 
+use harness::client::encode;
 use server::config::{Config, DebugAccess};
 use server::limits::{
     ANSWERED_BYTES_PER_TURN_MAX, COMMANDS_AHEAD_MAX, COMMANDS_PER_CLIENT_AND_TURN_MAX,
@@ -13,7 +14,6 @@ use server::limits::{
 
 use super::hand::{Hand, TURNS_MAX, client, config, key};
 use super::node::Waiting;
-use harness::client::encode;
 
 #[test]
 fn a_slow_log_holds_clients_back_and_lets_them_go_on() {

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::classes::Classes;
 use engine::rng::Rng;
+use harness::client::encode;
 use server::config::Config;
 
 use super::client::{Reply, parse};
-use harness::client::encode;
 
 /// Clients of this kind in a run that has any.
 pub const CACHES: usize = 2;

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use engine::rng::Rng;
 use engine::settings::EntryLimits;
+use harness::client::encode;
 use replication::checkpoint::FileOperation;
 use server::config::Config;
 use server::limits::{
@@ -14,7 +15,6 @@ use server::limits::{
 use super::disk::Disk;
 use super::hand::{Hand, TURNS_MAX, config, key};
 use super::quiet::Quiet;
-use harness::client::encode;
 
 const ENOSPC: i32 = 28;
 const EMFILE: i32 = 24;

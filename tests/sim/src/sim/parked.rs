@@ -1,12 +1,12 @@
 //! Commands that wait for a shard that is away run within the bounds of a turn once it is home,
 //! and in order; those that a client leaves behind count for it until they have run.
 
+use harness::client::encode;
 use server::config::{Config, Durability};
 use server::limits::{COMMANDS_PER_TURN_MAX, EXPECTED_ANSWERS_MAX};
 
 use super::hand::{Hand, client, config, key};
 use super::node::Waiting;
-use harness::client::encode;
 
 fn without_log() -> Config {
     Config { durability: Durability::None, maxclients: 20_000, ..config(2) }

@@ -1,9 +1,9 @@
 //! Deep pipelines of reads for another core: their trips, and the bounds of what is under way.
 
+use harness::client::encode;
 use server::limits::{DEEP_ANSWERS_MAX, EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSWERS_MAX};
 
 use super::hand::{Hand, config, key};
-use harness::client::encode;
 
 /// Client 0 asks, and the others have had their first answers.
 fn start(clients: u32) -> Hand {

@@ -1,12 +1,12 @@
 //! The bounds of `server/base/src/limits.rs` that are about publishing and subscribing.
 
+use harness::client::encode;
 use server::limits::{
     ANNOUNCED_BYTES_MAX, DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX,
     PUBLISHED_BYTES_MAX, SENDS_PER_TURN_MAX,
 };
 
 use super::hand::{Hand, config, key};
-use harness::client::encode;
 
 const MESSAGE_BYTES: usize = 1 << 20;
 

@@ -4,13 +4,13 @@
 use std::collections::VecDeque;
 
 use engine::rng::Rng;
+use harness::client::encode;
 use server::config::Config;
 use server::machine::io::ConnId;
 
 use super::client::{Reply, parse};
 use super::disk::Disk;
 use super::node::{Effect, Node, Waiting};
-use harness::client::encode;
 
 /// Events after which a command that has not been answered never will be.
 const EVENTS_MAX: usize = 100_000;

@@ -2,10 +2,10 @@
 //! released.
 
 use engine::slot::{shard_of_slot, slot_of};
+use harness::client::encode;
 use server::config::Config;
 
 use super::hand::{Hand, TURNS_MAX, config};
-use harness::client::encode;
 
 const SHARDS: usize = 4;
 

@@ -8,9 +8,9 @@ use engine::command::call::Run;
 use engine::command::spec::flag::BLOCKING;
 use engine::command::table::find_command;
 use engine::rng::Rng;
+use harness::client::encode;
 
 use super::client::{Reply, parse};
-use harness::client::encode;
 
 const PLAIN: &str = "SPIN local reply = redis.pcall(unpack(ARGV)) SPIN return reply";
 const MGET: &str = "local all = {} for i = 2, #ARGV do all[i - 1] = redis.call('GET', ARGV[i]) SPIN end return all";

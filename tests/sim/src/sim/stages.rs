@@ -1,10 +1,10 @@
 //! The stages of writes under a clock that is set by hand, and stands still within a turn.
 
+use harness::client::encode;
 use server::config::Config;
 use server::limits::MESH_WAITING_MAX;
 
 use super::hand::{Hand, config, key};
-use harness::client::encode;
 
 const MS: u64 = 1_000_000;
 

@@ -2,13 +2,13 @@
 //! the rule and wrong without it.
 
 use engine::rng::Rng;
+use harness::client::encode;
 use replication::fault::{Fault, plant};
 
 use super::client::Reply;
 use super::disk::{Damage, Disk};
 use super::hand::{Hand, config, key};
 use super::quiet::Quiet;
-use harness::client::encode;
 
 /// What a start makes of a log that goes back to before an acknowledged transaction over its shard
 /// and another, whose own log has more.

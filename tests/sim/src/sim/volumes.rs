@@ -6,11 +6,11 @@ use std::panic::catch_unwind;
 use std::sync::atomic::Ordering;
 
 use engine::rng::Rng;
+use harness::client::encode;
 use replication::fault::{Fault, plant};
 use server::config::Config;
 
 use super::hand::{Hand, TURNS_MAX, config};
-use harness::client::encode;
 
 const ENOSPC: i32 = 28;
 const MIB: u64 = 1 << 20;

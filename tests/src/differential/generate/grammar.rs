@@ -9,10 +9,9 @@
 //! | `{ a \| b }` | some of them in any order, rarely one twice |
 //! | `+( … )` | itself one to five times, at times many more |
 
+use super::values;
 use crate::differential::random::Random;
 use crate::differential::step::{Words, lower, name};
-
-use super::values;
 
 enum Part<'a> {
     Word(&'a str),

@@ -1,11 +1,10 @@
 //! MULTI … EXEC around the other families' commands, with WATCH before it at times. One step, so
 //! that a failing list never loses the end of a transaction.
 
+use super::{Family, family_step, values};
 use crate::differential::random::Random;
 use crate::differential::step::{Kind, Step, Words, name};
 use crate::words;
-
-use super::{Family, family_step, values};
 
 pub fn step(random: &mut Random, family: &Family, all: &[&Family]) -> Step {
     let mut commands = Vec::new();

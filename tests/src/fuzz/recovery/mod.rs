@@ -12,9 +12,8 @@ mod damage;
 mod disk;
 mod history;
 
-use engine::rng::Rng;
-
 use disk::recover_all;
+use engine::rng::Rng;
 use history::{Entry, History};
 
 pub fn case(seed: u64) {

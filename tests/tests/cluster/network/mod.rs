@@ -16,15 +16,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use check::check;
+use clients::serve_client;
 use engine::rng::Rng;
+use faults::disturb;
+use nodes::{Nodes, leading_client};
 use tests::cluster_sim::history::History;
 use tests::cluster_sim::transaction::Transactions;
 use tests::harness::network::enter;
-
-use check::check;
-use clients::serve_client;
-use faults::disturb;
-use nodes::{Nodes, leading_client};
 use transfers::transfer;
 
 const NODES: usize = 3;

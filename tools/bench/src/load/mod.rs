@@ -16,11 +16,12 @@ pub mod worker;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tally::Timeline;
+
 use crate::net::tls::Connector;
 use crate::options::Io;
 use crate::routes::Routes;
 use crate::workload::Workload;
-use tally::Timeline;
 
 /// The way into any node.
 pub struct Access {

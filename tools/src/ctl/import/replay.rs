@@ -9,18 +9,18 @@ mod target;
 use std::num::NonZeroU32;
 
 use anyhow::{Context, Result, bail, ensure};
+use deadlines::Deadlines;
 use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
 use engine::rdb::input::Input;
 use engine::rdb::{self, file::Record};
+use sequence::Command;
+use target::{MARKER, Target};
 
 use super::commands::{Key, Outlet};
 use super::source::{self, Entry};
 use crate::ctl::client::{self, Server};
 use crate::ctl::status::Info;
-use deadlines::Deadlines;
-use sequence::Command;
-use target::{MARKER, Target};
 
 /// Well above the longest outage that the target is waited for.
 pub const HOLD_MS_DEFAULT: u64 = 600_000;

@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
+use base::config::Config;
+use base::limits::HANDOVER_SYNC_NS_MAX;
 use engine::error::CommandError;
 use engine::reply::Reply;
 
 use crate::replica::members::topology::{Endpoint, Topology};
-use base::config::Config;
-use base::limits::HANDOVER_SYNC_NS_MAX;
 
 type Fields<'a> = [(&'a str, &'a dyn Display)];
 

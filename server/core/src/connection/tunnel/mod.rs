@@ -6,16 +6,15 @@ pub mod queue;
 pub mod scanner;
 pub mod words;
 
+use base::limits::{TUNNEL_RETRIES_DOUBLED_MAX, TUNNEL_RETRY_NS_MIN};
+use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
+use listens::Listens;
+use queue::Queue;
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::hello::Hello;
 use replication::link::proof::{Caller, Step};
-
-use base::limits::{TUNNEL_RETRIES_DOUBLED_MAX, TUNNEL_RETRY_NS_MIN};
-use base::machine::io::ConnId;
-use listens::Listens;
-use queue::Queue;
 use scanner::Scanner;
 
 /// A client's way to the primary.

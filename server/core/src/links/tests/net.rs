@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use base::machine::io::{ConnId, OsError, Output};
+use base::machine::known_peers::Remembered;
+use base::placement::home_of;
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::ids::{Incarnation, ShardId};
@@ -17,9 +20,6 @@ use crate::links::Links;
 use crate::links::connection::Stage;
 use crate::links::place::Place;
 use crate::links::stats::LinkStats;
-use base::machine::io::{ConnId, OsError, Output};
-use base::machine::known_peers::Remembered;
-use base::placement::home_of;
 
 const SHARDS: usize = 7;
 /// What nodes of a cluster without a token prove to have.

@@ -1,9 +1,9 @@
 //! A cluster whose nodes prove that they have its token: who does is heard, and nobody else.
 
+use base::limits::LINK_HELLO_NS_MAX;
 use replication::link::proof::{Caller, Greeting, Keys, Kind, Step};
 
 use super::*;
-use base::limits::LINK_HELLO_NS_MAX;
 
 const KEY: Key = Key([5; 32]);
 

@@ -10,14 +10,14 @@ mod page;
 #[cfg(test)]
 mod tests;
 
+use names::{DESCRIPTIONS, LISTS, NO_NUMBERS, NUMBERS, PART_STATES, PARTS, STATES};
+use page::Labels;
 pub use page::Page;
 
 use super::durations::ENDS_NS;
 use super::errors::is_own_code;
 use super::snapshot::Snapshot;
 use super::stage_times::STAGES;
-use names::{DESCRIPTIONS, LISTS, NO_NUMBERS, NUMBERS, PART_STATES, PARTS, STATES};
-use page::Labels;
 
 /// Adds all that INFO says.
 pub fn add_info(page: &mut Page, info: &str) {

@@ -2,9 +2,8 @@
 //! here, or came damaged: a disk that is full or fails is not to cost both nodes the whole file
 //! again and again. Pure.
 
-use replication::fault::{Fault, is_planted};
-
 use base::limits::{RECEIVE_RETRY_NS, RECEIVE_RETRY_NS_MAX};
+use replication::fault::{Fault, is_planted};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backoff {

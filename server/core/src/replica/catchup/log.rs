@@ -6,6 +6,9 @@
 //! logs and checkpoints together: clients are not to feel it. What was read goes out before more is
 //! read for that replica; a piece is given to all replicas of all shards that want just this one.
 
+use base::directory::orders::{LogPieceOrder, StorageOperation};
+use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
+use base::machine::io::Output;
 use replication::ids::{Index, ShardId};
 use replication::log::{KeptFor, Lack, LogIdentity, LogReader, Readable};
 
@@ -18,9 +21,6 @@ use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::directory::orders::{LogPieceOrder, StorageOperation};
-use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
-use base::machine::io::Output;
 
 impl Replication {
     /// The log lets go of what two checkpoints of every shard have, but for what others lack: so

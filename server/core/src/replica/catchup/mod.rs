@@ -11,14 +11,14 @@ pub mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::directory::orders::PieceOrder;
+use pace::Pace;
 use replication::checkpoint::encrypted::FileEncryptor;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::LogReader;
 
 use crate::metrics::groups::Caught;
-use base::directory::orders::PieceOrder;
-use pace::Pace;
 
 /// A replica elsewhere: the shard, and the node.
 type Target = (u16, NodeId);

@@ -2,6 +2,9 @@
 //! is read again from its first block to its last before it gets its own. What a disk or a memory
 //! has spoilt, at whichever of the two nodes, is sent for again, after a while.
 
+use base::directory::orders::{Piece, StorageOperation, VerifyOrder};
+use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
+use base::machine::io::{OsError, Output};
 use replication::buggify::{Point, is_taken};
 use replication::checkpoint::FileOperation;
 use replication::checkpoint::catalogue::{file_name, temporary_name};
@@ -19,9 +22,6 @@ use crate::mesh::kinds::{DAMAGED, NAMED, PROGRESS};
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::directory::orders::{Piece, StorageOperation, VerifyOrder};
-use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
-use base::machine::io::{OsError, Output};
 
 impl Replication {
     pub(crate) fn on_piece(

@@ -2,6 +2,8 @@
 //! each once the one before is written there ([`super::receiving`]); then the group's message that
 //! tells of it.
 
+use base::directory::orders::{Piece, PieceOrder};
+use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 use replication::buggify::{Point, is_taken};
 use replication::checkpoint::catalogue::file_name;
 use replication::fault::{Fault, is_planted};
@@ -23,8 +25,6 @@ use crate::replica::alignment::on_floor_message;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::directory::orders::{Piece, PieceOrder};
-use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
 
 impl Replica {
     /// The least entry as of which a checkpoint is on its way.

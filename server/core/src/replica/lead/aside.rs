@@ -2,6 +2,7 @@
 //! it has may still be committed: by this node, which often leads again, or by the next leader. To
 //! read it again from the disk takes seconds with much data.
 
+use base::limits::ASIDE_NS_MAX;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, Lsn, ShardId, Term};
 
@@ -10,7 +11,6 @@ use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::shard::{Aside, Replica, Standing};
 use crate::store::Store;
-use base::limits::ASIDE_NS_MAX;
 
 impl Replication {
     /// Puts the memory of a shard aside that was led in that term. False if it has what the log

@@ -13,6 +13,11 @@
 
 use std::net::SocketAddr;
 
+use base::config::cluster::Cluster;
+use base::directory::orders::StorageOperation;
+use base::limits::HANDOVER_DRAIN_NS_MAX;
+use base::machine::founding::{Founding, FoundingError, GrowthOrder, Preparation, Prepared};
+use base::machine::io::Output;
 use engine::keyspace::Shard;
 use replication::fault::{Fault, is_planted};
 use replication::group::{GroupError, GroupStart, NodeId};
@@ -28,11 +33,6 @@ use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
-use base::config::cluster::Cluster;
-use base::directory::orders::StorageOperation;
-use base::limits::HANDOVER_DRAIN_NS_MAX;
-use base::machine::founding::{Founding, FoundingError, GrowthOrder, Preparation, Prepared};
-use base::machine::io::Output;
 
 impl Growth {
     /// Whether each shard's last entry is an empty one of this attempt.

@@ -15,6 +15,10 @@
 //! (`Group::hand_over`). A core that has said that it is drained begins nothing until the first one
 //! lets it.
 
+use base::limits::{
+    HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
+    HANDOVER_SYNC_NS_MAX,
+};
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::{NodeId, Role};
@@ -33,10 +37,6 @@ use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::limits::{
-    HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,
-    HANDOVER_SYNC_NS_MAX,
-};
 
 impl Replication {
     /// SIGTERM or SHUTDOWN: a node that leads hands over first, if another one is there, unless it

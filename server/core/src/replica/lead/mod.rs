@@ -18,13 +18,13 @@ pub mod stopping;
 
 use std::collections::BTreeMap;
 
+use base::machine::founding::Founding;
 use replication::group::NodeId;
 use replication::ids::Index;
 
 use crate::mesh::growth::IdleReport;
 use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
 use crate::mesh::question::Asker;
-use base::machine::founding::Founding;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Serving {

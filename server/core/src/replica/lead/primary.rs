@@ -7,6 +7,7 @@
 //! Each core does so with its own groups, as [`super::coordinator`] says; a core that has lost one
 //! tells all others.
 
+use base::limits::GROUP_EARLY_REPORTS_MAX;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::payload::{encode_marker, encode_void};
@@ -25,7 +26,6 @@ use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
-use base::limits::GROUP_EARLY_REPORTS_MAX;
 
 impl Replication {
     /// What the first core, or one whose period has ended, says.

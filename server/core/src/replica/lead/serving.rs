@@ -2,6 +2,7 @@
 //! what it has applied where it follows and they have asked for that, nothing for the moment in
 //! between.
 
+use base::limits::UNCOMMITTED_BYTES_MAX;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, WRITE};
@@ -23,7 +24,6 @@ use crate::replica::members::Membership;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Standing;
 use crate::replica::spread::verdict::Verdict;
-use base::limits::UNCOMMITTED_BYTES_MAX;
 
 /// Why a write is refused where another node leads.
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";

@@ -12,6 +12,9 @@
 //!
 //! [`super::primary`] has the steps that all shards take together.
 
+use base::directory::identity::Identity;
+use base::directory::orders::{RebuildOrder, Rebuilt, StorageOperation};
+use base::machine::io::Output;
 use engine::keyspace::Shard;
 use replication::fault::{Fault, is_planted};
 use replication::group::{Base, Role};
@@ -27,9 +30,6 @@ use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, Standing};
 use crate::replica::work::note_end;
 use crate::store::Store;
-use base::directory::identity::Identity;
-use base::directory::orders::{RebuildOrder, Rebuilt, StorageOperation};
-use base::machine::io::Output;
 
 impl Replication {
     pub(crate) fn begin_serving(

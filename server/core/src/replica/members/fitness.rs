@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::{DRAIN_RETRY_NS, FULL_NS_MIN, GOSSIP_NS};
 use engine::error::CommandError;
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -23,7 +24,6 @@ use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
-use base::limits::{DRAIN_RETRY_NS, FULL_NS_MIN, GOSSIP_NS};
 
 impl Replication {
     /// On the first core: whether this node cannot honour a setting of the cluster.

@@ -2,6 +2,7 @@
 //! Nothing fails, so who leads would go on leading and acknowledge nothing. It gives up the lead:
 //! the others can go on. Lives on each core, for its own log.
 
+use base::limits::DISK_LOOKS_MAX;
 use replication::group::Role;
 use replication::log::LogWriter;
 
@@ -10,7 +11,6 @@ use super::Membership;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
-use base::limits::DISK_LOOKS_MAX;
 
 impl Replication {
     /// Now and then, while something is on its way there.

@@ -3,15 +3,15 @@
 
 use std::net::SocketAddr;
 
+use base::directory::orders::{LookUpOrder, StorageOperation};
+use base::limits::LOOK_UP_NS;
+use base::machine::io::Output;
 use replication::fault::{Fault, is_planted};
 
 use super::Membership;
 use crate::context::Context;
 use crate::links::Links;
 use crate::replica::Replication;
-use base::directory::orders::{LookUpOrder, StorageOperation};
-use base::limits::LOOK_UP_NS;
-use base::machine::io::Output;
 
 impl Replication {
     pub(crate) fn on_looked_up(

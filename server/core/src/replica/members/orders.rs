@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use base::config::cluster::{Cluster, NODES_MAX};
 use replication::group::roster::{
     Duty, Known, Roster, Split, decode_address, encode_address, take,
 };
@@ -25,7 +26,6 @@ use crate::replica::members::split::check_split;
 use crate::replica::members::versions::check_raise;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
-use base::config::cluster::{Cluster, NODES_MAX};
 
 impl Replication {
     /// Begins what was asked for; the rest follows by itself. Returns the node that it is about.

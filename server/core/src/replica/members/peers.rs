@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
+use base::machine::founding::FOUNDER_CALL_NS;
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
 use replication::group::roster::{Duty, Known, Roster};
@@ -27,8 +29,6 @@ use crate::replica::members::entrances::announce_entrance;
 use crate::replica::members::versions::begin_versions;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
-use base::machine::founding::FOUNDER_CALL_NS;
 
 impl Replication {
     pub fn roster(&self) -> &Roster {

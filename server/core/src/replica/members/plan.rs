@@ -10,6 +10,8 @@
 //! Invariant: who votes in the first group votes in all. Its leader must be able to lead all.
 //! Where leaders are spread only the first group changes here, and the balancer does the rest.
 
+use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
+use base::placement::add_shard;
 use replication::fault::{Fault, is_planted};
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
@@ -33,8 +35,6 @@ use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
-use base::placement::add_shard;
 
 impl Replication {
     /// With each tick that has a turn, on every core: as long as this node is the primary, its

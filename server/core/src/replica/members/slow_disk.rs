@@ -1,12 +1,12 @@
 //! The latency of a core's log, and the verdict that a node's disk is slow. Pure.
 
+use base::limits::GOSSIP_NS;
 use replication::ids::Lsn;
 
 use super::limits::{
     SLOW_FACTOR, SLOW_HOLD_DOUBLINGS_MAX, SLOW_HOLD_NS_MIN, SLOW_LATENCY_US_MIN, SLOW_PERIODS_MIN,
     SLOW_TURN_NS_MAX,
 };
-use base::limits::GOSSIP_NS;
 
 pub fn is_far_slower(own_us: u32, other_us: u32) -> bool {
     own_us >= SLOW_LATENCY_US_MIN && own_us / SLOW_FACTOR >= other_us

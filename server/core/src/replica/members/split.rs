@@ -9,6 +9,8 @@
 //!
 //! Invariant: once a split is decided, every node's logs hold the same data, and get no more.
 
+use base::limits::{GROUP_HEARTBEAT_TICKS, SHARDS_MAX};
+use base::machine::split::{SplitPlan, check_memory};
 use replication::fault::{Fault, is_planted};
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
@@ -26,8 +28,6 @@ use crate::replica::Replication;
 use crate::replica::members::plan::members_of_first;
 use crate::replica::replicas::Replicas;
 use crate::store::Store;
-use base::limits::{GROUP_HEARTBEAT_TICKS, SHARDS_MAX};
-use base::machine::split::{SplitPlan, check_memory};
 
 const HAS_ARCHIVE: &str = "a split begins a new archive. Restart the nodes one by one without \
                            --archive, and after the split with a new prefix";

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use base::limits::CORES_MAX;
+use base::placement::{CorePorts, home_of};
 use engine::slot::{SLOT_COUNT, first_slot_of, shard_of_slot};
 use replication::group::NodeId;
 
@@ -15,8 +17,6 @@ use crate::mesh::members::{Announcement, Entrance};
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
-use base::limits::CORES_MAX;
-use base::placement::{CorePorts, home_of};
 
 /// An id has the core above the node's number: room for a million nodes and 4,095 cores.
 const CORE_SHIFT: u32 = 20;

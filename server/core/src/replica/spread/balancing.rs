@@ -1,6 +1,7 @@
 //! The rounds of the balancer, and an operator's moves. They run on the first core of the first
 //! shard's leader, and keep nothing that its successor needs.
 
+use base::limits::GOSSIP_NS;
 use replication::group::NodeId;
 use replication::group::roster::{Duty, Known};
 use replication::ids::ShardId;
@@ -14,7 +15,6 @@ use crate::links::Links;
 use crate::mesh::spread::{Goal, Report, SpreadNews};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
-use base::limits::GOSSIP_NS;
 
 /// Moves that a dry run lists at most.
 const PLANNED_MAX: usize = 4 * MOVES_MAX;

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use base::limits::GOSSIP_NS;
 use replication::group::NodeId;
 
 use super::Spread;
 use crate::context::Context;
 use crate::mesh::spread::{Report, SpreadNews};
-use base::limits::GOSSIP_NS;
 
 impl Spread {
     /// With each tick.

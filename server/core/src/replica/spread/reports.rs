@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::limits::GOSSIP_NS;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
 use replication::group::NodeId;
@@ -22,7 +23,6 @@ use crate::replica::lead::primary::propose_marker;
 use crate::replica::leadership::Mode;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-use base::limits::GOSSIP_NS;
 
 impl Replication {
     /// Makes the report of a shard that is served, if one is due. Returns whether an entry was

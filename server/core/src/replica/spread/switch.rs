@@ -5,6 +5,8 @@
 //! spread ─ an order; every node has every shard → together: each core drains, the leads gather
 //! ```
 
+use base::config::cluster::NODES_MAX;
+use base::limits::GROUP_ELECTION_TICKS;
 use replication::group::roster::{Duty, Layout, Leaders};
 use replication::group::{Members, NodeId, Role};
 use replication::version::Version;
@@ -15,8 +17,6 @@ use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::members::Membership;
 use crate::replica::shard::Replica;
-use base::config::cluster::NODES_MAX;
-use base::limits::GROUP_ELECTION_TICKS;
 
 const AWAITS_VERSION: &str =
     "this needs version 6 of the cluster. Upgrade all nodes, then run quoring-ctl raise-version";

@@ -8,6 +8,7 @@
 //!
 //! Invariant: a shard is served alone only behind a roster in its own log that says so.
 
+use base::limits::HANDOVER_CLOSE_ENTRIES;
 use replication::group::{NodeId, Role};
 use replication::ids::ShardId;
 
@@ -25,7 +26,6 @@ use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
-use base::limits::HANDOVER_CLOSE_ENTRIES;
 
 impl Replication {
     /// The replica follows from here on. Its clients have been told.

@@ -1,11 +1,11 @@
 //! The address of an archive's objects.
 
 use archive::Result;
+use base::config::archive::{PathStyle, S3Settings};
 
 use super::environment::Environment;
 use super::signature::encode;
 use crate::http::{Request, Url};
-use base::config::archive::{PathStyle, S3Settings};
 
 pub struct Bucket {
     pub name: String,

@@ -14,18 +14,18 @@ use std::collections::BTreeSet;
 
 use archive::Result;
 use archive::store::ObjectStore;
+use base::config::archive::{Checksum, S3Settings};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use bucket::Bucket;
+use credentials::Credentials;
+use environment::Environment;
 use jiff::Timestamp;
 use md5::{Digest, Md5};
+use signature::{encode_query, sign};
 
 #[doc(hidden)] // The former path.
 pub use crate::http;
 use crate::http::{Client, Failure, Reply, Request, retry};
-use base::config::archive::{Checksum, S3Settings};
-use bucket::Bucket;
-use credentials::Credentials;
-use environment::Environment;
-use signature::{encode_query, sign};
 
 /// The most names that S3 gives at once.
 const PAGE_NAMES_MAX: usize = 1000;

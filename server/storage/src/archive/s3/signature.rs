@@ -1,11 +1,11 @@
 //! AWS Signature Version 4 in the header `Authorization`, as S3's API reference describes it.
 
+pub use base::acl::token::sigv4::encode;
+use base::acl::token::sigv4::{ALGORITHM, hex, hmac};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
 use crate::http::Request;
-pub use base::acl::token::sigv4::encode;
-use base::acl::token::sigv4::{ALGORITHM, hex, hmac};
 
 /// Without `Debug`, so that no log can have it.
 #[derive(Clone)]

@@ -1,9 +1,10 @@
 //! Texts alone: these tests have no client. `tests/tests/server/s3` sends requests to a mock.
 
+use base::config::archive::PathStyle;
+
 use super::signature::Keys;
 use super::*;
 use crate::http::Url;
-use base::config::archive::PathStyle;
 
 /// The examples of "Signature Calculations for the Authorization Header" in S3's API reference.
 #[test]

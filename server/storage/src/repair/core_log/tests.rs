@@ -6,10 +6,10 @@ use replication::cipher::Keyring;
 use replication::ids::Incarnation;
 use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::log::{EntryRef, KeptFor, LogOperation, LogWriter};
+use runtime::disk::segment_path;
 
 use super::*;
 use crate::repair::fit::fit;
-use runtime::disk::segment_path;
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 7, node: 1, core: 0 };
 const SHARD: ShardId = ShardId(0);

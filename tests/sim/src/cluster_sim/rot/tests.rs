@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use engine::rng::Rng;
+use harness::encryption::exempt;
 use replication::checkpoint::catalogue::parse_name;
 use replication::fault::{Fault, plant};
 use replication::ids::{Index, ShardId};
@@ -13,7 +14,6 @@ use super::super::plan::{Plan, Trouble};
 use super::super::tests::plan;
 use super::*;
 use crate::sim::disk::Disk;
-use harness::encryption::exempt;
 
 /// Which of a shard's two checkpoints.
 #[derive(Clone, Copy, PartialEq, Eq)]
