@@ -37,11 +37,11 @@ pub fn mark(
         std::thread::sleep(PAUSE);
     }
     let (store, before) = location.open()?;
-    check_owner(location, &before, server)?;
     if !before.is_whole() {
         bail!("the archive awaits a base, so this moment could not be restored");
     }
     check_presence(&*store, &before)?;
+    check_owner(location, &before, server)?;
     if let Some((_, point)) = find(before) {
         bail!("this mark exists, at {}. Choose another name", time::utc(point.time_ms));
     }
