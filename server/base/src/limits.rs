@@ -596,7 +596,3 @@ pub const EXEC_COMMANDS_PER_READING: usize = 64;
 /// Clients that a turn sends to, of those that have got replies in it. As many more of earlier
 /// turns follow. A send takes 3 to 12 µs.
 pub const SENDS_PER_TURN_MAX: usize = 256;
-
-/// A leader whose log contradicts the archive says so with each cut. After so many periods without
-/// that, the other nodes take the archive for their cluster's.
-pub const ARCHIVE_OBJECTION_CUTS: u64 = 10;

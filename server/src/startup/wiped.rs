@@ -40,7 +40,10 @@ pub fn check(
     {
         let (token, began) = (config.token_told.unwrap_or_else(|| Token::of("")), Instant::now());
         if config.cluster.is_some() {
-            tracing::info!(address = %clients.address()?, "checking for an earlier cluster membership");
+            tracing::info!(
+                address = %clients.address()?,
+                "checking for an earlier cluster membership"
+            );
         }
         while began.elapsed() < LISTENING {
             let why = "This node checks whether a cluster knows it";

@@ -275,8 +275,7 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     );
     // Nor does it serve what it has, or help to elect another leader.
     let (began, mut reader) = (Instant::now(), cluster.reader(other).unwrap());
-    let refusal = "READONLY This node was left behind when a survivor of the cluster went on \
-                   alone; it takes no part";
+    let refusal = "READONLY This node was excluded from the cluster by force-quorum";
     while reader.run("GET a").unwrap() != Value::Error(refusal.into()) {
         assert!(began.elapsed() < WAIT_MAX, "it serves reads");
     }

@@ -48,8 +48,8 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
     }
     let mut reader = cluster.reader(wiped).unwrap();
     // It has nothing, and got nothing.
-    let refusal = "READONLY The other nodes know this one by another data directory; it takes no \
-                   part in the cluster";
+    let refusal = "READONLY The other nodes know this one by another data directory; it is \
+                 excluded from the cluster";
     assert_eq!(reader.run("GET a").unwrap(), Value::Error(refusal.into()));
     for _ in 0..20 {
         for place in [leader, wiped] {

@@ -169,7 +169,8 @@ fn check_functions(path: &str, lines: &[&str], out: &mut Vec<String>) {
         };
         let end = lines[start..].iter().position(|l| {
             let t = l.trim_start();
-            l.len() - t.len() == indent && (t == "}" || t.ends_with("}") && l == line)
+            l.len() - t.len() == indent
+                && (t == "}" || t.ends_with(';') || t.ends_with("}") && l == line)
         });
         let length = end.map_or(0, |end| end + 1);
         let allowed = OVER_LENGTH

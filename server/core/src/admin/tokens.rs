@@ -119,7 +119,10 @@ pub(super) fn tell_refusal(
             (connection.peer, user.escape_ascii(), lines.take_left_out());
         match detail {
             "" => {
-                tracing::warn!(%client, %user, left_out, "client disconnected: the token has expired")
+                tracing::warn!(
+                    %client, %user, left_out,
+                    "client disconnected: the token has expired"
+                )
             }
             _ => {
                 tracing::warn!(%client, %user, reason, left_out, "authentication failed: {detail}")

@@ -11,7 +11,7 @@ use archive::node::{CoreView, Owner, Policy, Share, Situation};
 use archive::spread::WaitingCuts;
 use base::config::archive::duration_text;
 use base::directory::orders::{ArchiveStep, StorageOperation};
-use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_OBJECTION_CUTS, ARCHIVE_WATCH_STEPS};
+use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use base::machine::io::Output;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
@@ -26,6 +26,11 @@ use crate::mesh::question::Asker;
 use crate::metrics::archive::ArchiveFigures;
 
 const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
+
+/// A leader whose log contradicts the archive says so with each cut. After so many periods without
+/// that, the other nodes take the archive for their cluster's.
+const ARCHIVE_OBJECTION_CUTS: u64 = 10;
+
 const UNCONFIRMED: &str = "only a leader can confirm that the archive is this cluster's. Repeat \
                            this once there is one";
 const NOT_SHARED: &str = "the archive is empty at this node. Every node needs the same --archive, \

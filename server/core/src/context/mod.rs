@@ -30,7 +30,6 @@ use pause::Pause;
 use replication::fault::{Fault, is_planted};
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
-use sha2::Digest;
 use system::SystemCopy;
 
 use crate::mesh::lead::CoordinatorMessage;

@@ -28,6 +28,7 @@ use crate::replica::spread::limits::LEADER_WAIT_NS_MAX;
 use crate::replica::spread::verdict::Verdict;
 use crate::tunnel::follower::place_of;
 use crate::tunnel::redirect::{SHARD_DOWN, moved_to};
+use std::sync::Arc;
 
 pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const NOT_IN_TRANSACTIONS: &str =
@@ -113,7 +114,7 @@ pub(super) fn run(
     }
 }
 
-/// This node's users and functions may be outdated. It reads as a follower that is cut off does.
+/// This node's users and functions may be outdated. After READONLY it still reads, as followers do.
 #[cold]
 fn examine_unleased(
     core: &Core,
@@ -128,12 +129,20 @@ fn examine_unleased(
         return Err(text.into());
     }
     examine(core, connection, spec, args)?;
-    let writes = |spec: &CommandSpec| {
-        spec.has(WRITE | MAY_REPLICATE | SYSTEM) || spec.is_script() && !spec.has(READONLY)
+    // A plain read on a server without logins depends on neither.
+    let users = &core.context.auth.users;
+    let is_anonymous = users.is_open()
+        && !connection.login.is_limited()
+        && Arc::ptr_eq(connection.login.user(), users.default_user());
+    let is_guarded = |spec: &CommandSpec| {
+        let reads = spec.name == "fcall_ro" || spec.has(READONLY) && !is_anonymous;
+        reads && !connection.reads_replica
+            || spec.has(WRITE | MAY_REPLICATE | SYSTEM)
+            || spec.is_script() && !spec.has(READONLY)
     };
     let needs_lease = match &connection.transaction {
-        Some(queued) => is_exec(spec) && queued.specs.iter().any(|spec| writes(spec)),
-        None => writes(spec),
+        Some(queued) => is_exec(spec) && queued.specs.iter().any(|spec| is_guarded(spec)),
+        None => is_guarded(spec),
     };
     let wait_ns_max = LEADER_WAIT_NS_MAX.max(3 * core.context.config.election_timeout_ns());
     match needs_lease && !is_planted(Fault::WritesUnleased) {

@@ -133,7 +133,10 @@ impl LongJob {
             && !std::mem::replace(&mut self.is_reported, true)
         {
             let (name, shards) = (callee.name().escape_ascii(), self.held());
-            tracing::warn!(%name, %client, ?shards, ms, "slow script is still running; stop it with SCRIPT KILL");
+            tracing::warn!(
+                %name, %client, ?shards, ms,
+                "slow script is still running; stop it with SCRIPT KILL"
+            );
         }
     }
 

@@ -67,7 +67,10 @@ impl LinkStats {
         self.standing += 1;
         self.made += 1;
         if link == 0 {
-            tracing::info!(node = node.0, %address, protection = Credential::name(shown), "peer connected");
+            tracing::info!(
+                node = node.0, %address, protection = Credential::name(shown),
+                "peer connected"
+            );
         }
     }
 

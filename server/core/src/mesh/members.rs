@@ -54,19 +54,16 @@ impl Out {
     pub fn refusal(self) -> &'static str {
         match self {
             Out::Outdated => {
-                "READONLY The data directory of this node is older than what the node had \
-                 confirmed; it takes no part in the cluster"
+                "READONLY The data directory of this node is older than its acknowledged \
+                 writes; the node is excluded from the cluster"
             }
             Out::Twin => {
-                "READONLY Another process runs as this node of the cluster; this one takes no part"
+                "READONLY Another process runs as this node of the cluster; this one is excluded"
             }
-            Out::LeftBehind => {
-                "READONLY This node was left behind when a survivor of the cluster went on alone; \
-                 it takes no part"
-            }
+            Out::LeftBehind => "READONLY This node was excluded from the cluster by force-quorum",
             Out::Wiped => {
-                "READONLY The other nodes know this one by another data directory; it takes no \
-                 part in the cluster"
+                "READONLY The other nodes know this one by another data directory; it is \
+                 excluded from the cluster"
             }
         }
     }

@@ -20,7 +20,6 @@ use replication::version::Version;
 use super::Replication;
 use super::lead::Serving;
 use super::members::Membership;
-use super::members::peers::unmet_founder;
 use super::settings_exchange::SettingsExchange;
 use super::spread::Spread;
 use crate::context::Context;
@@ -117,14 +116,6 @@ impl Replication {
     /// Whether the first core may change the system keyspace without a client's command.
     pub(crate) fn may_edit_system(&self, context: &Context, store: &Store) -> bool {
         self.decides(context) && !self.leadership.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
-    }
-
-    /// Such a founder may have lost its directory, so its lack of keys means nothing.
-    fn is_unaccepted(&self, context: &Context) -> bool {
-        self.replicas
-            .iter()
-            .next()
-            .is_some_and(|(_, it)| unmet_founder(&self.links, context, it).is_some())
     }
 
     /// Such a node may have keys before it knows the cluster's password.

@@ -158,6 +158,11 @@ impl Plan {
     pub fn upgrades_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0510_0de5).below(4) == 0
     }
+
+    /// Rights are tried without READONLY, at nodes with the default `replica-serve-stale-data`.
+    pub fn probes_leaders_only(&self) -> bool {
+        self.spreads && self.seed.is_multiple_of(2)
+    }
 }
 
 /// Election timeouts that runs have: the default twice.

@@ -1,8 +1,9 @@
 //! An operator grants and revokes numbered rights, each a user and a library. Probes try them.
 //!
 //! A right never works once its end was answered, and always works between its grant and its end.
-//! The nodes have `replica-serve-stale-data no`, so this holds at those that are cut off too.
-//! Every third user logs in by a short-lived JWT, and no command of it runs after the token's end.
+//! This holds at partitioned nodes too, either by `replica-serve-stale-data no` or without
+//! READONLY. Every third user logs in by a short-lived JWT, and no command of it runs after the
+//! token's end.
 
 use harness::client::encode;
 use harness::issuer::SigningKey;
@@ -148,7 +149,8 @@ impl World {
     fn next_probe(&mut self, client: usize, user: Option<u64>) -> (u64, Vec<String>) {
         let known = [self.rights.granted.map(|(n, _)| n), self.rights.revoked.last().copied()];
         let n = user.or(known[self.rng.below(2) as usize]).unwrap_or(0);
-        let mut lines = vec![["READONLY", "READWRITE"][self.rng.below(2) as usize].to_owned()];
+        let reads_replica = self.rng.below(2) == 0 && !self.plan.probes_leaders_only();
+        let mut lines = vec![if reads_replica { "READONLY" } else { "READWRITE" }.to_owned()];
         if client.is_multiple_of(PROBES) {
             lines.push(format!("FCALL_RO f{n} 0"));
         } else {

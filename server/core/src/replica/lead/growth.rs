@@ -223,7 +223,10 @@ fn store_founding(context: &mut Context, founding: &Founding) -> Result<(), Stri
             why
         }
     })?;
-    tracing::info!(peers = %founding.address, "standalone server converted to the first node of a cluster");
+    tracing::info!(
+        peers = %founding.address,
+        "standalone server converted to the first node of a cluster"
+    );
     Ok(())
 }
 

@@ -45,7 +45,10 @@ impl Replication {
             let found = Found { address, instead_of, reached: true };
             let before = self.membership.found.insert(node, found);
             if before.is_none_or(|before| before.address != address) {
-                tracing::info!(node = node.0, %address, before = %instead_of, "peer address changed");
+                tracing::info!(
+                    node = node.0, %address, before = %instead_of,
+                    "peer address changed"
+                );
                 news = true;
             }
         }

@@ -306,6 +306,14 @@ impl Replication {
             self.broadcast_cluster_view(context);
         }
     }
+
+    /// A founder that is not accepted yet may have lost its directory, and must serve no reads.
+    pub(crate) fn is_unaccepted(&self, context: &Context) -> bool {
+        self.replicas
+            .iter()
+            .next()
+            .is_some_and(|(_, it)| unmet_founder(&self.links, context, it).is_some())
+    }
 }
 
 impl Membership {
