@@ -530,10 +530,6 @@ pub const SCRIPT_STALL_MS: u64 = 200;
 /// Default of `large-command-elements`. A read of so many takes 1 to 3 ms, and a thread 0.1 ms.
 pub const LARGE_COMMAND_ELEMENTS: usize = 10_000;
 
-/// An undo, or the command of a woken client, leaves its core from so many elements on. Fewer take
-/// about 30 ms at most, a tenth of the default election timeout.
-pub const HUGE_ELEMENTS_MIN: usize = 50_000;
-
 /// Most shards: their numbers are 16 bits wide, and a slot belongs to one shard.
 pub const SHARDS_MAX: i64 = 4096;
 

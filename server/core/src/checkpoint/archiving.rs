@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use archive::archiver::{Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
-use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX};
+use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS};
 use archive::node::{CoreView, Owner, Policy, Share, Situation};
 use archive::spread::WaitingCuts;
 use base::config::archive::duration_text;
@@ -26,10 +26,6 @@ use crate::mesh::question::Asker;
 use crate::metrics::archive::ArchiveFigures;
 
 const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
-
-/// A leader whose log contradicts the archive says so with each cut. After so many periods without
-/// that, the other nodes take the archive for their cluster's.
-const ARCHIVE_OBJECTION_CUTS: u64 = 10;
 
 const UNCONFIRMED: &str = "only a leader can confirm that the archive is this cluster's. Repeat \
                            this once there is one";
@@ -439,7 +435,7 @@ fn log_expiry(old: &Catalogue, new: &Catalogue) {
 }
 
 fn objection_end_ns(context: &Context) -> u64 {
-    context.now.mono_ns + ARCHIVE_OBJECTION_CUTS * context.config.archive.cut_ms * 1_000_000
+    context.now.mono_ns + OBJECTION_CUTS * context.config.archive.cut_ms * 1_000_000
 }
 
 /// The time for a cut's commit, or for a small checkpoint.
