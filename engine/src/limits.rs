@@ -175,3 +175,6 @@ pub const PENDING_REMOVED_SILENTLY_MAX: usize = 100_000;
 /// An undo, or the command of a woken client, leaves its core from so many elements on. Fewer take
 /// about 30 ms at most, a tenth of the default election timeout.
 pub const HUGE_ELEMENTS_MIN: usize = 50_000;
+
+/// LPOS, LINSERT and LREM examine this many elements on their core, in about 2.5 ms.
+pub const LIST_SEARCH_ELEMENTS_MAX: usize = 100_000;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::call::Call;
+use super::call::{Call, WorkBound};
 use super::parse::integer;
 use crate::effect::EFFECT_BYTES;
 use crate::error::{
@@ -11,6 +11,7 @@ use crate::error::{
 use crate::keyspace::{Missing, Update};
 use crate::value::List;
 use crate::value::list::End;
+use crate::limits::LIST_SEARCH_ELEMENTS_MAX;
 
 type ListUpdate<'a> = Update<'a, List>;
 
@@ -171,7 +172,9 @@ pub fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
     } else {
         return Err(SYNTAX);
     };
-    let answer = match call.space.list(key)?.map(|list| list.find(pivot)) {
+    let list = call.space.list(key)?;
+admit_search(&mut call.bound, list, pivot, 1, false)?;
+let answer = match list.map(|list| list.find(pivot)) {
         None => 0,
         Some(None) => -1,
         Some(Some(at)) => {
@@ -190,7 +193,9 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, element) = (call.args.at(1), call.args.at(3));
     let count = integer(call.args.at(2))?;
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let places: Vec<usize> = match call.space.list(key)? {
+    let list = call.space.list(key)?;
+admit_search(&mut call.bound, list, element, max, count < 0)?;
+let places: Vec<usize> = match list {
         None => Vec::new(),
         Some(list) if count >= 0 => equal_places(list.iter().enumerate(), element, max),
         Some(list) => {
@@ -201,6 +206,15 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     };
     remove_places(call, key, places)
 }
+
+/// A search in a very long list is a large command, unless its matches lie near its start.
+fn admit_search(bound: &mut WorkBound, list: Option<&List>, element: &[u8], matches: usize, is_reverse: bool) -> CommandResult {
+let near = LIST_SEARCH_ELEMENTS_MAX.max(bound.elements_max);
+let Some(list) = list.filter(|list| list.len() > near) else { return Ok(()) };
+let found = match is_reverse {
+true => equal_places(list.iter().rev().take(near).enumerate(), element, matches),
+false => equal_places(list.iter().take(near).enumerate(), element, matches), };
+if found.len() < matches { bound.admit(list.len()) } else { Ok(()) } }
 
 fn equal_places<'l>(
     elements: impl Iterator<Item = (usize, Cow<'l, [u8]>)>,
@@ -246,11 +260,19 @@ struct PositionOptions {
     len_max: usize,
 }
 
+impl PositionOptions {
+/// The number of matches to skip, and the most to return.
+fn matches(&self) -> (usize, usize) { let max = match self.count { None => 1, Some(0) => usize::MAX, Some(count) => count, };
+(self.rank.unsigned_abs() as usize - 1, max) } }
+
 pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_position_options(call)?;
     let element = call.args.at(2);
     let list = call.space.list(call.args.at(1))?;
-    let found = list.map_or_else(Vec::new, |list| positions(list, element, &options));
+    if !(1..=LIST_SEARCH_ELEMENTS_MAX).contains(&options.len_max) {
+let (skipped, max) = options.matches();
+admit_search(&mut call.bound, list, element, max.saturating_add(skipped), options.rank < 0)?; }
+let found = list.map_or_else(Vec::new, |list| positions(list, element, &options));
     match options.count {
         None => match found.first() {
             Some(at) => call.reply.count(*at),
@@ -265,12 +287,7 @@ pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn positions(list: &List, element: &[u8], options: &PositionOptions) -> Vec<usize> {
-    let skipped = options.rank.unsigned_abs() as usize - 1;
-    let max = match options.count {
-        None => 1,
-        Some(0) => usize::MAX,
-        Some(count) => count,
-    };
+    let (skipped, max) = options.matches();
     let len_max = if options.len_max == 0 { usize::MAX } else { options.len_max };
     let len = list.len();
     let elements: Box<dyn Iterator<Item = (usize, Cow<'_, [u8]>)>> = if options.rank > 0 {

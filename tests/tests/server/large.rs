@@ -319,3 +319,25 @@ fn huge_removal_of_a_killed_script_is_undone_beside_the_core() -> Result<()> {
     assert_eq!(large_count(&mut client)?, 2);
     server.stop()
 }
+
+#[test]
+fn far_search_in_a_long_list_leaves_the_core_and_a_near_one_does_not() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "2", "10000")?;
+    let mut client = server.client()?;
+    let push = format!("RPUSH l{}", " a".repeat(1000));
+    (0..101).try_for_each(|_| client.run(&push).map(drop))?;
+    client.run("RPUSH l z")?;
+    for (command, reply, large) in [
+        ("LPOS l a RANK 2", 1, 0),
+        ("LPOS l z RANK -1", 101_000, 0),
+        ("LPOS l z", 101_000, 1),
+        ("LINSERT l BEFORE z y", 101_002, 2),
+        ("LREM l -1 y", 1, 2),
+        ("LREM l 0 y", 0, 3),
+    ] {
+        assert_eq!(client.run(command)?, Value::Integer(reply), "{command}");
+        assert_eq!(large_count(&mut client)?, large, "{command}");
+    }
+    Ok(())
+}
