@@ -9,9 +9,9 @@ use crate::error::{
     CommandError, CommandResult, INDEX_OUT_OF_RANGE, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX,
 };
 use crate::keyspace::{Missing, Update};
+use crate::limits::LIST_SEARCH_ELEMENTS_MAX;
 use crate::value::List;
 use crate::value::list::End;
-use crate::limits::LIST_SEARCH_ELEMENTS_MAX;
 
 type ListUpdate<'a> = Update<'a, List>;
 
@@ -173,8 +173,8 @@ pub fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(SYNTAX);
     };
     let list = call.space.list(key)?;
-admit_search(&mut call.bound, list, pivot, 1, false)?;
-let answer = match list.map(|list| list.find(pivot)) {
+    admit_search(&mut call.bound, list, pivot, 1, false)?;
+    let answer = match list.map(|list| list.find(pivot)) {
         None => 0,
         Some(None) => -1,
         Some(Some(at)) => {
@@ -194,8 +194,8 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     let count = integer(call.args.at(2))?;
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let list = call.space.list(key)?;
-admit_search(&mut call.bound, list, element, max, count < 0)?;
-let places: Vec<usize> = match list {
+    admit_search(&mut call.bound, list, element, max, count < 0)?;
+    let places: Vec<usize> = match list {
         None => Vec::new(),
         Some(list) if count >= 0 => equal_places(list.iter().enumerate(), element, max),
         Some(list) => {
@@ -208,13 +208,21 @@ let places: Vec<usize> = match list {
 }
 
 /// A search in a very long list is a large command, unless its matches lie near its start.
-fn admit_search(bound: &mut WorkBound, list: Option<&List>, element: &[u8], matches: usize, is_reverse: bool) -> CommandResult {
-let near = LIST_SEARCH_ELEMENTS_MAX.max(bound.elements_max);
-let Some(list) = list.filter(|list| list.len() > near) else { return Ok(()) };
-let found = match is_reverse {
-true => equal_places(list.iter().rev().take(near).enumerate(), element, matches),
-false => equal_places(list.iter().take(near).enumerate(), element, matches), };
-if found.len() < matches { bound.admit(list.len()) } else { Ok(()) } }
+fn admit_search(
+    bound: &mut WorkBound,
+    list: Option<&List>,
+    element: &[u8],
+    matches: usize,
+    is_reverse: bool,
+) -> CommandResult {
+    let near = LIST_SEARCH_ELEMENTS_MAX.max(bound.elements_max);
+    let Some(list) = list.filter(|list| list.len() > near) else { return Ok(()) };
+    let found = match is_reverse {
+        true => equal_places(list.iter().rev().take(near).enumerate(), element, matches),
+        false => equal_places(list.iter().take(near).enumerate(), element, matches),
+    };
+    if found.len() < matches { bound.admit(list.len()) } else { Ok(()) }
+}
 
 fn equal_places<'l>(
     elements: impl Iterator<Item = (usize, Cow<'l, [u8]>)>,
@@ -261,18 +269,32 @@ struct PositionOptions {
 }
 
 impl PositionOptions {
-/// The number of matches to skip, and the most to return.
-fn matches(&self) -> (usize, usize) { let max = match self.count { None => 1, Some(0) => usize::MAX, Some(count) => count, };
-(self.rank.unsigned_abs() as usize - 1, max) } }
+    /// The number of matches to skip, and the most to return.
+    fn matches(&self) -> (usize, usize) {
+        let max = match self.count {
+            None => 1,
+            Some(0) => usize::MAX,
+            Some(count) => count,
+        };
+        (self.rank.unsigned_abs() as usize - 1, max)
+    }
+}
 
 pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_position_options(call)?;
     let element = call.args.at(2);
     let list = call.space.list(call.args.at(1))?;
     if !(1..=LIST_SEARCH_ELEMENTS_MAX).contains(&options.len_max) {
-let (skipped, max) = options.matches();
-admit_search(&mut call.bound, list, element, max.saturating_add(skipped), options.rank < 0)?; }
-let found = list.map_or_else(Vec::new, |list| positions(list, element, &options));
+        let (skipped, max) = options.matches();
+        admit_search(
+            &mut call.bound,
+            list,
+            element,
+            max.saturating_add(skipped),
+            options.rank < 0,
+        )?;
+    }
+    let found = list.map_or_else(Vec::new, |list| positions(list, element, &options));
     match options.count {
         None => match found.first() {
             Some(at) => call.reply.count(*at),

@@ -283,6 +283,9 @@ impl Core {
         }
         self.refuse_busy();
         self.jobs.end_turn(&mut self.context);
+        if self.scripts.may_stall() {
+            self.replication.warn_of_stall(&self.context);
+        }
         self.scripts.end_turn(&self.jobs);
         large::answer_pausers(self);
         self.jobs.is_active |= !self.waiting.for_script.is_empty();

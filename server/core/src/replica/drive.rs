@@ -229,8 +229,14 @@ impl Replication {
             self.with_replica(shard, |this, replica| {
                 if !silent {
                     this.replicas.clock.heard[place] += 1;
-                    if replica.group.leader().is_some_and(|leader| !this.links.is_linked(leader)) {
-                        replica.group.on_leader_unlinked();
+                    match replica.group.leader() {
+                        Some(leader) if !this.links.is_linked(leader) => {
+                            replica.group.on_leader_unlinked()
+                        }
+                        Some(leader) if this.stall_warnings.excuses(context, leader, shard) => {
+                            replica.group.excuse_leader()
+                        }
+                        _ => {}
                     }
                     excuse_silence(&mut this.links, context, ShardId(shard), replica);
                 }
@@ -296,6 +302,10 @@ impl Replication {
         while let Some(shard) = self.replicas.commit_notices.take_due(context.now.mono_ns) {
             self.with_replica(shard, |_, replica| replica.group.tell_committed());
         }
+    }
+
+    pub(crate) fn warn_of_stall(&mut self, context: &Context) {
+        self.stall_warnings.send(&mut self.links, &self.replicas, context);
     }
 }
 

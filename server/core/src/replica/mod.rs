@@ -30,6 +30,7 @@ pub mod settings;
 pub mod settings_exchange;
 pub mod shard;
 pub mod spread;
+mod stall_warnings;
 pub mod system;
 pub mod work;
 
@@ -44,6 +45,7 @@ use replication::ids::ShardId;
 use settings_exchange::SettingsExchange;
 use shard::Replica;
 use spread::Spread;
+use stall_warnings::StallWarnings;
 use system::SystemLeases;
 
 use crate::links::Links;
@@ -62,6 +64,7 @@ pub struct Replication {
     pub floors: FloorQueries,
     pub growth: Growth,
     pub spread: Spread,
+    stall_warnings: StallWarnings,
 }
 
 impl Replication {
@@ -81,6 +84,7 @@ impl Replication {
             settings: SettingsExchange::default(),
             floors: FloorQueries::default(),
             growth: Growth::default(),
+            stall_warnings: StallWarnings::default(),
             spread: Spread::new(shard_count),
         }
     }

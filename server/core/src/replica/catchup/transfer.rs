@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::mesh::kinds::{
     ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, JOIN, MOVED,
     NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SCRIPTS, SETTINGS, SPLIT,
-    SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::alignment::on_floor_message;
@@ -72,13 +72,8 @@ impl Replication {
             return self.on_announcement(context, from, body);
         }
         if *kind == FLOOR {
-            return on_floor_message(
-                &mut self.links,
-                &mut self.replicas,
-                context,
-                (from, shard),
-                body,
-            );
+            let Replication { links, replicas, .. } = self;
+            return on_floor_message(links, replicas, context, (from, shard), body);
         }
         if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
             return self.system.on_system_message(&mut self.settings, context, from, *kind, body);
@@ -104,6 +99,7 @@ impl Replication {
                 let piece = Piece { size, stamp, bytes: body[32..].to_vec() };
                 self.on_piece(context, checkpoints, from, shard, (Index(index), offset), piece);
             }
+            (STALL_WARNING, ..) => self.stall_warnings.on_received(context, from, shard),
             (PROGRESS, Some(index), Some(offset), _) => {
                 self.on_progress(context, from, shard, Index(index), offset);
             }
