@@ -126,6 +126,7 @@ fn start(
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let (counts, heard) = channel();
     let runtime_config = runtime::Config {
+        io: runtime::choice::settle_io(None, CORES).unwrap(),
         cores: Some(CORES),
         peer_listen: vec![listen],
         ..runtime::Config::default()

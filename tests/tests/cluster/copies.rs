@@ -209,7 +209,7 @@ fn a_node_that_lacks_what_it_had_confirmed_takes_no_part_and_does_not_abort() {
     scene.exchange(place, &copy);
     scene.cluster.start_node(place).unwrap();
     // A link is refused, or made.
-    scene.await_line(place, " link");
+    scene.await_line(place, "peer connect");
     scene.cluster.stop(place).unwrap();
     scene.check(50);
 }

@@ -108,7 +108,7 @@ fn lone_server_has_all_slots_from_any_start() {
          CLUSTER SLOT-STATS ORDERBY KEY-COUNT ASC DESC => ERR Multiple filters…
          CLUSTER REPLICAS x => ERR Unknown node x
          CLUSTER FAILOVER => ERR You should send CLUSTER FAILOVER to a replica
-         CLUSTER ADDSLOTS 1 => ERR Slots and nodes are not changed this way…",
+         CLUSTER ADDSLOTS 1 => ERR This subcommand is not supported…",
     );
 }
 

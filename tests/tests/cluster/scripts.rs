@@ -164,7 +164,7 @@ fn a_long_exec_without_a_script_outlasts_failover_and_nobody_is_told_busy() {
 /// DEBUG SLEEP stands in for the resize of a huge table, whose duration depends on the machine.
 #[test]
 fn stall_of_a_script_with_a_large_heap_causes_no_election() -> anyhow::Result<()> {
-    let cluster = Cluster::start(3, &["--cores", "1", "--election-timeout-ms", "1000"])?;
+    let cluster = Cluster::start_with(3, &["--cores", "1", "--election-timeout-ms", "1000"])?;
     let leader = cluster.servers[cluster.leader()?].as_ref().unwrap();
     let (mut client, mut other) = (leader.client()?, leader.client()?);
     let hoard = "local t = {} for n = 1, 400 do t[n] = string.rep('x', 65536) .. n end

@@ -296,7 +296,7 @@ fn settings_are_written_back_into_their_file() {
     check(&mut client, "CONFIG GET slowlog-max-len", Value::Array(length));
     std::fs::write(&file, "slowlog-maxlen = 5\n").unwrap();
     let said = Server::refuses(&data.join("other"), &config).unwrap();
-    assert!(said.contains("is 'slowlog-max-len' meant?"), "{said}");
+    assert!(said.contains("did you mean 'slowlog-max-len'?"), "{said}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn is_linked(peer: &Fields) -> bool {
 
 fn of_peer(peer: &Fields) -> String {
     let node = peer.get("node").map_or("?", String::as_str);
-    let link = if is_linked(peer) { "peer connected" } else { "NOT LINKED" };
+    let link = if is_linked(peer) { "linked" } else { "NOT LINKED" };
     let behind = peer.get("behind").map(|count| format!(", {count} entries behind"));
     let gets = peer.get("catch_up").filter(|way| *way != "none");
     let gets = gets.map(|way| format!(", gets what it lacks from {way}"));
