@@ -1,4 +1,5 @@
-//! The positions of a follower's shards for a read, and their floors after a load (ADR 65).
+//! Consistent multi-shard reads at a follower (ADR 65): each shard's applied index, and its floor,
+//! which is the leader's commit index as queried after a checkpoint was loaded.
 
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -16,7 +17,7 @@ use crate::mesh::kinds::FLOOR;
 use crate::mesh::message::Message;
 
 impl Replication {
-    /// With each tick, until all own shards have their floors.
+    /// Queries the leader on each tick, until all of this core's shards have their floors.
     pub(super) fn ask_for_floors(&mut self, context: &Context) {
         let FloorQueries { loaded_ns, next_ns } = self.floors;
         if context.now.mono_ns < next_ns
@@ -59,7 +60,7 @@ impl FloorQueries {
 }
 
 impl Replicas {
-    /// Adds an own shard as it is now.
+    /// Adds the current position and dependencies of one of this core's shards to `alignment`.
     pub(crate) fn note_position(&self, shard: u16, alignment: &mut Alignment) {
         let Some(replica) = self.get(shard) else { return };
         let (own, applied) = (&replica.dependencies, replica.applied);

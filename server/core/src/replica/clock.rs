@@ -1,9 +1,9 @@
-//! The clock of a core's groups. Most of its ticks do nothing but count
-//! ([`replication::group::Group::counting_ticks`]): for those no group is looked at, and none has a
-//! turn. With many groups that is most of what an idle cluster would do.
+//! The tick clock of a core's Raft groups. Most ticks only advance counters
+//! ([`replication::group::Group::counting_ticks`]), so they are applied lazily, without waking the
+//! core. With many groups they would be most of an idle cluster's work.
 //!
-//! Time in which the process did not run is none, however long it was: of the ticks that a sleep
-//! was to last no more are counted than were meant to pass, and after it there is one.
+//! Time during which the process was paused does not count: a sleep yields at most the planned
+//! number of ticks, however long it lasted.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
 
@@ -13,17 +13,17 @@ pub struct Clock {
     /// Ticks so far, and when the last one was.
     pub(crate) ticks: u64,
     pub(crate) last_ns: u64,
-    /// The tick that has a turn: so many behind the last one.
+    /// The number of ticks from the last one to the next wake-up.
     pub(crate) planned: u64,
-    /// By shard: up to which tick its group knows of them, and for which it has to be looked at.
+    /// Per shard: the last tick applied to its group, and the tick at which it must next be driven.
     pub(crate) heard: Vec<u64>,
     pub(crate) due: Vec<u64>,
-    /// With which what is looked at only now and then was looked at last.
+    /// The tick of the last periodic check.
     pub(crate) looked: u64,
 }
 
 impl Clock {
-    /// Of no group, until [`Clock::set_due`] is said of it.
+    /// No group is due until [`Clock::set_due`] is called for it.
     pub fn new(shard_count: usize, tick_ns: u64) -> Clock {
         let (heard, due) = (vec![0; shard_count], vec![u64::MAX; shard_count]);
         Clock { tick_ns, planned: 1, heard, due, ..Clock::default() }
@@ -33,7 +33,7 @@ impl Clock {
         self.last_ns + self.planned * self.tick_ns
     }
 
-    /// Counts what has passed before a turn, but not the tick that has one.
+    /// Counts the elapsed ticks, excluding the planned wake-up tick.
     pub fn count(&mut self, now_ns: u64) {
         let passed = now_ns.saturating_sub(self.last_ns) / self.tick_ns.max(1);
         let counted = passed.min(self.planned.saturating_sub(1));
@@ -42,19 +42,19 @@ impl Clock {
         self.last_ns += counted * self.tick_ns;
     }
 
-    /// Ticks of which a shard's group has not heard; it does now.
+    /// Returns the number of ticks not yet applied to a shard's group, and marks them applied.
     pub fn hear(&mut self, shard: usize) -> usize {
         let heard = self.heard[shard];
         self.heard[shard] = heard.max(self.ticks);
         self.ticks.saturating_sub(heard) as usize
     }
 
-    /// A shard's group has to be looked at for the tick behind so many that count.
+    /// Schedules a shard's group for the tick after `counting` idle ticks.
     pub fn set_due(&mut self, shard: usize, counting: u64) {
         self.due[shard] = self.ticks + 1 + counting;
     }
 
-    /// Whether what is looked at only now and then is due.
+    /// Whether the periodic check, once per heartbeat interval, is due.
     pub(super) fn looks(&mut self) -> bool {
         let looks = self.ticks >= self.looked + GROUP_HEARTBEAT_TICKS as u64;
         if looks {

@@ -1,5 +1,5 @@
-//! Commit notices. A leader tells the others by messages of their own what is committed: if for so
-//! long no entries have gone to them that would have said it ([`Group::has_untold`]).
+//! Timers for commit notices. The commit index normally travels with new entries. If none are sent
+//! for a while, the leader sends it in a separate message ([`Group::has_untold`]).
 
 use std::collections::VecDeque;
 
@@ -10,10 +10,9 @@ use replication::group::Group;
 
 #[derive(Debug, Default)]
 pub struct CommitNotices {
-    /// By shard: since when something is untold.
+    /// Per shard: since when its commit index has been unsent.
     since_ns: Vec<Option<u64>>,
-    /// Shards with the time since when, the earliest in front; told of meanwhile if the time is not
-    /// the shard's any more.
+    /// Start times and shards, oldest first. An item is stale if its time differs from `since_ns`.
     waiting: VecDeque<(u64, u16)>,
 }
 
@@ -22,7 +21,7 @@ impl CommitNotices {
         CommitNotices { since_ns: vec![None; shard_count], waiting: VecDeque::new() }
     }
 
-    /// Whether a shard's group has something untold.
+    /// Records whether a shard's group has an unsent commit index.
     pub(super) fn note(&mut self, shard: u16, is_untold: bool, now_ns: u64) {
         let since_ns = &mut self.since_ns[usize::from(shard)];
         match is_untold && !is_taken(Point::CommittedToldLate) {
@@ -36,7 +35,7 @@ impl CommitNotices {
         self.drop_told();
     }
 
-    /// Leaves out what was told meanwhile, so that nobody wakes for it.
+    /// Drops stale items, so that they cause no wake-up.
     fn drop_told(&mut self) {
         while let Some((since_ns, shard)) = self.waiting.front()
             && self.since_ns[usize::from(*shard)] != Some(*since_ns)
@@ -45,7 +44,7 @@ impl CommitNotices {
         }
     }
 
-    /// A shard whose others wait for too long.
+    /// Takes a shard whose commit notice is due.
     pub(super) fn take_due(&mut self, now_ns: u64) -> Option<u16> {
         self.wake_ns().filter(|wake_ns| now_ns >= *wake_ns)?;
         let (_, shard) = self.waiting.pop_front()?;

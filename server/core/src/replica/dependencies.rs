@@ -1,5 +1,5 @@
-//! The parts that other shards must have applied before a follower reads them together with this
-//! one (ADR 65).
+//! A shard's cross-shard transaction dependencies: the entries that other shards must have applied
+//! before a follower reads them together with this shard (ADR 65).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub struct Dependencies {
     pub(super) floor: Floor,
 }
 
-/// A core's questions for the floors of its shards.
+/// State of a core's queries for floors: the leader's commit indexes after a checkpoint load.
 pub struct FloorQueries {
     /// The newest load of any shard of this node.
     pub(super) loaded_ns: u64,
@@ -50,12 +50,12 @@ impl Dependencies {
         self.recent.push_back((index, transaction));
     }
 
-    /// The entries from this one on are void, or will come again.
+    /// Forgets the entries from `from` on, which are void or will be delivered again.
     pub fn truncate(&mut self, from: Index) {
         self.recent.truncate(self.recent.partition_point(|(index, _)| *index < from));
     }
 
-    /// This node leads all shards, so each has all its parts.
+    /// Called when this node leads all shards, so every transaction is complete.
     pub fn clear(&mut self) {
         *self = Dependencies { floor: self.floor, ..Default::default() };
     }

@@ -1,4 +1,4 @@
-//! The turn of the groups: messages of other nodes, durable writes, ticks.
+//! Drives a core's Raft groups in each turn (event loop pass): messages, durable writes, ticks.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
 use replication::buggify::{Point, is_taken};
@@ -27,8 +27,8 @@ use crate::replica::members::peers::unmet_founder;
 use crate::store::Store;
 
 impl Replication {
-    /// A message of another node for the group of a shard that is at home on this core, if there is
-    /// one. Its checksum held: what cannot be read is another program's.
+    /// Handles a peer's message for one of this core's shards. The checksum was valid, so a message
+    /// that cannot be decoded comes from a different program version.
     pub(crate) fn on_group_message(
         &mut self,
         context: &mut Context,
@@ -55,7 +55,7 @@ impl Replication {
             return;
         };
 
-        // Clients of a shard that is served have to be told first.
+        // A serving shard accepts no checkpoint until its clients have been notified.
         let is_served = replica.executes();
         let is_here = |index| checkpoints.has(shard, index) && !is_served;
         let result = match block {
@@ -76,12 +76,12 @@ impl Replication {
         }
     }
 
-    /// The log is durable up to here: what rests on it may leave. A follower that has much to apply
-    /// says so later, and its leader waits for it: no more than what that lets be under way comes.
+    /// Reports durable writes to the groups, which unblocks their messages. A follower with a large
+    /// apply backlog delays this, so the leader's in-flight limit provides backpressure.
     pub(crate) fn note_group_writes(&mut self, context: &Context, store: &Store, durable: Lsn) {
         let pending_max = context.config.catch_up_memory_bytes;
         self.for_each_writing(|this, shard, replica| {
-            // Unless it waits for what comes: an entry that says that a transaction is decided.
+            // Do not delay if the backlog is waiting for a later entry that decides a transaction.
             let applies = |next: &Entry| next.index <= store.release.point(shard);
             let much = replica.pending_bytes > pending_max;
             if much
@@ -105,7 +105,7 @@ impl Replication {
         });
     }
 
-    /// The first steps of the groups' turn: durable writes, the clock, commits to tell.
+    /// First steps of the groups' turn: durable writes, ticks and commit notices.
     pub(crate) fn begin_driving(
         &mut self,
         context: &mut Context,
@@ -163,7 +163,7 @@ impl Replication {
             }
         }
         let memory_bytes = context.config.catch_up_memory_bytes;
-        // What stands behind a checkpoint that is on its way is needed once it is there.
+        // The follower will need the entries after a checkpoint that is in transfer.
         if log_follows_sent(context, store, shard, replica) {
             replica.group.forget_beyond(memory_bytes, replica.applied);
         }
@@ -182,19 +182,19 @@ impl Replication {
     ) {
         match context.homes().get(usize::from(message.shard.0)) {
             Some(home) if *home != context.id => {
-                // Groups send again; what waits for a core must not grow without bound.
+                // Raft retransmits, so drop the message to keep the cross-core queue bounded.
                 if context.backpressure.is_mesh_full() {
                     self.links.stats.dropped_pressed += 1;
                 } else {
                     context.outbox.add_group_message(*home, from, message.shard, message.payload);
                 }
             }
-            // Also of a shard that there is not: it is counted there.
+            // This includes unknown shards, which `on_group_message` counts.
             _ => self.on_group_message(context, store, checkpoints, from, message),
         }
     }
 
-    /// What links of another core brought for our shards.
+    /// Handles peer messages that another core received for this core's shards.
     pub(crate) fn on_group_messages(
         &mut self,
         context: &mut Context,
@@ -208,9 +208,8 @@ impl Replication {
         }
     }
 
-    /// What this core's groups do as time passes. Of those for which this tick only counts nothing
-    /// is seen. Where time stands still only who leads hears of it, in case that it is not to lead
-    /// any more.
+    /// Ticks this core's groups, skipping those that would only advance counters. A silent node
+    /// ticks no group, except the ones that a removed node still leads, so that it steps down.
     pub(crate) fn tick_groups(
         &mut self,
         context: &mut Context,
@@ -240,7 +239,7 @@ impl Replication {
                     }
                     excuse_silence(&mut this.links, context, ShardId(shard), replica);
                 }
-                // Without ticks a replica that has just started neither votes nor stands.
+                // Without ticks, a newly started replica neither votes nor campaigns.
                 let abstains = unmet_founder(&this.links, context, replica).is_some();
                 if !silent && !abstains || removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
@@ -254,7 +253,7 @@ impl Replication {
         let looks = clock.looks();
         self.tend_catch_up(context, store, checkpoints);
         if !silent {
-            // Nobody is served while the leads are apart.
+            // No client is served until one node leads all shards.
             if (looks || !steady) && self.leadership.mode() != Mode::PerShard {
                 self.unspread_groups();
                 self.gather_leads(context, store);
@@ -267,8 +266,8 @@ impl Replication {
         self.drive_members(context, store, looks);
     }
 
-    /// Whether all is as it should be, and nothing is under way that looks at the time: steps are
-    /// due otherwise that no change of a group's own brings.
+    /// Whether the node is in a steady state, with no timed operation in progress. Otherwise no
+    /// tick may be skipped, since work can become due without any change in a group.
     fn is_steady(&self, context: &Context) -> bool {
         let serves = match self.leadership.serving() {
             Serving::Everything => true,
@@ -282,7 +281,7 @@ impl Replication {
         serves && quiet && !is_group_silent(&self.membership, &self.handover, context)
     }
 
-    /// Decides, at the end of a turn, which tick has the next one.
+    /// At the end of a turn, chooses the tick at which the core wakes next.
     pub(crate) fn plan_tick(&mut self, context: &Context, store: &Store) {
         let steady = self.is_steady(context);
         let Replicas { clock, scheduled, awake, .. } = &mut self.replicas;
@@ -315,7 +314,7 @@ impl Replicas {
     }
 }
 
-/// This node has no part in the groups any more.
+/// Whether this node has stopped participating in Raft: it was removed, or is about to exit.
 pub(crate) fn is_group_silent(
     membership: &Membership,
     handover: &Handover,
@@ -324,8 +323,8 @@ pub(crate) fn is_group_silent(
     membership.removed || handover.is_all_quiet(context)
 }
 
-/// Heartbeats and their answers may wait behind a long message. While one is on its way, and
-/// for an election timeout after that, the other side counts as heard.
+/// A large message can delay heartbeats and their responses. While one is in flight, and for an
+/// election timeout afterwards, the peer counts as active.
 fn excuse_silence(links: &mut Links, context: &Context, shard: ShardId, replica: &mut Replica) {
     let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
     match group.leader() {
@@ -337,7 +336,7 @@ fn excuse_silence(links: &mut Links, context: &Context, shard: ShardId, replica:
     }
 }
 
-/// How many ticks may pass before a group has to be looked at.
+/// How many ticks may pass before a group must be driven.
 pub(crate) fn counting_ticks(context: &Context, replica: &Replica) -> u64 {
     let is_tended = replica.checkpoint_lacked_ns.is_some()
         || !replica.sending.is_empty()

@@ -1,12 +1,12 @@
-//! The nodes that have on stable storage what is released of this core's shards, for clients that
-//! wait for that ([`crate::admin::wait`]). Lives on the shards' core.
+//! Tracks which nodes have durably stored the released (committed and visible) entries of this
+//! core's shards, for WAIT and WAITAOF ([`crate::admin::wait`]).
 //!
-//! A watch notes how far each shard is released, and tells its asker of each node as soon as that
-//! has confirmed all of it; of this node, once its log is durable. What a follower confirms is on
-//! its disk, and what an earlier watch waits for is part of what a later one does: so each node is
-//! past a first few of the watches. Where nobody waits all this is one branch a turn.
+//! A watch records each shard's released index. It reports each follower that has acknowledged
+//! those indexes, and this node once its log is durable. Followers acknowledge only durable
+//! entries, and later watches cover earlier ones, so each node satisfies a prefix of the watches.
+//! Without watches the cost is one branch per event loop pass.
 //!
-//! Nodes that have yet to become voters count too: what counts is where the data is.
+//! Learners count too, since only the location of the data matters.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,6 @@ struct Watch {
     written: Option<Lsn>,
 }
 
-/// How far the log of a core is.
 #[derive(Clone, Copy)]
 struct LogAt {
     appended: Lsn,
@@ -40,13 +39,13 @@ struct LogAt {
 
 #[derive(Default)]
 pub struct Holders {
-    /// In the order in which they came.
+    /// In order of creation.
     watches: BTreeMap<u64, Watch>,
     by_asker: BTreeMap<Asker, u64>,
     next: u64,
-    /// Watches from here on were told nothing yet.
+    /// The first watch that has had no answer yet.
     first_untold: u64,
-    /// By node, this one included: it has what all watches before this one wait for.
+    /// Per node, including this one: the first watch that it does not satisfy.
     reached: BTreeMap<NodeId, u64>,
 }
 
@@ -63,7 +62,7 @@ impl Holders {
         }
     }
 
-    /// Nodes have come so far in each shard, and this one's log: who is to be told what.
+    /// Takes the followers' match indexes and the local log position. Returns the answers to send.
     fn advance(
         &mut self,
         others: &BTreeMap<NodeId, Vec<u64>>,
@@ -100,7 +99,7 @@ impl Holders {
         answers
     }
 
-    /// A node is past the watches that hold, up to the first that does not.
+    /// Advances a node to the first watch that it does not satisfy.
     fn reach(
         &mut self,
         node: NodeId,
@@ -118,7 +117,8 @@ impl Holders {
         self.reached.get(&node).is_some_and(|reached| *reached > number)
     }
 
-    /// A lone server has got groups. Its watches named none, so any node would do for them.
+    /// Fills in the watches when a standalone server becomes a cluster. They had no indexes, so any
+    /// node would satisfy them.
     pub(crate) fn renew_watches(&mut self, replicas: &Replicas, store: &Store) {
         let released = replicas.released_of_groups(store);
         self.watches.values_mut().for_each(|watch| watch.released.clone_from(&released));
@@ -126,7 +126,7 @@ impl Holders {
 }
 
 impl Watch {
-    /// Whether a node has all, that has come so far in each shard.
+    /// Whether a node with these match indexes satisfies the watch.
     fn is_held(&self, matched: &[u64]) -> bool {
         let mut shards = self.released.iter().zip(matched);
         shards.all(|(released, matched)| released <= matched) || is_planted(Fault::HoldersAssumed)
@@ -134,13 +134,13 @@ impl Watch {
 }
 
 impl Replication {
-    /// Tells who asks which nodes have what is released now: at the end of the turn, and later.
+    /// Adds a watch on the entries released so far. Answers start at the end of this turn.
     pub(crate) fn watch_holders(&mut self, store: &Store, asker: Asker, watching: Watching) {
         let released = self.replicas.released_of_groups(store);
         self.holders.add(Watch { asker, watching, released, written: None });
     }
 
-    /// Ends the turn for those that wait: what other nodes have confirmed in it is known.
+    /// Returns the answers that are due at the end of a turn.
     pub(crate) fn news_of_holders(
         &mut self,
         context: &Context,
@@ -155,7 +155,7 @@ impl Replication {
         self.holders.advance(&others, own, log)
     }
 
-    /// How far each other node has come in each of this core's shards: who is in all of them.
+    /// The match indexes, per shard, of each peer that is in all of this core's groups.
     fn matched_by_others(&self, context: &Context) -> BTreeMap<NodeId, Vec<u64>> {
         if self.leadership.mode() == Mode::PerShard {
             return self.matched_by_rank(context);
@@ -172,8 +172,8 @@ impl Replication {
         all
     }
 
-    /// Where leaders are spread each shard has other followers. The furthest of each counts as one
-    /// node, the second as another. Shards that are not served here count as complete.
+    /// With per-shard leaders, followers differ by shard. The most advanced follower of each counts
+    /// as one node, the second as another. Shards not served here count as complete.
     fn matched_by_rank(&self, context: &Context) -> BTreeMap<NodeId, Vec<u64>> {
         let roster = self.roster();
         let ranks = roster.nodes.len().min(roster.layout.replicas.into()).saturating_sub(1);
@@ -211,7 +211,7 @@ mod tests {
         holders.add(Watch { asker, watching, released: released.into(), written: None });
     }
 
-    /// Tickets with the nodes that they are told of.
+    /// Returns each answered ticket with the nodes reported to it.
     fn told(
         holders: &mut Holders,
         others: &[(u64, &[u64])],
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(told(&mut holders, &[(2, &[6, 9]), (3, &[4, 9])], None), []);
         let last = told(&mut holders, &[(2, &[6, 9]), (3, &[5, 20])], None);
         assert_eq!(last, [(7, vec![3], false)]);
-        // One that joins counts once it has all; one that was away is told of once.
+        // A new node counts once it has caught up; a returning node is not reported twice.
         assert_eq!(told(&mut holders, &[(2, &[6, 9]), (4, &[5, 9])], None), [(7, vec![4], false)]);
         assert_eq!(told(&mut holders, &[(3, &[5, 20]), (4, &[5, 9])], None), []);
     }

@@ -40,7 +40,7 @@ pub struct Leadership {
     /// The leader, as the coordinator has announced it.
     pub(super) lead: Lead,
 
-    // The cores of a single leader begin and end their leadership together (ADR 16).
+    // The leader epoch, which the cores of a single leader enter and leave together (ADR 16).
     pub(super) period: LeaderEpoch,
     /// All cores have entered the period.
     pub(super) is_open: bool,
@@ -125,7 +125,7 @@ impl Leadership {
         self.period.is_primary()
     }
 
-    /// Whether all cores of the node are.
+    /// Whether all cores have entered the leader epoch.
     pub(crate) fn is_open(&self) -> bool {
         self.is_open
     }

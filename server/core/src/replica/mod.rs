@@ -1,18 +1,17 @@
-//! This core's replicas of shards that other nodes have too: what a group decides becomes log
-//! records, messages, memory, and the right to serve clients.
+//! This core's shard replicas. Turns the output of their Raft groups into log records, messages,
+//! in-memory state and the right to serve clients.
 //!
-//! A leader executes at once and holds replies until its group has committed what they tell. A
-//! follower applies what is committed. A leader that loses its term has executed what may never be
-//! committed: its clients are closed, and where there is such a thing the shard's memory is thrown
-//! away and read again from its checkpoint and the log.
+//! A leader executes commands at once and holds replies until the entries commit. A follower
+//! applies committed entries. A deposed leader may have executed entries that never commit: it
+//! disconnects its clients and, if necessary, reloads the shard from its checkpoint and log.
 //!
 //! - [`leadership`]: the role of this node. Read first.
-//! - [`shard`]: one replica. [`replicas`]: all of a core. [`drive`]: their turn, by `clock` and
-//!   `commit_notices`. [`work`]: writes, messages and entries to apply.
-//! - [`release`]: committed entries become released. [`holders`]: the nodes that have them.
-//! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: followers that lag.
+//! - [`shard`]: one replica. [`replicas`]: all of a core. [`drive`]: their event loop, timed by
+//!   `clock` and `commit_notices`. [`work`]: writes, messages and entries to apply.
+//! - [`release`]: making committed entries visible. [`holders`]: the nodes that store them.
+//! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
-//! - [`settings`]: reports and orders of nodes. [`dependencies`]: whole reads at followers.
+//! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
 
 mod alignment;
 pub mod catchup;
@@ -95,7 +94,7 @@ impl Replication {
         self.replicas.put(shard, replica);
     }
 
-    /// Each replica in turn, taken out meanwhile.
+    /// Calls `act` for each replica, which is taken out of `replicas` during the call.
     pub(crate) fn for_each_replica(
         &mut self,
         mut act: impl FnMut(&mut Self, ShardId, &mut Replica),
@@ -105,8 +104,8 @@ impl Replication {
         }
     }
 
-    /// Those whose groups have written what is not known to be durable, taken out meanwhile; false
-    /// says of one that it has no more of that. Whoever changes one says so.
+    /// Calls `act` for each replica with log writes in flight, taking it out meanwhile. `act`
+    /// returns whether any remain, and must schedule the replica if it changes it.
     pub(crate) fn for_each_writing(
         &mut self,
         mut act: impl FnMut(&mut Self, ShardId, &mut Replica) -> bool,

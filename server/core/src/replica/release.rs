@@ -1,5 +1,5 @@
-//! A write of this core's log is durable, or another core reports: what that decides is released,
-//! and who waited for it is told.
+//! Releases entries, that is, makes them visible to clients once they are committed and their
+//! cross-shard transactions are decided. Triggered by durable writes and other cores' reports.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ impl Replication {
     /// Entries were closed. Replies do not wait for them with `--durability interval` and `none`.
     pub(crate) fn note_closed(&mut self, context: &mut Context, store: &mut Store) {
         if self.replicas.is_grouped() {
-            // Their groups say what is committed.
+            // In a cluster, the Raft groups determine what is committed.
             let release = &mut store.release;
             store.gate.on_durable(Lsn(0), |shard, index| {
                 if is_planted(Fault::AnswersUncommitted) {
@@ -71,7 +71,7 @@ impl Replication {
         self.release_decided(context, store);
     }
 
-    /// Releases what is decided now, and tells the other participants' owners what is committed.
+    /// Releases newly decided entries, and reports commits to the other participants' cores.
     pub(crate) fn release_decided(&mut self, context: &mut Context, store: &mut Store) {
         while let Some(report) = store.release.poll_report() {
             let home = context.home_of(report.to.0);
@@ -83,10 +83,10 @@ impl Replication {
         }
         while let Some((shard, Index(index))) = store.release.poll_advanced() {
             if !self.replicas.executes(shard.0) {
-                // Memory follows as it is applied.
+                // On a follower, entries become visible as they are applied.
                 continue;
             }
-            // Unless it is that one whose entries are being taken, which sees to it itself.
+            // A replica that is being driven is absent here, and updates the index itself.
             if let Some(replica) = self.replicas.get_mut(shard.0) {
                 replica.applied = Index(index);
             }
@@ -99,7 +99,7 @@ impl Replication {
         store.notify_waiters(context);
     }
 
-    /// Releases what was decided during a cut.
+    /// Releases the entries held back during a cut (a consistent point for the archive).
     pub(crate) fn end_reply_hold(&mut self, context: &mut Context, store: &mut Store) {
         if std::mem::take(&mut self.spread.holds_replies) {
             for (shard, _) in self.replicas.iter_awake().filter(|(_, replica)| replica.executes()) {
@@ -111,8 +111,7 @@ impl Replication {
 }
 
 impl Replicas {
-    /// Appends the entry of one shard to its group's log; what the core's log has to hold of it,
-    /// and when it is committed, the group says.
+    /// Proposes a shard's entry to its Raft group, which decides what to log and when it commits.
     pub(crate) fn propose_entry(
         &mut self,
         context: &Context,
@@ -141,10 +140,10 @@ impl Replicas {
             }
             store.release.note_marked(shard, decided);
         } else if let Some(effects) = taken {
-            // They show that memory is ahead of the log.
+            // Leftover effects mark the in-memory state as ahead of the log.
             held.effects.put_back(effects.to_vec());
         }
-        // Whether it could be appended or not: who waits for it is told or closed.
+        // Even if the proposal failed: waiting clients must get a reply or be disconnected.
         store.gate.add_entry(shard.0, index.0, Lsn(0));
     }
 }
@@ -153,7 +152,7 @@ impl Replicas {
 fn release_through(store: &mut Store, shard: u16, index: u64) {
     let place = usize::from(shard);
     store.released[place] = store.released[place].max(index);
-    // An entry that was released before it was durable has others behind it by now.
+    // An entry released before it was durable may have successors by now.
     if let Some(held) = store.shards.get_mut(place) {
         held.release_up_to(index);
     }

@@ -1,5 +1,5 @@
-//! The replicas of a core's shards, and which of them have something to do: with many shards most
-//! turns touch few, and looking at each costs more than all else that an idle cluster does.
+//! A core's replicas, and the schedule of those with pending work. Most turns (event loop passes)
+//! touch few shards, and scanning all would dominate the cost of an idle cluster.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -17,30 +17,27 @@ use super::dependencies::Dependencies;
 use super::leadership::Mode;
 use super::shard::{Replica, Standing};
 
-/// The replicas of a core.
 #[derive(Default)]
 pub struct Replicas {
-    /// The node has peers. A core of it may have no shard.
+    /// The node is in a cluster, even if this core has no shard.
     is_grouped: bool,
     pub(super) core_count: usize,
-    /// With a leader per shard: the shards whose groups were driven since the flows looked.
+    /// With a leader per shard: the shards driven since `Core` last took this list.
     driven: Vec<u16>,
-    /// By shard; of other cores' none.
+    /// `None` for the shards of other cores.
     pub(super) by_shard: Vec<Option<Box<Replica>>>,
-    /// By shard: whether its replica may have changed since its group was driven, or waits for what
-    /// no change of its own brings.
+    /// Replicas that may have changed since they were driven, or that wait for an external event.
     pub(super) scheduled: ShardBits,
-    /// All that are not dormant. Those that are stirred are among them.
+    /// Replicas that are not dormant; a superset of `scheduled`.
     pub(super) awake: ShardBits,
-    /// The groups' clock.
     pub(super) clock: Clock,
     pub(super) commit_notices: CommitNotices,
-    /// By shard: whether its group has written what is not known to be durable.
+    /// Replicas with log writes not yet known to be durable.
     pub(super) writing: ShardBits,
     /// By shard: whether memory is ahead of what is committed. Kept beside the replicas, each of
     /// which is taken out while its group is driven.
     executing: Vec<bool>,
-    /// What all replicas together allow, unless one may have changed since that was looked at.
+    /// Cached summary, cleared whenever a replica may have changed.
     overall: Cell<Option<Overall>>,
     /// Bytes of entries that this turn has applied, of all shards.
     pub(super) applied_bytes: usize,
@@ -51,12 +48,12 @@ pub struct Replicas {
     pub(super) thrown_away: Vec<u16>,
 }
 
-/// What matters of all replicas together.
+/// A summary of all replicas of a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Overall {
-    /// All execute, and their groups are led from here.
+    /// All replicas lead and execute commands.
     pub serves: bool,
-    /// One has lost what it needs for that.
+    /// At least one replica can no longer serve.
     pub has_lost: bool,
     /// When the first of the leases ends; zero where one is missing.
     pub leased_until_ns: u64,
@@ -124,12 +121,12 @@ impl Replicas {
         self.is_grouped
     }
 
-    /// Whether a shard's memory has what clients' commands did, ahead of what is committed.
+    /// Whether the shard executes commands here, so that its memory may be ahead of the commit.
     pub(crate) fn executes(&self, shard: u16) -> bool {
         self.executing.get(usize::from(shard)).is_none_or(|executing| *executing)
     }
 
-    /// An operation takes a shard's memory along, or brings it back.
+    /// Records that an operation has borrowed or returned a shard.
     pub(crate) fn note_out(&mut self, shard: u16, is_out: bool) {
         if let Some(replica) = self.get_mut(shard) {
             replica.is_out = is_out;
@@ -177,7 +174,7 @@ impl Replicas {
         self.take(shard)
     }
 
-    /// Puts a replica back whose group was driven, and only counts for so many ticks.
+    /// Puts back a driven replica, which may skip the next `ticks` ticks.
     pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64, mode: Mode) {
         let is_per_shard = mode == Mode::PerShard;
         self.driven.extend(is_per_shard.then_some(shard));
@@ -195,7 +192,7 @@ impl Replicas {
         numbered.filter_map(|(shard, replica)| Some((shard as u16, replica.as_deref()?)))
     }
 
-    /// Without the dormant ones, which are most in a large cluster: for what every turn asks.
+    /// Skips dormant replicas, the majority in a large cluster. Use this in per-turn code.
     pub(crate) fn iter_awake(&self) -> impl Iterator<Item = (u16, &Replica)> {
         self.awake.iter().filter_map(|shard| Some((shard, self.get(shard)?)))
     }
@@ -205,7 +202,7 @@ impl Replicas {
         self.clock.count(now_ns);
     }
 
-    /// When the groups want their next tick, or have something to say.
+    /// When the next tick or commit notice is due.
     pub fn next_wake_ns(&self) -> Option<u64> {
         let tick_ns = self.is_grouped().then(|| self.clock.wake_ns());
         tick_ns.into_iter().chain(self.commit_notices.wake_ns()).min()
@@ -216,13 +213,13 @@ impl Replicas {
         self.iter_awake().any(|(_, replica)| !replica.sending.is_empty())
     }
 
-    /// Whether a shard's memory is being read again, or may have to be.
+    /// Whether a shard is being reloaded from disk, or may have to be.
     pub(crate) fn lacks_memory(&self, shard: u16) -> bool {
         let standing = self.get(shard).map(|replica| replica.standing);
         matches!(standing, Some(Standing::Aside | Standing::Rebuilding { .. }))
     }
 
-    /// Whether memory is being read again, so that nothing on the disk may go.
+    /// Whether any shard is being reloaded, in which case no file may be deleted.
     pub fn is_rebuilding(&self) -> bool {
         self.rebuilding().next().is_some()
     }
@@ -238,7 +235,7 @@ impl Replicas {
         self.overall.set(None);
     }
 
-    /// A shard's group has written what will be durable later.
+    /// Records that a shard's group has a log write in flight.
     pub(crate) fn note_write(&mut self, shard: u16) {
         self.writing.set(shard, true);
     }
@@ -299,7 +296,7 @@ impl Replicas {
 }
 
 impl Replica {
-    /// Other nodes have the shard. No tick concerns it, and only a message can change that.
+    /// Whether only other nodes host the shard. It needs no ticks until a message arrives.
     fn is_dormant(&self) -> bool {
         self.group.is_bystander()
             && self.standing == Standing::Following
@@ -308,8 +305,8 @@ impl Replica {
             && self.pins.is_empty()
     }
 
-    /// Whether it may have something to do that no change of its own brings: the other shards
-    /// decide what is to be applied, and the log becomes durable.
+    /// Whether the replica waits for an external event: other shards' decisions, or a durable
+    /// write.
     fn waits(&self) -> bool {
         let awaits_memory = matches!(self.standing, Standing::Aside | Standing::Rebuilding { .. });
         !self.pending.is_empty() || awaits_memory
@@ -317,14 +314,14 @@ impl Replica {
 }
 
 const CONFIG: GroupConfig = GroupConfig {
-    // As an operator has it.
+    // Set from the configuration.
     tick_ns: 0,
     heartbeat_ticks: GROUP_HEARTBEAT_TICKS,
     election_ticks: GROUP_ELECTION_TICKS,
     patience_ticks: 0,
     message_bytes_max: GROUP_MESSAGE_BYTES_MAX,
     messages_in_flight_max: GROUP_MESSAGES_IN_FLIGHT_MAX,
-    // What is executed must be appended; commands wait before there is too much (`serving`). With
-    // the largest number it would not be counted.
+    // Executed commands must always be appended, so `serving` applies the backpressure instead.
+    // `u64::MAX` would disable the accounting.
     uncommitted_bytes_max: u64::MAX - 1,
 };

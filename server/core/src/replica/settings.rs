@@ -1,5 +1,5 @@
-//! Reports and orders about cluster settings, between a node and the leader of the first shard
-//! (ADR 60). They live on the first core.
+//! Replicates cluster settings (ADR 60). Each node's coordinator core sends the leader of shard 0
+//! reports (its local state) and orders (requested changes).
 //!
 //! Invariant: an order is answered only when every node has its result or has lost its lease.
 
@@ -22,7 +22,7 @@ use crate::mesh::question::Asker;
 use crate::mesh::system::SettingsChange;
 use crate::store::Store;
 
-/// A node compares its report with the stored one so often, and repeats an order.
+/// Interval for comparing this node's report with the stored one, and for resending an order.
 pub const PERIOD_NS: u64 = 100_000_000;
 /// Orders that wait at a node. Each takes a commit, so more would time out anyway.
 const REQUESTS_MAX: usize = 4096;
@@ -39,7 +39,7 @@ enum Message {
 }
 
 impl Replication {
-    /// Whether CONFIG SET holds for the cluster.
+    /// Whether CONFIG SET applies cluster-wide.
     pub(crate) fn shares_settings(&self, context: &Context) -> bool {
         context.config.has_port_for_nodes()
             && (self.roster().version >= Version::SETTINGS
@@ -54,7 +54,7 @@ impl Replication {
     ) {
         let users = context.system.released.table(Section::Users);
         let doubted_users = (!self.has_current_users(context)).then(|| users.clone());
-        // An election, and then the lease of the lost leader.
+        // Allow for an election and for the old leader's lease to expire.
         let wait_ns_max = TUNNEL_PRIMARY_NS_MAX + 4 * context.config.election_timeout_ns();
         let (id, deadline_ns) = (context.rng.next_u64() | 1, context.now.mono_ns + wait_ns_max);
         self.settings.requests.push_back(Request { asker, change, id, deadline_ns, doubted_users });
@@ -92,7 +92,7 @@ impl Replication {
         );
     }
 
-    /// The leader brings the record up to date, if the first shard is in hand.
+    /// On the leader: updates the settings record, if this core holds shard 0.
     #[cold]
     pub(crate) fn store_settings(&mut self, context: &Context, store: &mut Store) {
         let Some(first) = self.replicas.get(SYSTEM_SHARD).filter(|first| first.executes()) else {
@@ -140,7 +140,7 @@ impl Replication {
         store.touch_changed(context, &[SYSTEM_SHARD]);
     }
 
-    /// The leader tells nodes that their orders hold everywhere.
+    /// On the leader: confirms the orders that have taken effect on all nodes.
     pub(crate) fn confirm_orders(&mut self, context: &mut Context) {
         let unconfirmed = std::mem::take(&mut self.settings.unconfirmed);
         let leads = self.leadership.serving() == Serving::Everything;

@@ -1,4 +1,5 @@
-//! The state of reports and orders about cluster settings, on the first core (ADR 60).
+//! State of cluster settings replication on the coordinator core (ADR 60). A report is a node's
+//! local state; an order is a requested change.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +21,7 @@ pub struct SettingsExchange {
     pub(super) confirmed: u64,
     unmet: Vec<String>,
 
-    // As the leader.
+    // On the leader: received, but not yet stored.
     pub(super) submissions: BTreeMap<NodeId, (Report, Order)>,
     /// The id of each node's order, and the revision that has it.
     pub(super) unconfirmed: BTreeMap<NodeId, (u64, u64)>,
@@ -48,8 +49,8 @@ impl SettingsExchange {
         self.unmet.is_empty()
     }
 
-    /// The answer to a new machine that could not honour the cluster's settings. A store that is
-    /// away for this node too keeps no machine out.
+    /// Rejects or tests a joining node that may be unable to honour the cluster's settings. An
+    /// archive that this node cannot reach either is not required.
     pub fn screen_joiner(&self, context: &Context, means: Means) -> Option<Answer> {
         let shared = &context.system.settings.cluster;
         if context.config.encryption.is_required() && !means.has_key {

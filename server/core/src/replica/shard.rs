@@ -10,50 +10,48 @@ use replication::ids::{Index, Lsn, Term};
 use super::catchup::Sending;
 use super::dependencies::Dependencies;
 
-/// One shard's replica on this node.
 pub struct Replica {
     pub(crate) group: Group,
     pub(crate) standing: Standing,
     /// Numbers of the group's writes, with the last record of each, that are not durable yet.
     pub(crate) writes: VecDeque<(Lsn, u64)>,
-    /// The shard's memory has everything up to here, as far as it is released.
+    /// The last released entry that is reflected in memory.
     pub(crate) applied: Index,
-    /// When the turn began that applied something last.
+    /// Start time of the last turn that applied an entry.
     pub(crate) applied_ns: u64,
-    /// Committed entries behind it, and their bytes.
+    /// Committed entries after `applied`, and their total size.
     pub(crate) pending: VecDeque<Entry>,
     pub(crate) pending_bytes: usize,
     pub(crate) dependencies: Dependencies,
     /// An entry that was executed could not be appended.
     pub(crate) refused: bool,
-    /// An operation has the shard's memory in hand. Whatever becomes of the replica meanwhile, it
-    /// comes back, and until then there is no other.
+    /// An operation has borrowed the shard. It is always returned, whatever happens to the replica,
+    /// and no second copy is loaded until then.
     pub(crate) is_out: bool,
     /// With [`Standing::Aside`].
     pub(crate) aside: Option<Box<Aside>>,
     /// The newest checkpoint that was made since the start.
     pub(crate) offered: Option<Base>,
-    /// Since when some node lacks one that there is not.
+    /// Since when a follower has needed a checkpoint that does not exist yet.
     pub(crate) checkpoint_lacked_ns: Option<u64>,
     /// Checkpoints on their way to other nodes.
     pub(crate) sending: Vec<Sending>,
-    /// Nodes that were sent one, and lack what the log has behind it.
+    /// Followers that were sent a checkpoint and still need the log after it.
     pub(crate) pins: Vec<NodeId>,
     /// Times that entries were voided.
     pub(crate) voids: u64,
 }
 
 impl Replica {
-    /// Whether memory has what clients' commands did, ahead of what is committed.
+    /// Whether the replica executes commands, so that memory may be ahead of the commit index.
     pub(crate) fn executes(&self) -> bool {
         matches!(self.standing, Standing::Serving { .. })
     }
 
-    /// Appends what was executed; it must get this index. False if it cannot be appended: the node
-    /// leads no more, or not well enough to go on.
+    /// Proposes an executed entry, which must get `index`. False means the node must stop serving.
     pub(crate) fn propose(&mut self, index: Index, payload: Bytes) -> bool {
         let appended = match self.refused {
-            // At another index it would name itself wrongly.
+            // The payload encodes its own index.
             false if self.executes() && self.group.last().0 + 1 == index.0 => {
                 self.group.propose(payload).ok()
             }
@@ -63,7 +61,7 @@ impl Replica {
         !self.refused
     }
 
-    /// Memory has what is committed up to there.
+    /// Drops the pending entries up to `last`, which memory already reflects.
     pub(crate) fn drop_pending_through(&mut self, last: Index) {
         let behind = self.pending.partition_point(|entry| entry.index <= last);
         let dropped: usize = self.pending.drain(..behind).map(|entry| bytes_of(&entry)).sum();
@@ -73,23 +71,21 @@ impl Replica {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Memory is as of what was applied.
+    /// Memory reflects the applied entries.
     Following,
-    /// It leads, and has yet to commit an entry of its term and to apply all before it, or the
-    /// other shards have.
+    /// Leader, but this or another shard has yet to commit an entry of its term and apply the log.
     Elected { term: Term },
-    /// It leads and executes: memory is ahead of what is committed.
+    /// Leader, executing commands. Memory may be ahead of the commit index.
     Serving { term: Term },
-    /// It serves no more. Memory is with an operation of another core.
+    /// No longer serving, while another core still has the shard on loan.
     Away,
-    /// It serves no more. Memory is ahead of what is committed, and kept: see
-    /// [`super::lead::aside`].
+    /// No longer serving. Memory has uncommitted entries and is kept: see [`super::lead::aside`].
     Aside,
-    /// Memory was thrown away. Once the log is durable up to `after` it is read again.
+    /// Memory was discarded, and is reloaded once the log is durable up to `after`.
     Rebuilding { after: Lsn, ordered: bool },
 }
 
-/// A shard's memory, which nobody reads meanwhile.
+/// A deposed leader's in-memory shard, unreadable until its entries are decided.
 pub struct Aside {
     pub(crate) shard: Box<Shard>,
     /// The last entry that it has. A log with an entry of this index and term has all before it.

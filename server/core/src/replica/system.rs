@@ -48,7 +48,7 @@ pub struct SystemLeases {
     partial: (u64, Records),
 
     // As the leader.
-    /// The period and term of this lead, and the end of all leases that earlier leaders gave.
+    /// This leader's epoch and term, and when all leases granted by earlier leaders expire.
     inherited: Option<((LeaderEpoch, Term), u64)>,
     /// The revision that is confirmed next. A lease needs it.
     wanted: u64,
@@ -76,7 +76,7 @@ fn reads_data(spec: &CommandSpec) -> bool {
 impl Replication {
     /// Whether this follower's users may be older than a change that was answered.
     pub(crate) fn lacks_lease(&self, context: &Context) -> bool {
-        // The turn may have stood still since it read the clock.
+        // The thread may have been paused since this turn read the clock.
         context.now.mono_ns.max(context.host.monotonic_ns())
             >= context.system.currency.leased_until_ns
             && !self
@@ -85,7 +85,8 @@ impl Replication {
                 .is_some_and(|leader| is_too_old(&self.links, context, leader))
     }
 
-    /// Its clients may have logged in by outdated users, or rely on scripts that the leader lacks.
+    /// Whether to delay proxying new clients: they may have authenticated against outdated users,
+    /// or need scripts that the leader lacks.
     pub(crate) fn holds_new_tunnels(&self, context: &Context) -> bool {
         context.system.currency.owes_scripts || self.lacks_lease(context)
     }
@@ -147,12 +148,12 @@ impl Replication {
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {
         let term = self.replicas.get(SYSTEM_SHARD).map(|first| first.group.term());
         let period = (self.leadership.period(), term.unwrap_or(Term(0)));
-        // The turn may have stood still since it read the clock. A report that came meanwhile gets
-        // a lease from its own time, and only from a node that still leads.
+        // The thread may have been paused since this turn read the clock. A lease runs from the
+        // time of its report, and only a node that still leads may grant it.
         let now_ns = context.now.mono_ns;
         let until_ns = now_ns.max(context.host.monotonic_ns()) + duration_ns(context);
         let leads = self.holds_lease(context, SYSTEM_SHARD);
-        // Its other shards may outlast its lead of the first one, so it holds a lease itself.
+        // This node may lose shard 0 and keep leading others, so it needs a lease too.
         let own_ns = now_ns + lease_ns(duration_ns(context));
         let is_due = own_ns >= self.system.currency.leased_until_ns + duration_ns(context) / 8;
         if self.leadership.mode() == Mode::PerShard {
@@ -199,7 +200,7 @@ impl Spread {
     }
 }
 
-/// With a program that knows no leases, the cluster has no records.
+/// Whether either node's version predates leases, in which case there are no system records.
 fn is_too_old(links: &Links, context: &Context, node: NodeId) -> bool {
     let programs = [Some(context.config.applied), links.applied_by(node)];
     programs.into_iter().flatten().any(|applied| applied.most < Version::SYSTEM)

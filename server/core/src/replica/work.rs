@@ -48,7 +48,7 @@ impl Replication {
         for envelope in work.messages.drain(..) {
             send_envelope(&mut self.links, &mut self.catch_up, context, shard, replica, envelope);
         }
-        // Records that call an entry decided stand behind what its members are then.
+        // Log membership changes before any record that marks their entries as decided.
         for (term, index, members) in &work.members {
             if let Some(log) = &mut store.log {
                 log.append_members(shard, (*term, *index), members, false);
@@ -95,7 +95,7 @@ impl Replication {
         }
     }
 
-    /// Entries are committed: what that decides is released.
+    /// Processes newly committed entries, and releases those that are decided.
     pub(crate) fn take_committed(
         &mut self,
         context: &mut Context,
@@ -129,8 +129,8 @@ impl Replication {
 }
 
 impl Replicas {
-    /// Applies to memory what is released, some a turn of all shards together. None waits for the
-    /// others for ever: each gets on by an entry a turn.
+    /// Applies released entries, within a per-turn budget shared by all shards. Each shard may
+    /// apply at least one entry per turn, so none starves.
     pub(crate) fn apply_committed(
         &mut self,
         context: &mut Context,
@@ -171,17 +171,17 @@ impl Replicas {
         }
     }
 
-    /// The effects that a shard is to get next, with their index. The entry stays pending until
-    /// [`Replication::note_applied`], so nothing takes this node for one that has it in memory.
+    /// The index and effects of a shard's next released entry. It stays pending until
+    /// [`Self::note_applied`], so that this node does not appear caught up too early.
     pub(crate) fn next_released(&self, store: &Store, shard: u16) -> Option<(Index, Bytes)> {
         let point = store.release.point(ShardId(shard));
         let next = self.get(shard)?.pending.front().filter(|it| it.index <= point)?;
         Some((next.index, next.payload.slice_ref(effects_of(next, ShardId(shard))?)))
     }
 
-    /// A thread has applied an entry to a shard that is about to come home.
+    /// Records that a worker thread applied an entry, just before the shard returns to this core.
     pub(crate) fn note_applied(&mut self, store: &mut Store, shard: &mut Shard, index: Index) {
-        // Another node's checkpoint may have come meanwhile. Then this memory goes.
+        // If a checkpoint arrived meanwhile, this copy of the shard is discarded.
         if self.lacks_memory(shard.id()) || is_planted(Fault::LargeEntryRepeated) {
             return;
         }
@@ -271,14 +271,14 @@ fn apply_entry(
             Content::Change { .. }
             | Content::Members { .. }
             | Content::Marker
-            // What it voids was taken back when it was committed.
+            // The voided entries were dropped when this entry was committed.
             | Content::Void { .. },
         ) => Ok(()),
         None => Err(format!("entry {index} is malformed")),
     }
 }
 
-/// Whether a committed entry ends what can be part of transactions in its shard, or begins it.
+/// Records whether a committed entry starts or ends a log range that can contain transactions.
 pub(crate) fn note_end(release: &mut Release, shard: ShardId, entry: &Entry) {
     match content(entry, shard) {
         Some(Content::Marker) => release.note_served(shard),

@@ -1,6 +1,5 @@
-//! The delay until a core takes another node's checkpoint again after one could not be written
-//! here, or came damaged: a disk that is full or fails is not to cost both nodes the whole file
-//! again and again. Pure.
+//! Exponential backoff after a received checkpoint was corrupt or could not be written, so that a
+//! full or failing disk does not cause the whole file to be resent continuously. No I/O.
 
 use base::limits::{RECEIVE_RETRY_NS, RECEIVE_RETRY_NS_MAX};
 use replication::fault::{Fault, is_planted};
@@ -12,14 +11,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Waits twice as long as the last time, up to a bound. Returns how long.
+    /// Doubles the delay, up to a limit, and returns it.
     pub fn on_failed(&mut self, now_ns: u64) -> u64 {
         self.delay_ns = (self.delay_ns * 2).clamp(RECEIVE_RETRY_NS, RECEIVE_RETRY_NS_MAX);
         self.until_ns = now_ns + self.delay_ns;
         self.delay_ns
     }
 
-    /// One is there.
     pub fn on_received(&mut self) {
         *self = Backoff::default();
     }

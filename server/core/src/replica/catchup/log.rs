@@ -1,10 +1,10 @@
-//! Catch-up from the log. What a replica elsewhere lacks and this leader has no longer in memory
-//! comes from the log on disk, as long as that has a place for it, and else from a checkpoint
-//! (`transfer`). Lives on the core of the shard.
+//! Follower catch-up from the on-disk log, run on the shard's core. Entries that the leader no
+//! longer has in memory are read from the log if it still has them; otherwise the follower gets a
+//! checkpoint (`transfer`).
 //!
-//! One piece of a file is read at a time, and no more bytes a second than the operator allows, of
-//! logs and checkpoints together: clients are not to feel it. What was read goes out before more is
-//! read for that replica; a piece is given to all replicas of all shards that want just this one.
+//! One piece is read at a time. Log and checkpoint reads share a rate limit, to protect client
+//! latency. Entries are sent before more are read for the same follower, and one read serves all
+//! followers of all shards that need that piece.
 
 use base::directory::orders::{LogPieceOrder, StorageOperation};
 use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
@@ -23,10 +23,10 @@ use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replication {
-    /// The log lets go of what two checkpoints of every shard have, but for what others lack: so
-    /// much as the operator allows, and all behind a checkpoint that is on its way to one, or it
-    /// would need another one once it has it. On a full disk clients' writes come first. Nothing
-    /// goes before what stands in another core's log by now is durable there.
+    /// Frees log segments covered by two checkpoints of every shard. Segments that followers need
+    /// are kept up to the configured limit, and without limit after a checkpoint in transfer, whose
+    /// receiver would otherwise need another. On a full disk, client writes take priority. Nothing
+    /// is freed until data that has moved to another core's log is durable there.
     pub(crate) fn release_segments(
         &mut self,
         context: &Context,
@@ -64,7 +64,7 @@ impl Replication {
         }
     }
 
-    /// Once a tick: who has come far enough, or does not ask any more, has no reader.
+    /// On each tick, drops the readers of followers that have caught up or stopped asking.
     pub(crate) fn tend_catch_up(
         &mut self,
         context: &Context,
@@ -81,7 +81,7 @@ impl Replication {
         }
     }
 
-    /// Reads what may be read now.
+    /// Starts the reads that the rate limit allows.
     pub(crate) fn drive_catch_up(&mut self, context: &mut Context, store: &mut Store) {
         let (now_ns, rate) = (context.now.mono_ns, context.config.catch_up_bytes_per_second);
         while !self.catch_up.is_idle() && self.catch_up.pace.free_ns() <= now_ns {
@@ -117,7 +117,7 @@ impl Replication {
         false
     }
 
-    /// A piece of the log was read, or could not be.
+    /// Handles the result of a log read.
     pub(crate) fn on_log_read(
         &mut self,
         context: &Context,
@@ -146,8 +146,7 @@ impl Replication {
         });
     }
 
-    /// Acts on each reader that wants what is at this place. Where that fails, its replica gets a
-    /// checkpoint.
+    /// Calls `act` for each reader waiting at `place`. On error, its follower gets a checkpoint.
     fn for_readings_at(
         &mut self,
         context: &Context,
@@ -169,7 +168,7 @@ impl Replication {
 }
 
 impl CatchUp {
-    /// What the group of a shard wants to be read: readers are placed where it lies.
+    /// Positions a log reader for each follower that needs entries from disk.
     pub(crate) fn note_wanted_entries(
         &mut self,
         links: &Links,
@@ -251,7 +250,7 @@ impl Replicas {
     }
 }
 
-/// The first entry of a shard that may be read from the log for others.
+/// The shard's first entry that can be read from the log for followers.
 fn log_reach(context: &Context, store: &Store, shard: ShardId) -> Option<Index> {
     match context.config.catch_up_log_bytes {
         0 => None,
@@ -259,7 +258,7 @@ fn log_reach(context: &Context, store: &Store, shard: ShardId) -> Option<Index> 
     }
 }
 
-/// Whether the log has everything of a shard behind each checkpoint that is on its way.
+/// Whether the log has all of the shard's entries after each checkpoint in transfer.
 pub(crate) fn log_follows_sent(
     context: &Context,
     store: &Store,
@@ -270,7 +269,7 @@ pub(crate) fn log_follows_sent(
     log_reach(context, store, shard).is_some_and(|first| first.0 <= least.0 + 1)
 }
 
-/// The group does not count on what the log has no place for.
+/// Marks the entries that can no longer be read from the log as unavailable to the Raft group.
 fn lose_entries(context: &Context, store: &Store, shard: ShardId, replica: &mut Replica) {
     let lost = log_reach(context, store, shard).map_or(Index(u64::MAX), |first| Index(first.0 - 1));
     replica.group.lose(lost);

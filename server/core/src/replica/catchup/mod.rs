@@ -20,16 +20,16 @@ use replication::log::LogReader;
 
 use crate::metrics::groups::Caught;
 
-/// A replica elsewhere: the shard, and the node.
+/// A remote replica: shard and node.
 type Target = (u16, NodeId);
 
 struct Reading {
     reader: LogReader,
-    /// The group wants what comes next.
+    /// The Raft group is waiting for the next entries.
     wanted: bool,
 }
 
-/// A core's share of what brings other nodes up to date.
+/// One core's catch-up state.
 #[derive(Default)]
 pub struct CatchUp {
     pace: Pace,
@@ -38,16 +38,16 @@ pub struct CatchUp {
     /// The delay after a checkpoint that could not be received.
     backoff: backoff::Backoff,
     readings: BTreeMap<Target, Reading>,
-    /// A piece of the log is being read: its segment and offset.
+    /// Segment and offset of the log read in flight.
     under_way: Option<(u64, u64)>,
-    /// Pieces of checkpoints whose turn has not come.
+    /// Checkpoint reads waiting for the rate limit.
     pieces: VecDeque<Box<PieceOrder>>,
-    /// By node, since the start.
+    /// Statistics per node, since startup.
     caught: BTreeMap<NodeId, Caught>,
 }
 
 impl CatchUp {
-    /// A piece of a checkpoint is to be read when its turn comes; one that waits already does.
+    /// Queues a checkpoint read, replacing any queued for the same shard and node.
     pub(crate) fn add_piece(&mut self, order: Box<PieceOrder>) {
         let same =
             |waiting: &&mut Box<PieceOrder>| (waiting.shard, waiting.to) == (order.shard, order.to);
@@ -69,7 +69,7 @@ impl CatchUp {
         self.caught.entry(to).or_default().checkpoints += 1;
     }
 
-    /// The earliest place in the log that a replica wants to be read.
+    /// The earliest log position that a reader is waiting for.
     fn next_place(&self) -> Option<(u64, u64)> {
         let wanted = self.readings.values().filter(|reading| reading.wanted);
         wanted.map(|reading| reading.reader.wants()).min()
@@ -80,7 +80,7 @@ impl CatchUp {
             && (self.under_way.is_some() || self.readings.values().all(|reading| !reading.wanted))
     }
 
-    /// When more may be read, if anything is to be.
+    /// When the rate limit allows the next read, if one is pending.
     pub fn next_wake_ns(&self) -> Option<u64> {
         (!self.is_idle()).then(|| self.pace.free_ns())
     }
@@ -90,11 +90,11 @@ impl CatchUp {
     }
 }
 
-/// The leader's side.
+/// An outgoing checkpoint transfer.
 pub struct Sending {
     to: NodeId,
     index: Index,
-    /// The message that tells of it.
+    /// The Raft snapshot message, sent once the file has arrived.
     envelope: Vec<u8>,
     offset: u64,
     asked_ns: u64,
@@ -114,7 +114,7 @@ enum Step {
     Remove,
 }
 
-/// One at a time on a core, and no checkpoint of its own beside it.
+/// An incoming checkpoint transfer. A core runs one at a time, and none while it writes its own.
 pub struct Receiving {
     shard: ShardId,
     from: NodeId,
@@ -123,7 +123,7 @@ pub struct Receiving {
     stamp: u64,
     offset: u64,
     piece: Vec<u8>,
-    /// Size and offset above are those of the plain file.
+    /// `size` and `offset` refer to the unencrypted file.
     encryptor: FileEncryptor,
     step: Step,
     heard_ns: u64,

@@ -1,6 +1,6 @@
-//! The rate of a catch-up: bytes a second, evenly. Pure.
+//! Rate limiter for catch-up reads, in bytes per second. No I/O.
 
-/// What was not used of the rate is kept for so short a time.
+/// Burst window: unused budget expires after this time.
 const KEPT_NS: u64 = 50_000_000;
 
 /// When the next bytes may be read.
@@ -14,7 +14,7 @@ impl Pace {
         self.free_ns
     }
 
-    /// So many bytes are read now; `rate` a second, 0 for no limit.
+    /// Accounts for a read of `bytes`. `rate` is in bytes per second; 0 means unlimited.
     pub fn spend(&mut self, now_ns: u64, rate: u64, bytes: u64) {
         if rate > 0 {
             let took_ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
@@ -28,7 +28,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Bytes that are read until a time by who asks every millisecond.
+    /// Bytes read in the interval by a caller that polls every millisecond.
     fn read(pace: &mut Pace, from_ms: u64, until_ms: u64, rate: u64) -> u64 {
         let mut bytes = 0;
         for ms in from_ms..until_ms {
@@ -47,7 +47,7 @@ mod tests {
         assert!((1_000_000..=1_052_000).contains(&first), "{first}");
         let second = read(&mut pace, 2_000, 3_000, 1_000_000);
         assert!((999_000..=1_001_000).contains(&second), "{second}");
-        // A long rest gives no more than a short one.
+        // A long idle time allows no larger burst than a short one.
         let rested = read(&mut pace, 100_000, 100_001, 1_000_000);
         assert!((50_000..=52_000).contains(&rested), "{rested}");
         // One piece that is more than a second's worth.

@@ -1,6 +1,6 @@
-//! A checkpoint that comes from another node: its pieces go to a file under a temporary name, which
-//! is read again from its first block to its last before it gets its own. What a disk or a memory
-//! has spoilt, at whichever of the two nodes, is sent for again, after a while.
+//! Receives a checkpoint from another node. The pieces go to a temporary file, which is read back
+//! and verified in full before it is renamed. A file corrupted on either node is transferred again
+//! after a backoff.
 
 use base::directory::orders::{Piece, StorageOperation, VerifyOrder};
 use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
@@ -37,7 +37,7 @@ impl Replication {
         let Some(applied) = self.replicas.get(shard.0).map(|replica| replica.applied) else {
             return;
         };
-        // It is here, or this node has come further by itself: the group's message will show that.
+        // If this node has the checkpoint or is past it, the Raft message will establish that.
         let further = applied >= index;
         let is_said = further && !is_planted(Fault::FurtherUnsaid);
         if checkpoints.has(shard.0, index) || is_said {
@@ -51,17 +51,17 @@ impl Replication {
         }
         let now_ns = context.now.mono_ns;
         match &mut self.catch_up.receiving {
-            // An operation of the directory is under way, or failed a moment ago: it comes again.
+            // The directory is busy, or the backoff is running. The sender will retry.
             None if checkpoints.uses_directory() || self.catch_up.backoff.waits(now_ns) => {}
             None if offset == 0 => {
                 let first = Piece { size, stamp, bytes: piece };
                 self.catch_up.begin_receiving(context, from, shard, index, first);
             }
             None if is_planted(Fault::RestartUnsaid) => {}
-            // What came before went with a restart.
+            // The earlier pieces were lost in a restart.
             None => say_progress(&mut self.links, from, shard, index, 0),
             Some(receiving)
-                // Two nodes' files may be alike in all of that and differ in what is in them.
+                // Files from two nodes can match in shard and index and still differ in content.
                 if (receiving.shard, receiving.index) == (shard, index)
                     && ((receiving.from, receiving.size, receiving.stamp) == (from, size, stamp)
                         || is_planted(Fault::PiecesMixed))
@@ -76,8 +76,8 @@ impl Replication {
                 receiving.step = Step::Write;
                 self.catch_up.push_receiving(context, );
             }
-            // Another one comes instead: what is here of this goes first. But one that goes on is
-            // not given up for another shard's, or neither would ever be there.
+            // A different checkpoint is arriving: remove the partial file first. An active transfer
+            // never yields to another shard's, or neither would finish.
             Some(receiving)
                 if receiving.step == Step::Between
                     && !is_planted(Fault::FirstReceivedKept)
@@ -141,7 +141,7 @@ impl Replication {
         say_progress(&mut self.links, from, shard, index, DAMAGED);
     }
 
-    /// The operation on the file that is being received ended.
+    /// Handles the completion of a file operation on the incoming checkpoint.
     pub(crate) fn on_receiving_done(
         &mut self,
         context: &mut Context,
@@ -199,7 +199,7 @@ impl Replication {
 }
 
 impl CatchUp {
-    /// Once a tick: what leads nowhere is given up.
+    /// On each tick, aborts an incoming transfer that has stalled.
     pub(crate) fn tend_receiving(
         &mut self,
         context: &mut Context,
@@ -210,7 +210,7 @@ impl CatchUp {
         if let Some(receiving) = &mut self.receiving
             && receiving.step == Step::Between
         {
-            // Who leads no more sends no more, and this node may be the one that others wait for.
+            // A former leader stops sending, and the group may be waiting for this node.
             let abandoned = receiving.shard == shard
                 && leader.is_some_and(|leader| leader != receiving.from)
                 && !is_planted(Fault::AbandonedAwaited);
@@ -270,7 +270,7 @@ impl CatchUp {
         context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
     }
 
-    /// What came is of no use. Returns in how many seconds it is taken again.
+    /// Records a failed transfer. Returns the backoff in seconds.
     fn lose_received(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
         checkpoints.stats.failed += 1;
         self.backoff.on_failed(context.now.mono_ns) / 1_000_000_000

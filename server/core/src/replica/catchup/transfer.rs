@@ -1,6 +1,5 @@
-//! A checkpoint on its way to a replica that lacks more than is in memory: its file goes in pieces,
-//! each once the one before is written there ([`super::receiving`]); then the group's message that
-//! tells of it.
+//! Sends a checkpoint to a lagging follower. Each piece is sent after the follower has written the
+//! previous one ([`super::receiving`]). The Raft snapshot message comes last.
 
 use base::directory::orders::{Piece, PieceOrder};
 use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
@@ -27,19 +26,19 @@ use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replica {
-    /// The least entry as of which a checkpoint is on its way.
+    /// The lowest index of any checkpoint in transfer.
     pub(crate) fn least_sent(&self) -> Option<Index> {
         self.sending.iter().map(|sending| sending.index).min()
     }
 
-    /// Whether some node got a checkpoint and lacks what the log has behind it.
+    /// Whether a follower was sent a checkpoint and still needs the log after it.
     pub(crate) fn pins_log(&self) -> bool {
         !self.pins.is_empty()
     }
 }
 
 impl Replication {
-    /// A message that is none of the group's.
+    /// Dispatches a peer message that is not a Raft message.
     pub(crate) fn on_transfer_message(
         &mut self,
         context: &mut Context,
@@ -107,7 +106,6 @@ impl Replication {
         }
     }
 
-    /// A piece was read.
     pub(crate) fn on_piece_read(
         &mut self,
         context: &mut Context,
@@ -138,7 +136,7 @@ impl Replication {
                     self.links.send(to, shard, &message);
                 }
             }
-            // The piece is read again after a while, unless it turns out that the file is damaged.
+            // The read is retried later, unless verification finds the file corrupt.
             Err(error) => {
                 let (core, shard_number, node) = (context.id, shard.0, to.0);
                 tracing::error!(
@@ -172,12 +170,12 @@ impl Replication {
             return;
         }
         if offset == DAMAGED {
-            // It goes again, unless it turns out that it is this node's that is damaged.
+            // The checkpoint is resent, unless verification finds the local file corrupt.
             replica.sending.swap_remove(place);
             replica.group.on_checkpoint_sent(from, false);
             return context.verify_checkpoint(shard, index, false);
         }
-        // Further than it was; or back at the beginning, if the other side had to start again.
+        // The offset advances, or returns to zero if the receiver had to start over.
         if offset == replica.sending[place].offset {
             return;
         }
@@ -189,7 +187,7 @@ impl Replication {
         }
     }
 
-    /// Once a tick: what was lost on the way is sent again, and what leads nowhere is given up.
+    /// On each tick, resends lost pieces and aborts stalled transfers.
     pub(crate) fn tend_transfers(
         &mut self,
         context: &mut Context,
@@ -200,7 +198,7 @@ impl Replication {
     ) {
         let now_ns = context.now.mono_ns;
         resign_if_stuck(context, store, checkpoints, shard, replica);
-        // A group that leads no more has forgotten whom it wanted to have one.
+        // A group that has lost leadership no longer tracks which followers need a checkpoint.
         let unserved = is_planted(Fault::SendsOnlyServing) && !replica.executes();
         if replica.group.role() != Role::Leader || unserved {
             replica.sending.clear();
@@ -229,7 +227,7 @@ impl Replication {
 }
 
 impl CatchUp {
-    /// The group wants a checkpoint to go to a node, and then this message.
+    /// Starts a checkpoint transfer. `envelope` is the Raft message to send afterwards.
     pub(crate) fn send_checkpoint(
         &mut self,
         context: &Context,
@@ -255,7 +253,7 @@ impl CatchUp {
         );
     }
 
-    /// Once it may be read.
+    /// Queues the read of the next piece, subject to the rate limit.
     fn read_piece(&mut self, context: &Context, shard: ShardId, sending: &Sending) {
         let Sending { to, index, offset, .. } = *sending;
         let (name, directory) = (file_name(shard, index), context.config.dir.clone());
@@ -266,7 +264,7 @@ impl CatchUp {
 }
 
 impl Replicas {
-    /// A checkpoint of a shard has its name.
+    /// Offers a completed checkpoint to the shard's Raft group.
     pub(crate) fn note_checkpoint(&mut self, shard: u16, base: Base) {
         if let Some(replica) = self.get_mut(shard) {
             replica.group.offer(base.clone());
@@ -274,8 +272,7 @@ impl Replicas {
         }
     }
 
-    /// A checkpoint that came to another node damaged, or of which a piece could not be read, was
-    /// read here.
+    /// Handles the verification of a local checkpoint that was unreadable or arrived corrupt.
     pub(crate) fn on_sent_verified(
         &mut self,
         context: &Context,
@@ -285,7 +282,7 @@ impl Replicas {
         result: Result<(), String>,
     ) {
         if !checkpoints.has(shard.0, index) {
-            // It went while it was read: there are newer ones.
+            // A newer checkpoint replaced the file during verification.
             return;
         }
         let (core, entry) = (context.id, index.0);
@@ -312,8 +309,7 @@ impl Replicas {
     }
 }
 
-/// A replica lacks what is not in memory any more: it is offered the newest checkpoint, or one
-/// is made.
+/// Requests a new checkpoint if a follower needs one and the newest is unsuitable.
 pub(crate) fn offer_checkpoint(
     context: &Context,
     checkpoints: &mut Checkpoints,
@@ -322,7 +318,7 @@ pub(crate) fn offer_checkpoint(
 ) {
     let wanting: Vec<NodeId> = replica.group.wanting_checkpoint().collect();
     let first = replica.group.first();
-    // One that does not know of a new node as a member is of no use to it.
+    // A new node cannot use a checkpoint that does not list it as a member.
     let fits = |base: &Base| {
         base.index + 1 >= first.0
             && base.index >= replica.group.checkpoint_index_min().0
@@ -334,10 +330,9 @@ pub(crate) fn offer_checkpoint(
     }
 }
 
-/// A checkpoint of memory that is ahead of what is committed counts once that is committed; and
-/// nothing is, while those that a majority needs lack a checkpoint. Then this node leads no
-/// more: its memory is read again as of what is committed, and once it is elected again it
-/// makes one of that, before it serves.
+/// Breaks a deadlock: a checkpoint with uncommitted entries is usable only once they commit, but
+/// they cannot commit while followers needed for a quorum wait for a checkpoint. The leader resigns
+/// and reloads the committed state. If re-elected, it checkpoints that before serving.
 fn resign_if_stuck(
     context: &Context,
     store: &Store,

@@ -1,6 +1,6 @@
-//! Memory of a leader that has lost its term, ahead of what is committed. It is put aside, as what
-//! it has may still be committed: by this node, which often leads again, or by the next leader. To
-//! read it again from the disk takes seconds with much data.
+//! Keeps a deposed leader's in-memory shard, which has uncommitted entries, instead of dropping it.
+//! This node or the next leader often commits those entries after all, and reloading a large shard
+//! from disk takes seconds.
 
 use base::limits::ASIDE_NS_MAX;
 use replication::fault::{Fault, is_planted};
@@ -13,8 +13,7 @@ use crate::replica::shard::{Aside, Replica, Standing};
 use crate::store::Store;
 
 impl Replication {
-    /// Puts the memory of a shard aside that was led in that term. False if it has what the log
-    /// does not.
+    /// Sets aside a shard that was led in `term`. Returns false if it has changes not in the log.
     pub(crate) fn put_aside(
         &mut self,
         context: &Context,
@@ -42,8 +41,8 @@ impl Replication {
     }
 }
 
-/// Takes memory back once all that it has is decided, and throws it away if some of that will
-/// never be, or is not for long. Returns whether it is back.
+/// Restores a set-aside shard once all its entries are decided. Discards it if some never will be,
+/// or on timeout. Returns whether it was restored.
 pub(crate) fn look_at_aside(
     context: &mut Context,
     store: &mut Store,
@@ -54,7 +53,7 @@ pub(crate) fn look_at_aside(
     let is_in_log = replica.group.term_of(aside.last) == Some(aside.term);
     let may_come = is_in_log && !aside.is_voided || is_planted(Fault::AsideUnchecked);
     let is_decided = store.release.point(id) >= aside.last;
-    // What a majority lacks is a checkpoint of less than this.
+    // A quorum needs a checkpoint of an earlier state than this one.
     let is_stuck = replica.checkpoint_lacked_ns.is_some()
         && !replica.group.would_commit(&replica.group.members().voters);
     let is_over = is_stuck || context.now.mono_ns >= aside.until_ns;
@@ -75,7 +74,7 @@ pub(crate) fn look_at_aside(
     shard.resume_after(last.0);
     store.released[usize::from(id.0)] = last.0;
     store.shards.put(shard);
-    // Clients that sent READONLY have waited for it.
+    // Wake the READONLY clients that wait for the shard.
     context.budget.parked_left.push(id.0);
     true
 }

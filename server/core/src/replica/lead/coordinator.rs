@@ -1,6 +1,7 @@
-//! The first core of a node brings all of them to lead together: it hears how each stands, has them
-//! settle what the primary before left open, lets all begin, and, once all have, serve. With one
-//! core it says all that to itself, within a turn.
+//! The coordinator (core 0) makes all cores of a node take up leadership together. It collects
+//! their status, has them resolve the previous leader's open transactions, starts a new period
+//! (leader epoch), and lets them serve once all have entered it. With one core, all steps are
+//! local.
 
 use replication::buggify::{Point, is_taken};
 use replication::fault::{Fault, is_planted};
@@ -18,7 +19,7 @@ use crate::replica::replicas::Replicas;
 use crate::store::Store;
 
 impl Replication {
-    /// The next step for all cores that is due. Returns whether there was one.
+    /// Takes the next coordination step, if one is due. Returns whether it did.
     pub(crate) fn coordinate(&mut self, context: &mut Context, store: &mut Store) -> bool {
         let worked = match self.leadership.coordinator.opening {
             Some(period) => self.leadership.open_if_begun(context, period),
@@ -73,7 +74,7 @@ impl Replication {
         true
     }
 
-    /// Who has something open says anew how it stands once that is settled.
+    /// Orders each core with open transactions to resolve them and then report its status again.
     fn settle_all(&mut self, context: &mut Context, store: &mut Store, cuts: &[Option<Index>]) {
         for core in 0..context.config.cores as u16 {
             let stand = &mut self.leadership.coordinator.statuses[usize::from(core)];
@@ -127,7 +128,6 @@ impl Replication {
 }
 
 impl Leadership {
-    /// A core says how it stands.
     pub(crate) fn on_core_status(&mut self, stand: CoreStatus) {
         let place = usize::from(stand.from);
         self.coordinator.statuses[place] = Some(stand);
@@ -135,7 +135,7 @@ impl Leadership {
 
     fn open_if_begun(&mut self, context: &mut Context, period: LeaderEpoch) -> bool {
         if self.period != period {
-            // Some core could not, or has lost what it had.
+            // A core failed to enter the epoch, or has since lost leadership.
             self.coordinator.opening = None;
             return true;
         }
@@ -148,7 +148,7 @@ impl Leadership {
         begun
     }
 
-    /// All cores answer clients only as long as the leases of all are known to hold.
+    /// Broadcasts the earliest lease expiry of all cores. No core replies to clients after it.
     fn tell_lease(&mut self, replicas: &Replicas, context: &mut Context) {
         let period = self.period;
         if !period.is_primary() || context.config.cores == 1 || is_taken(Point::LeaseToldLate) {
@@ -157,7 +157,7 @@ impl Leadership {
         let others = self.coordinator.others_leased_until_ns(period);
         let until_ns = replicas.leased_until_ns().min(others);
         let coordinator = &mut self.coordinator;
-        // Less is not worth a message.
+        // An extension of less than a tick is not worth a message.
         if until_ns > coordinator.told_until_ns.saturating_add(context.config.group_tick_ns()) {
             coordinator.told_until_ns = until_ns;
             context.tell_others(&CoordinatorMessage::Leased { period, until_ns });

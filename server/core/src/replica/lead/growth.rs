@@ -44,7 +44,7 @@ impl Growth {
         self.ended_at = Some(count_entries(store));
     }
 
-    /// Sends the reports that are due. Returns whether all cores are idle for good.
+    /// Sends the reports that are due. Returns whether all cores stayed idle for a whole round.
     fn report_idle(&mut self, context: &mut Context) -> bool {
         loop {
             let Growth { attempt, round, .. } = *self;
@@ -72,7 +72,7 @@ impl Growth {
         self.asker.take()
     }
 
-    /// NODES GROW. The first core answers once it is over.
+    /// Starts NODES GROW. The coordinator core replies when the conversion ends.
     pub(crate) fn order_growth(
         &mut self,
         context: &mut Context,
@@ -109,7 +109,7 @@ impl Growth {
             if keys.is_none_or(|keys| keys.newest != key) {
                 return Err("this server is a node of a cluster already, with another token".into());
             }
-            // The port may have been taken at the first time.
+            // The port may have been in use at the first attempt.
             listen_to_nodes(context);
             return Ok(None);
         };
@@ -173,7 +173,7 @@ impl Replication {
         is_late.then(|| Err(why.into()))
     }
 
-    /// Each shard gets a group behind its last entry. Commands wait until this node leads all.
+    /// Starts a Raft group after each shard's last entry. Commands wait until this node leads all.
     fn start_groups(
         &mut self,
         context: &mut Context,
@@ -210,7 +210,7 @@ pub(crate) fn tell_others(context: &mut Context, step: GrowthStep) {
     }
 }
 
-/// The one step after which a start finds a node.
+/// The commit point: after this write, the server restarts as a cluster node.
 fn store_founding(context: &mut Context, founding: &Founding) -> Result<(), String> {
     // CONFIG SET may have come in between.
     context.config.port_to_grow(Some(founding.address.port()))?;
@@ -236,7 +236,7 @@ fn listen_to_nodes(context: &mut Context) {
     context.outputs.push(Output::ListenToNodes { addresses });
 }
 
-/// Grows with each entry of a shard in hand.
+/// A sum that increases with every entry of a shard held by this core.
 fn count_entries(store: &Store) -> u64 {
     store.shards.held().map(Shard::open_index).sum()
 }

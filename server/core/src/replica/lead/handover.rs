@@ -39,8 +39,8 @@ use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replication {
-    /// SIGTERM or SHUTDOWN: a node that leads hands over first, if another one is there, unless it
-    /// must stop at once or was told so before.
+    /// Handles SIGTERM or SHUTDOWN. A leader first transfers leadership if a candidate is
+    /// available, unless `at_once` is set or this is a repeated request.
     pub(crate) fn begin_stop(&mut self, context: &mut Context, at_once: bool) {
         context.host.note_stop_asked();
         let again = std::mem::replace(&mut self.handover.stops, true);
@@ -49,7 +49,7 @@ impl Replication {
         } else if self.leadership.mode() == Mode::PerShard {
             self.begin_spread_stop(context);
         } else if !context.is_coordinator() {
-            // The first core was told too, and says what comes of it.
+            // The coordinator got the same request, and decides when to stop.
             self.handover.stop_if_let(context);
         } else if !self.leadership.is_open() || self.candidates(context).next().is_none() {
             self.step_all(context, &Step::Stop);
@@ -58,14 +58,14 @@ impl Replication {
         }
     }
 
-    /// Commands wait, and the period ends once nothing is in doubt.
+    /// Pauses commands, and ends the leader epoch once all cores have drained.
     pub(crate) fn drain_for_spread(&mut self, context: &mut Context) {
         self.handover.for_spread = true;
         self.handover.drained.clear();
         self.step_all(context, &Step::Hold { hold: self.handover.hold + 1 });
     }
 
-    /// What FAILOVER asks for.
+    /// Executes a FAILOVER command.
     pub fn obey_failover(&mut self, context: &mut Context, order: FailoverOrder) {
         if !context.is_coordinator() || self.leadership.mode() == Mode::PerShard {
             return;
@@ -101,7 +101,7 @@ impl Replication {
         }
     }
 
-    /// What the first core says of a hand-over.
+    /// Executes a hand-over step ordered by the coordinator core.
     pub(crate) fn on_handover_step(&mut self, context: &mut Context, step: Step) {
         match step {
             Step::Hold { hold } => {
@@ -128,7 +128,7 @@ impl Replication {
         self.on_handover_step(context, step.clone());
     }
 
-    /// Other nodes that are there and may lead. One that joins has no vote yet.
+    /// Connected peers that may lead. Learners are excluded.
     pub(crate) fn candidates(&self, context: &Context) -> impl Iterator<Item = NodeId> {
         let votes = |node: &NodeId| {
             let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
@@ -144,13 +144,13 @@ impl Replication {
         self.handover.target.is_none_or(|target| target == node) && self.is_willing(context, node)
     }
 
-    /// How many entries the node lacks that can take over soonest.
+    /// The lag, in entries, of the most up-to-date candidate.
     fn closest_follower(&self, context: &Context) -> Option<u64> {
         let wanted = self.candidates(context).filter(|node| self.is_wanted(context, *node));
         wanted.filter_map(|node| self.replicas.lag_of(node)).min()
     }
 
-    /// Takes the next step that is due. `is_drained`: nothing is under way on this core.
+    /// Advances the hand-over. `is_drained`: this core has nothing in flight.
     pub(crate) fn drive_handover(&mut self, context: &mut Context, is_drained: bool) {
         let now_ns = context.now.mono_ns;
 
@@ -214,7 +214,7 @@ impl Replication {
         }
     }
 
-    /// Tells the first core once this one has nothing under way, and which nodes lack nothing.
+    /// Reports to the coordinator that this core has drained, and which followers are caught up.
     fn say_if_drained(&mut self, context: &mut Context, is_drained: bool) {
         if !is_drained && !is_planted(Fault::HandoverUndrained) {
             return;
@@ -234,8 +234,7 @@ impl Replication {
         }
     }
 
-    /// Gives the word to the node that is to lead, if it lacks nothing and nothing is under way on
-    /// any core.
+    /// Starts the transfer once all cores have drained and the target is caught up.
     fn transfer_if_drained(&mut self, context: &mut Context) -> bool {
         let drained = &self.handover.drained;
         if self.handover.for_spread {
@@ -255,10 +254,10 @@ impl Replication {
         true
     }
 
-    /// This node is not the primary any more, in the middle of it.
+    /// Handles a loss of leadership during a hand-over.
     pub(crate) fn leave_handover(&mut self, context: &mut Context) {
         match self.handover.stage {
-            // What the first core says of those that were drained comes yet.
+            // A core that has reported itself drained waits for the coordinator's decision.
             Stage::Draining { .. } if self.handover.said.is_some() && !context.is_coordinator() => {
             }
             Stage::Approaching { .. } | Stage::Draining { .. } => {
@@ -287,7 +286,7 @@ impl Replication {
         self.handover.enter(Stage::TakingBack { until_ns });
     }
 
-    /// It has failed, or was called off.
+    /// Ends a hand-over that failed or was aborted.
     fn end_handover(&mut self, context: &mut Context, why: &'static str) {
         if why != SPREADS {
             let stops = self.handover.stops;
@@ -305,12 +304,12 @@ impl Replication {
 }
 
 impl Handover {
-    /// This node is to lead nothing any more.
+    /// Starts a hand-over of all shards to any suitable node.
     pub(crate) fn hand_over_all(&mut self, context: &Context) {
         self.begin(None, context.now.mono_ns + HANDOVER_SYNC_NS_MAX);
     }
 
-    /// Leaders are spread, and this core has handed over what it could.
+    /// With per-shard leaders: called when this core has handed over all the shards it could.
     pub(crate) fn linger(&mut self, context: &mut Context) {
         self.enter(lingering(context));
         if context.is_coordinator() {
@@ -325,7 +324,7 @@ impl Handover {
         }
     }
 
-    /// A core has nothing under way, and begins nothing.
+    /// Records that a core has drained and will start no new work.
     pub(crate) fn note_drained(&mut self, drained: Drained) {
         if drained.hold == self.hold {
             self.drained.retain(|other| other.from != drained.from);
@@ -360,7 +359,7 @@ impl Handover {
         if self.stops && context.is_coordinator() {
             context.tell_others(&CoordinatorMessage::HandOver(Step::Stop));
         }
-        // Those whose commands have waited.
+        // Resume the clients whose commands were paused.
         context.backpressure.note_stalled();
     }
 }
@@ -398,7 +397,7 @@ impl Replicas {
         }
     }
 
-    /// How many entries a node lacks of that of this core's groups of which it lacks most.
+    /// A node's largest lag, in entries, over this core's groups.
     fn lag_of(&self, node: NodeId) -> Option<u64> {
         let of_groups = self.iter().map(|(_, replica)| replica.group.lag_of(node));
         Some(of_groups.collect::<Option<Vec<u64>>>()?.into_iter().max().unwrap_or(0))

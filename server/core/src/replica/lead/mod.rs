@@ -1,10 +1,9 @@
-//! The lead of the groups, and its state.
+//! Gaining, holding and transferring leadership of the Raft groups.
 //!
-//! - [`primary`]: one node leads all shards, its cores together by their [`coordinator`].
-//! - [`standing`]: a replica leads, serves, follows, or reads its memory again; [`aside`] spares
-//!   that.
-//! - [`serving`]: the service for clients. [`handover`]: a planned failover. [`stopping`].
-//! - [`growth`]: a lone server becomes the leader of a cluster of one.
+//! - [`primary`]: one node leads all shards. Core 0, the [`coordinator`], synchronizes its cores.
+//! - [`standing`]: a replica's state machine. [`aside`]: avoids a reload after losing leadership.
+//! - [`serving`]: what clients may do. [`handover`]: planned failover. [`stopping`]: shutdown.
+//! - [`growth`]: a standalone server becomes a one-node cluster.
 
 pub mod aside;
 pub mod coordinator;
@@ -28,21 +27,21 @@ use crate::mesh::question::Asker;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Serving {
-    /// There are no other nodes, or this one leads and its lease holds.
+    /// This node is standalone, or is the leader and has a valid lease.
     #[default]
     Everything,
-    /// It leads but must not act on that yet, or not now: commands and replies wait.
+    /// This node leads but may not act as leader now. Commands and replies wait.
     Waits,
-    /// Another node leads, if it is known which.
+    /// This node is a follower. Contains the leader, if known.
     AsReplica(Option<NodeId>),
 }
 
-/// What the first core knows of all, itself included.
+/// The coordinator's view of all cores, including itself.
 #[derive(Default)]
 pub struct Coordinator {
-    /// By core, as last heard; none where an answer to the last word is awaited.
+    /// The last status of each core; `None` while a new report is awaited.
     statuses: Vec<Option<CoreStatus>>,
-    /// All were told to begin it, and not all have.
+    /// The epoch that all cores were ordered to enter, until all have.
     opening: Option<LeaderEpoch>,
     told_until_ns: u64,
 }
@@ -56,7 +55,7 @@ impl Coordinator {
         self.statuses.iter().all(|stand| stand.as_ref().is_some_and(&holds))
     }
 
-    /// Until when all cores but the first hold their leases in this period.
+    /// The earliest lease expiry of the other cores in this epoch.
     pub fn others_leased_until_ns(&self, period: LeaderEpoch) -> u64 {
         let of = |stand: &Option<CoreStatus>| match stand {
             Some(stand) if stand.period == period => stand.leased_until_ns,
@@ -66,14 +65,14 @@ impl Coordinator {
     }
 }
 
-/// What a core has told the first one.
+/// A core's last status report to the coordinator.
 #[derive(Default)]
 pub struct Told {
     period: LeaderEpoch,
     ready: Option<(u64, Vec<LogSeen>)>,
     leased_until_ns: u64,
     last_number: u64,
-    /// It was told at all.
+    /// False forces a new report.
     once: bool,
 }
 
@@ -84,17 +83,17 @@ type LogSeen = (u16, u64, Index, Index, Index, usize, bool);
 enum Stage {
     #[default]
     Idle,
-    /// Clients are served; a follower is to have nearly everything.
+    /// Clients are still served while a follower catches up.
     Approaching { until_ns: u64 },
-    /// Clients' commands wait; the first core looks at the time.
+    /// Commands are paused. The coordinator enforces the deadline.
     Draining { until_ns: u64 },
-    /// The same on a lone server, which hands over to groups of its own.
+    /// Commands are paused while a standalone server becomes a cluster.
     Growing,
-    /// A node was told to stand for election.
+    /// The target was asked to campaign.
     Transferring { to: NodeId, until_ns: u64 },
-    /// It did not come about: this node stands for election.
+    /// The transfer timed out, and this node campaigns again.
     TakingBack { until_ns: u64 },
-    /// Another node leads; clients that ask here once more are told so before the node stops.
+    /// Another node leads. Shutdown is delayed so that active clients learn of the change.
     Lingering { until_ns: u64, quiet_ns: u64, bytes_in: u64 },
 }
 
@@ -113,37 +112,36 @@ struct ShardHandover {
 #[derive(Default)]
 pub struct Handover {
     stage: Stage,
-    /// The node that is to lead; any that is close if it is left open.
+    /// The requested new leader; `None` for any up-to-date follower.
     target: Option<NodeId>,
-    /// No node takes over: this one ends its period, so that leaders can be spread or shards
-    /// split.
+    /// No transfer: the epoch ends in order to switch to per-shard leaders or to split shards.
     for_spread: bool,
-    /// The node stops once it is over, however it went.
+    /// The node shuts down afterwards, whatever the outcome.
     stops: bool,
-    /// Since when clients wait.
+    /// When commands were paused.
     held_since_ns: u64,
-    /// Counts the times that commands were made to wait.
+    /// Sequence number of the current pause.
     hold: u32,
-    /// What this core has said of itself in this one.
+    /// The caught-up followers that this core has reported during this pause.
     said: Option<Vec<NodeId>>,
-    /// What the first core has heard of all.
+    /// On the coordinator: the reports of the drained cores.
     drained: Vec<Drained>,
-    /// How the last one went, and how many went well.
+    /// The outcome of the last hand-over, and the number of successful ones.
     last: Option<&'static str>,
     done_count: u64,
-    /// The first core has nothing to hand over.
+    /// The coordinator has allowed shutdown to proceed.
     lets_stop: bool,
-    /// The stage has changed at the end of a turn: what follows from it wants one.
+    /// The stage changed, so the event loop must run again.
     wants_turn: bool,
     stopping: Stopping,
     /// With a leader per shard: the shards that are handed over one by one.
     shards: BTreeMap<u16, ShardHandover>,
-    /// A stopping node waits until then for those.
+    /// A stopping node's deadline for handing over `shards`.
     stop_until_ns: Option<u64>,
 }
 
 impl Handover {
-    /// Commands wait: not for want of a lease, but so that nothing new is under way.
+    /// Whether commands are paused for draining, as opposed to a missing lease.
     #[inline]
     pub fn holds_commands(&self) -> bool {
         matches!(self.stage, Stage::Draining { .. } | Stage::Growing)
@@ -154,12 +152,12 @@ impl Handover {
         matches!(self.stage, Stage::Growing)
     }
 
-    /// Nothing that was executed on this core is in doubt.
+    /// Whether every command executed on this core has a known outcome.
     pub fn has_drained(&self) -> bool {
         self.awaits_leader() || self.holds_commands() && self.said.is_some()
     }
 
-    /// Who leads is being settled: not to know it is no reason to refuse a client.
+    /// Whether a planned election is running, so an unknown leader is no reason to refuse clients.
     pub fn awaits_leader(&self) -> bool {
         matches!(self.stage, Stage::Transferring { .. } | Stage::TakingBack { .. })
     }
@@ -177,7 +175,7 @@ impl Handover {
         self.last.unwrap_or("none")
     }
 
-    /// The node stops once it is over.
+    /// Whether the node shuts down after the hand-over.
     pub fn stops(&self) -> bool {
         self.stops
     }
@@ -186,7 +184,7 @@ impl Handover {
         self.stage == Stage::Idle
     }
 
-    /// FAILOVER ABORT can still put an end to it.
+    /// Whether INFO reports a failover in progress.
     pub fn is_under_way(&self) -> bool {
         self.state() != "no-failover"
     }
@@ -219,33 +217,32 @@ impl Handover {
     }
 }
 
-/// How far the cores of a node that stops are.
+/// Shutdown progress of the node's cores. A core is quiet when it owes no replies.
 #[derive(Default)]
 pub struct Stopping {
-    /// The cores that have nothing to answer, as the first one has heard.
+    /// On the coordinator: the quiet cores.
     quiet: Vec<u16>,
-    /// What this core has said.
+    /// Whether this core last reported itself quiet.
     said: bool,
-    /// No core has.
     all_quiet: bool,
-    /// Since when this core answers what it has and takes no more.
+    /// When this core stopped accepting commands.
     pub(super) since_ns: u64,
 }
 
-/// The way of one core from a lone server to a node.
+/// One core's state while a standalone server becomes a cluster node.
 #[derive(Default)]
 pub struct Growth {
     /// On the first core: the client of NODES GROW, and what is to be stored.
     pub(super) asker: Option<Asker>,
     founding: Option<Founding>,
-    /// Of this core's next report.
+    /// Contents of this core's next idle report.
     attempt: u32,
     round: u32,
     was_busy: bool,
-    /// Its last report may end the rounds, so it serves no blocked client either.
+    /// This core's last report may be final, so it must not serve blocked clients either.
     is_at_rest: bool,
-    /// Of all cores. One may come before the first core's word to hold.
+    /// Reports of all cores. One may arrive before the coordinator's `Hold`.
     reports: Vec<IdleReport>,
-    /// The entries of all own shards, counted behind the empty ones.
+    /// The entry count of this core's shards after the final empty entries.
     ended_at: Option<u64>,
 }

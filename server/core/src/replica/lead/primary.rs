@@ -1,11 +1,10 @@
-//! One node leads all shards and serves all clients: the primary, which is who leads the first
-//! shard. Any replica may come to lead any group; the leads are brought together, and
-//! nothing is served until one node has them all and has settled what the one before left open of
-//! transactions over several shards. It ends for all shards at once too: who has lost one cannot
-//! carry out what needs several.
+//! Single-leader mode: the leader of shard 0 (the primary) leads all shards and serves all clients.
+//! Any replica can win a group's election, so leaderships are transferred to the primary. It serves
+//! only after it has them all and has resolved its predecessor's open cross-shard transactions.
+//! Losing one shard ends the period (leader epoch) for all, since commands may span shards.
 //!
-//! Each core does so with its own groups, as [`super::coordinator`] says; a core that has lost one
-//! tells all others.
+//! Each core handles its own groups, directed by [`super::coordinator`]. A core that loses a group
+//! notifies all other cores.
 
 use base::limits::GROUP_EARLY_REPORTS_MAX;
 use replication::buggify::{Point, is_taken};
@@ -28,7 +27,7 @@ use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
 
 impl Replication {
-    /// What the first core, or one whose period has ended, says.
+    /// Handles a message from the coordinator, or a broadcast from another core.
     pub(crate) fn on_coordinator_message(
         &mut self,
         context: &mut Context,
@@ -65,8 +64,8 @@ impl Replication {
         }
     }
 
-    /// Tells the first core how this one stands, if that is news. Returns whether it has asked for
-    /// leases meanwhile, so that there is something to send.
+    /// Sends this core's status to the coordinator if it changed. Returns whether leases were
+    /// requested, in which case there are messages to send.
     pub(crate) fn report_core_status(&mut self, context: &mut Context, store: &Store) -> bool {
         let (seen, sought) = self.see_ready(context, store);
         let leased_until_ns = self.replicas.leased_until_ns();
@@ -104,10 +103,10 @@ impl Replication {
         sought
     }
 
-    /// The state of this core's logs, if it leads every group, is known to lead it still, and
-    /// everything in them is committed, the first entries of its own terms included. One that has
-    /// been replaced in a group and has not heard of it may lack parts of transactions, and must
-    /// not void the others. Says too whether that was asked just now.
+    /// The state of this core's logs, if it leads every group with a valid lease and all entries,
+    /// including the first of its term, are committed. A leader that was deposed unawares may lack
+    /// parts of transactions and must not void the rest. Also returns whether leases were
+    /// requested.
     fn see_ready(&mut self, context: &Context, store: &Store) -> (Option<Vec<LogSeen>>, bool) {
         if self.leadership.period.is_primary()
             || self.leadership.mode() == Mode::PerShard
@@ -139,15 +138,15 @@ impl Replication {
         asked
     }
 
-    /// Whether the logs are as the first core was told under this number.
+    /// Whether the logs still match the status report with this number.
     fn is_as_told(&mut self, context: &Context, store: &Store, number: u64) -> bool {
         let (seen, _) = self.see_ready(context, store);
         let told = self.leadership.told.ready.as_ref();
         told.is_some_and(|(told, logs)| *told == number && seen.as_ref() == Some(logs))
     }
 
-    /// Decides the transactions that stand open: whole ones take effect, and the logs are voided
-    /// from the first on that is not.
+    /// Resolves open transactions. Complete ones take effect; each log is voided from its first
+    /// incomplete one (`cuts`).
     fn settle_open(
         &mut self,
         context: &mut Context,
@@ -156,7 +155,7 @@ impl Replication {
         cuts: &[Option<Index>],
     ) {
         if !self.is_as_told(context, store, number) {
-            // The first core waits for news.
+            // The coordinator is waiting for a new report.
             self.leadership.told.once = false;
             return;
         }
@@ -172,15 +171,15 @@ impl Replication {
                 through = replica.group.last().0,
                 "discarding unacknowledged entries of incomplete transactions"
             );
-            // If it cannot be appended, the lead is lost, and that is news.
+            // A failed proposal means lost leadership, which the next report shows.
             let _ = replica.group.propose(encode_void(cut));
         });
         self.release_decided(context, store);
         self.leadership.told.once = false;
     }
 
-    /// Each shard begins with a marker: entries behind it are looked for by later takeovers, others
-    /// are not. So nothing is executed where it cannot be appended.
+    /// Enters a leader epoch. Each shard starts with a marker entry. Later takeovers examine only
+    /// entries after a marker, so nothing may execute unless it was appended.
     fn begin_period(
         &mut self,
         context: &mut Context,
@@ -212,7 +211,7 @@ impl Replication {
         self.report_core_status(context, store);
     }
 
-    /// This node leads no more. Returns whether it has handed over, so that nothing is in doubt.
+    /// Ends the leader epoch. Returns whether the core had drained, leaving no write in doubt.
     pub(crate) fn leave_period(
         &mut self,
         context: &mut Context,
@@ -249,7 +248,8 @@ impl Replication {
         });
     }
 
-    /// Once a tick: followers of a shard that is quiet hear that its last transaction is decided.
+    /// On each tick, proposes a marker in idle shards, so that followers learn that the last
+    /// transaction is decided.
     pub(crate) fn mark_decided(&mut self, store: &mut Store) {
         let late = is_taken(Point::MarkerLate) || is_planted(Fault::MarkerUnsaid);
         if self.handover.has_drained() || late {
@@ -270,12 +270,11 @@ impl Replication {
         }
     }
 
-    /// Now and then: who leads a group hands it to who leads the first one, and who leads that
-    /// stands for election where nobody leads.
+    /// Periodically transfers groups to the leader of shard 0, which campaigns in leaderless ones.
     pub(crate) fn gather_leads(&mut self, context: &Context, store: &Store) {
         let lead = self.leadership.lead;
         let own = NodeId(context.node.node);
-        // Who is out of the first group already hears of no primary: any other node will do.
+        // A node removed from shard 0's group cannot learn its leader, so any peer will do.
         let out = self.membership.is_out(context);
         let any = || self.candidates(context).next().filter(|_| out);
         let Some(primary) = lead.leader.filter(|_| !out).or_else(any) else { return };
@@ -291,8 +290,8 @@ impl Replication {
             self.with_replica(shard, |this, replica| {
                 let group = &mut replica.group;
                 if elsewhere {
-                    // Not before it has everything: meanwhile nothing new comes. Nor while a core
-                    // of this node could still answer by this lease.
+                    // Transfer only when the target is caught up (no new entries arrive meanwhile)
+                    // and no local core can still reply under this lease.
                     let last = group.last();
                     if group.progress().any(|has| has == (primary, last)) {
                         group.hand_over(primary);
@@ -345,7 +344,7 @@ impl Replicas {
             let all = replica.group.handed_out() == replica.group.last();
             let leads = match replica.standing {
                 Standing::Elected { .. } => store.shards.holds(usize::from(shard)),
-                // What is open in its log is to be settled before its memory comes back.
+                // Open transactions must be resolved before the shard is restored.
                 Standing::Aside => replica.group.role() == Role::Leader,
                 _ => false,
             };
@@ -370,7 +369,7 @@ impl Replicas {
     }
 }
 
-/// Whether it was appended.
+/// Returns whether the marker was appended.
 pub(crate) fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Replica) -> bool {
     let decided = store.release.point(shard);
     let appended = replica.group.propose(encode_marker(decided)).is_ok();
@@ -382,7 +381,7 @@ pub(crate) fn propose_marker(store: &mut Store, shard: ShardId, replica: &mut Re
 }
 
 impl Replica {
-    /// It serves, and has lost what it needs for that.
+    /// Whether the replica is not serving, has lost its term, or failed to append an entry.
     pub(crate) fn has_lost(&self) -> bool {
         let Standing::Serving { term } = self.standing else { return true };
         self.group.role() != Role::Leader || self.group.term() != term || self.refused

@@ -1,6 +1,5 @@
-//! The service for clients on this node: everything where it leads and holds the lease, reads of
-//! what it has applied where it follows and they have asked for that, nothing for the moment in
-//! between.
+//! Decides what clients may do on this node. A leader with a valid lease serves everything, a
+//! follower serves reads after READONLY, and commands wait during transitions.
 
 use base::limits::UNCOMMITTED_BYTES_MAX;
 use engine::command::call::{Run, ServerCommand};
@@ -25,7 +24,6 @@ use crate::replica::replicas::Replicas;
 use crate::replica::shard::Standing;
 use crate::replica::spread::verdict::Verdict;
 
-/// Why a write is refused where another node leads.
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
 impl Replication {
@@ -60,8 +58,8 @@ impl Replication {
             || self.handover.holds_commands()
     }
 
-    /// Whether replies must stay: what they tell was true while the lease held, and that is known
-    /// only if it still holds now.
+    /// Whether replies must be held back: they are known to be current only if the lease is still
+    /// valid when they are sent.
     pub(crate) fn withholds_replies(&self, context: &Context) -> bool {
         self.leadership.mode() == Mode::Single
             && !is_planted(Fault::RepliesUnleased)
@@ -97,13 +95,13 @@ impl Replication {
     pub(crate) fn decides(&self, context: &Context) -> bool {
         let serves = self.leadership.serving() == Serving::Everything
             || self.leadership.mode() == Mode::PerShard;
-        // Of a core that stops, what it began now might never be committed.
+        // Entries that a stopping core starts now might never be committed.
         let stops = context.lifecycle.is_draining() && !is_planted(Fault::ExpiresStopping);
         serves && !self.handover.holds_commands() && !stops
     }
 
-    /// Whether a command that another core has sent must not run here: this core's shards are not
-    /// the primary's, or not in the period in which it was sent.
+    /// Whether to refuse a forwarded command, because this core does not lead the shard or the
+    /// command was sent in another leader epoch.
     #[inline]
     pub(crate) fn must_refuse(&self, head: &ForwardedHead) -> bool {
         match self.leadership.mode() {
@@ -118,8 +116,7 @@ impl Replication {
         }
     }
 
-    /// Why a command cannot run where another node leads and this one stops: its clients have to
-    /// go elsewhere.
+    /// The error, if any, for a command at a stopping follower, whose clients must go elsewhere.
     pub(crate) fn refuse_as_replica(
         &self,
         connection: &Connection,
@@ -217,7 +214,7 @@ impl Replication {
 }
 
 impl Membership {
-    /// What this node has is not the cluster's any more, nor ever will be.
+    /// Whether this node is permanently out of the cluster, so that its data is stale.
     pub(crate) fn takes_no_part(&self) -> bool {
         self.removed
     }
@@ -228,8 +225,7 @@ impl Membership {
 }
 
 impl Leadership {
-    /// Commands wait: whether this node may act as leader is not known now, or too much of what it
-    /// has done is not committed.
+    /// Whether commands must wait: leadership is uncertain, or too much is uncommitted.
     pub(crate) fn waits_for_group(&self, replicas: &Replicas) -> bool {
         self.serving() == Serving::Waits && self.mode() != Mode::PerShard
             || is_taken(Point::UncommittedFull)
@@ -238,8 +234,7 @@ impl Leadership {
 }
 
 impl Replicas {
-    /// Of the first shard, whose core this is: whose lead of it is the lead of all, if not now then
-    /// soon.
+    /// The leader of shard 0, which leads or will soon lead all shards. Coordinator only.
     pub(crate) fn first_lead(&self) -> Lead {
         let Some((_, first)) = self.iter().next() else { return Lead::default() };
         let elected = matches!(first.standing, Standing::Elected { .. });

@@ -75,7 +75,7 @@ impl Handover {
         }
     }
 
-    /// Whether a deadline of a shard's lead is near, so that every tick has to look.
+    /// Whether a shard's hand-over or lease deadline is pending, so that no tick may be skipped.
     pub(crate) fn has_holds(&self, replicas: &Replicas, spread: &Spread) -> bool {
         let holds = |(shard, _)| spread.here(shard) == LocalLeadState::Holds;
         self.is_shedding() || replicas.iter_awake().any(holds)
@@ -137,7 +137,7 @@ impl Replication {
         }
     }
 
-    /// With each tick: the stop goes on once no lead is left that another node could take.
+    /// On each tick: continues the shutdown once no shard can be handed over, or on timeout.
     pub(crate) fn drive_spread_stop(&mut self, context: &mut Context) {
         let Some(until_ns) = self.handover.stop_until_ns else { return };
         let may_go = |(_, replica): (u16, &Replica)| {

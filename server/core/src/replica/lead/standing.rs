@@ -52,8 +52,8 @@ impl Replication {
         tracing::info!(core, shard, node, term = term.0, "became shard leader");
     }
 
-    /// What was executed and may never be committed goes. What was committed and is not decided is
-    /// taken as by a follower, once all shards have come to this.
+    /// Discards executed but uncommitted changes. Committed but undecided entries are processed as
+    /// on a follower, after all shards have stopped serving.
     pub(crate) fn stop_serving(
         &mut self,
         context: &Context,
@@ -65,7 +65,7 @@ impl Replication {
         let point = store.release.point(shard);
         replica.applied = point;
         replica.dependencies.truncate(Index(point.0 + 1));
-        // What was refused is not in the log.
+        // A refused entry is in memory but not in the log.
         let has_all = !std::mem::take(&mut replica.refused);
         let served = match replica.standing {
             Standing::Serving { term } if has_all => Some(term),
@@ -80,8 +80,8 @@ impl Replication {
         }
     }
 
-    /// Memory that has served is here: as of what is applied, or it goes. `served`: the term in
-    /// which it has, if the log has all that it did.
+    /// Keeps a formerly served shard if it matches the applied index; otherwise sets it aside or
+    /// reloads it. `served`: the term in which it was served, if the log has all its changes.
     fn check_memory(
         &mut self,
         context: &Context,
@@ -111,7 +111,7 @@ impl Replication {
         replica.standing = Standing::Rebuilding { after, ordered: false };
     }
 
-    /// A shard is back for which that is not so.
+    /// Takes back a lent shard for which [`Replicas::is_of_this_period`] is false.
     pub(crate) fn receive_shard(
         &mut self,
         context: &Context,
@@ -121,7 +121,7 @@ impl Replication {
     ) {
         let id = shard.id();
         if self.replicas.lacks_memory(id) {
-            // Another node's checkpoint has come for it.
+            // A checkpoint from the leader has replaced the shard.
             return store.bury(context, shard);
         }
         store.shards.put(shard);
@@ -130,8 +130,8 @@ impl Replication {
         });
     }
 
-    /// The shard's state becomes that of a checkpoint that another node has sent: memory is read
-    /// from it, once the log says so.
+    /// Installs a received checkpoint. The shard is reloaded once the log record of that is
+    /// durable.
     pub(crate) fn install(
         &mut self,
         context: &Context,
@@ -164,13 +164,13 @@ impl Replication {
 }
 
 impl Replicas {
-    /// Whether what an operation of another core did with a shard that it had in hand counts.
+    /// Whether the changes that another core made to a borrowed shard are still valid.
     pub(crate) fn is_of_this_period(&self, shard: &Shard) -> bool {
         let standing = self.get(shard.id()).map(|replica| replica.standing);
         !matches!(standing, Some(Standing::Away | Standing::Aside | Standing::Rebuilding { .. }))
     }
 
-    /// A shard's memory goes, in slices; what rests on it ends.
+    /// Removes a shard from memory, and frees it incrementally.
     pub(crate) fn throw_away(
         &mut self,
         context: &Context,
@@ -184,7 +184,7 @@ impl Replicas {
         }
     }
 
-    /// A shard's memory is no more for anybody to use; what rests on it ends.
+    /// Takes a shard out of the store, and aborts the work that depends on it.
     pub(crate) fn take_memory(
         &mut self,
         store: &mut Store,
@@ -203,7 +203,7 @@ impl Replicas {
         store.shards.take(place)
     }
 
-    /// The memory of a shard has been read again, as of this entry.
+    /// Handles a shard that was reloaded from disk up to entry `through`.
     pub(crate) fn on_rebuilt(
         &mut self,
         context: &mut Context,
@@ -215,7 +215,7 @@ impl Replicas {
         let Some(replica) = self.get_mut(shard) else { return };
         let awaited = matches!(replica.standing, Standing::Rebuilding { ordered: true, .. });
         if !awaited || replica.applied != through {
-            // A checkpoint came meanwhile, and what is in it is being read.
+            // A checkpoint arrived meanwhile, and is being loaded instead.
             return;
         }
         let Rebuilt { shard: held, ended } = match result {
@@ -223,7 +223,7 @@ impl Replicas {
             Err(message) => return context.fail_replica(ShardId(shard), &message),
         };
         replica.standing = Standing::Following;
-        // What came since was noted beside what was not known then.
+        // Entries committed during the reload were noted without this state, so replay them.
         store.release.resume_ended(ShardId(shard), ended);
         for entry in &replica.pending {
             note_end(&mut store.release, ShardId(shard), entry);
@@ -233,7 +233,7 @@ impl Replicas {
     }
 }
 
-/// Takes the next step that is due. Returns whether there was one.
+/// Advances the replica's state machine. Returns whether the state changed.
 pub(crate) fn change_standing(
     context: &mut Context,
     store: &mut Store,
@@ -251,7 +251,7 @@ pub(crate) fn change_standing(
             replica.standing = Standing::Following;
             true
         }
-        // What another leader has appended is not what was executed here.
+        // Check the term: entries appended by another leader were not executed here.
         Standing::Serving { term: served } if leads && term == served => {
             follow_index(store, shard, replica);
             follow_version(context, store, shard.0, replica);
@@ -275,7 +275,7 @@ pub(crate) fn change_standing(
     }
 }
 
-/// The next entry comes behind those that the group itself has appended.
+/// Moves the shard's next index past the entries that the Raft group appended itself.
 pub(crate) fn follow_index(store: &mut Store, shard: ShardId, replica: &Replica) {
     if let Some(held) = store.shards.get_mut(usize::from(shard.0))
         && held.effects.is_empty()

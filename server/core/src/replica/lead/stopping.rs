@@ -1,6 +1,6 @@
-//! The end of a node that stops. No core does before all have answered their clients, as an answer
-//! of one core may come from another. Until then the groups are heard too: replies rest on the
-//! leases of all. Later they are not, or a leader's writes would never let the log come to its end.
+//! Coordinated shutdown. No core exits until all are quiet (owe no replies), since a reply may
+//! depend on another core. Raft runs until then, because replies need every core's leases.
+//! Afterwards Raft messages are ignored, or a leader's writes would keep the log from draining.
 
 use replication::fault::{Fault, is_planted};
 
@@ -12,7 +12,7 @@ use crate::replica::Replication;
 use crate::store::Store;
 
 impl Replication {
-    /// What a core proposed while the last ones said that they had answered stays as it is.
+    /// Whether Raft has stopped, so that entries proposed at the last moment stay uncommitted.
     pub(crate) fn commits_no_more(&self, context: &Context, store: &Store) -> bool {
         let writes = store.log.as_ref().is_some_and(|log| log.durable() < log.appended());
         let awaits = is_planted(Fault::ExpiresStopping);
@@ -21,7 +21,7 @@ impl Replication {
 }
 
 impl Handover {
-    /// What is under way ends, and nothing begins.
+    /// Starts draining: work in flight completes, and no new work starts.
     pub(crate) fn drain(&mut self, context: &mut Context) {
         if context.lifecycle.begin_draining() {
             self.stopping.since_ns = context.now.mono_ns;
@@ -44,7 +44,7 @@ impl Handover {
         self.stopping.all_quiet = true;
     }
 
-    /// Every client has been answered: groups are not heard any more.
+    /// Whether all cores have answered their clients, after which Raft messages are ignored.
     pub(crate) fn is_all_quiet(&self, context: &Context) -> bool {
         context.lifecycle.is_draining() && self.stopping.all_quiet
     }

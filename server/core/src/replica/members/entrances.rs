@@ -1,6 +1,5 @@
-//! The address for clients of each node: its name or address, and its port for them. Each node says
-//! its own now and then; INFO, ROLE and NODES show it, and FAILOVER takes it. Programs that do not
-//! know of this pass over it.
+//! Each node's entrance: its host and port for clients. Nodes announce theirs periodically. INFO,
+//! ROLE and NODES show it, and FAILOVER accepts it. Older versions ignore the message.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +15,8 @@ use crate::mesh::members::Entrance;
 use crate::replica::Replication;
 
 impl Replication {
-    /// Who has just been linked hears it at once: clients may ask there who leads, and where.
+    /// Announces this node to newly connected peers, whose clients may ask for the leader's
+    /// address.
     pub(crate) fn greet_linked(&mut self, context: &Context, first: u16) {
         let linked = self.membership.other_nodes().map(|(node, _)| node);
         let linked: BTreeSet<NodeId> = linked.filter(|node| self.links.is_linked(*node)).collect();
@@ -40,7 +40,7 @@ impl Replication {
 }
 
 impl Membership {
-    /// Host and port for clients of another node; those for nodes where it has not said them.
+    /// A peer's client address, or its peer address if it has announced none.
     pub(crate) fn entrance_of(&self, node: NodeId) -> Option<(String, u16)> {
         let address = self.other_nodes().find(|(other, _)| *other == node)?.1;
         let (host, said) = (address.ip().to_string(), self.entrances().get(&node));
@@ -50,12 +50,12 @@ impl Membership {
         })
     }
 
-    /// Whether a node has said since this start where clients reach it.
+    /// Whether a peer has announced its client address since this process started.
     pub(crate) fn knows_entrance(&self, node: NodeId) -> bool {
         self.entrances().contains_key(&node)
     }
 
-    /// The other node that clients reach there, or that nodes do.
+    /// The peer with this client address or peer address.
     pub(crate) fn node_at(&self, host: &str, port: u16) -> Option<NodeId> {
         let is_there = |(node, address): &(NodeId, std::net::SocketAddr)| {
             let ip = address.ip().to_string();
@@ -69,7 +69,7 @@ impl Membership {
     }
 }
 
-/// Said with what else the other nodes hear now and then.
+/// Sends this node's client addresses to a peer, as part of the gossip.
 pub(crate) fn announce_entrance(links: &mut Links, context: &Context, to: NodeId, first: u16) {
     let name = context.config.advertised_name().map(str::to_owned);
     let message = Entrance { name, port: context.config.client_port() }.encode();

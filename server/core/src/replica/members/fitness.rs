@@ -1,7 +1,7 @@
-//! Nodes that are unfit to lead (`docs/adr/0063`). Each node judges itself on its first core, and
-//! tells the others. A node is passed over while a fitter one can lead.
+//! Detects nodes that are unfit to lead (`docs/adr/0063`). Each node assesses itself on its
+//! coordinator core and gossips the result. A node is passed over while a fitter one can lead.
 //!
-//! Invariant: fitness moves a lead only to a strictly fitter node, so equal nodes never trade it.
+//! Invariant: leadership moves only to a strictly fitter node, so it never flaps between equals.
 
 use std::collections::BTreeMap;
 
@@ -37,21 +37,21 @@ impl Replication {
         self.membership.fitness.is_isolated = is_isolated;
     }
 
-    /// Whether a node is neither drained nor shunned.
+    /// Whether a node may lead and is not shunned (stopping or out of disk space).
     pub(crate) fn is_eligible(&self, context: &Context, node: NodeId) -> bool {
         self.may_lead(context, node) && !self.membership.around.outlook.shunned.contains(&node)
     }
 
-    /// Whether a node should keep its leads, and get others.
+    /// Whether a node should keep and accept leadership.
     pub(crate) fn is_willing(&self, context: &Context, node: NodeId) -> bool {
         self.is_eligible(context, node) && self.membership.why_passed_over(node).is_none()
     }
 
-    /// With each housekeeping: tells the first core about this core's log.
+    /// Reports changes in the state of this core's log to the coordinator, during housekeeping.
     pub(crate) fn report_disk(&mut self, context: &mut Context, store: &Store) {
         let Some(log) = store.log.as_ref().filter(|_| self.replicas.is_grouped()) else { return };
         let (now_ns, fitness) = (context.now.mono_ns, &mut self.membership.fitness);
-        // The leader hears of it while others still have room for what is on its way.
+        // A follower reports at once, while the others still have room for entries in flight.
         let least_ns =
             if self.leadership.serving() == Serving::Everything { FULL_NS_MIN } else { 0 };
         let lacks_space = log.is_gone() || log.lack() == Some(Lack::Space);
@@ -93,7 +93,7 @@ impl Replication {
         if self.membership.fitness.ranking != self.membership.around.ranking {
             self.broadcast_cluster_view(context);
         }
-        // Spread leads leave shard by shard, as those of any node that is not willing.
+        // Single leader only. Per-shard leaders are moved one by one, based on `is_willing`.
         if let Some(why) = self.membership.why_passed_over(own)
             && self.leadership.is_open
             && self.handover.is_idle()
@@ -108,7 +108,7 @@ impl Replication {
     fn rank(&self, context: &Context) -> Ranking {
         let (own, others) = (NodeId(context.node.node), &self.membership.fitness.others);
         let mut unfit: BTreeMap<_, _> = others.iter().map(|(node, it)| (*node, it.0)).collect();
-        // A store that is away for all nodes moves no lead: the others get time to say so too.
+        // Give peers time to report too, so that an archive outage on all nodes moves no leader.
         unfit.extend(
             self.membership.own_unfitness(context.now.mono_ns, FITNESS_NS_MAX).map(|it| (own, it)),
         );
@@ -133,7 +133,7 @@ impl Membership {
         self.around.ranking.unfit.get(&node).copied()
     }
 
-    /// The same, if a fitter node can lead.
+    /// Why a node is unfit, but only if a fitter node can lead.
     pub(crate) fn why_passed_over(&self, node: NodeId) -> Option<Unfit> {
         let best = self.around.ranking.best;
         self.unfitness(node).filter(|it| Some(*it) > best && !is_planted(Fault::FullKeepsLead))
@@ -151,7 +151,7 @@ impl Membership {
         self.fitness.cores.insert(core, report);
     }
 
-    /// Another node's verdict on itself. A reason ends by not being repeated.
+    /// Records a peer's fitness report, which expires unless it is repeated.
     pub(crate) fn on_fitness(&mut self, context: &Context, node: NodeId, message: &[u8]) {
         let fitness = &mut self.fitness;
         let reason = match *message {
@@ -165,7 +165,7 @@ impl Membership {
         fitness.others.extend(reason.map(|it| (node, (it, context.now.mono_ns + FITNESS_NS_MAX))));
     }
 
-    /// A disk is slow only beside a majority of fast ones. Otherwise no other leader would help.
+    /// A disk counts as slow only if a majority is much faster. Otherwise no new leader would help.
     fn compare_disks(&mut self, links: &Links, replicas: &Replicas, now_ns: u64) {
         let fitness = &self.fitness;
         let Some(own_us) = fitness.cores.values().filter_map(|it| it.latency_us).max() else {
@@ -211,13 +211,13 @@ impl Membership {
         }
     }
 
-    /// What there is too little of, here or on most nodes, to write what may grow.
+    /// The resource shortage, on this node or a majority, that blocks writes which add data.
     pub(crate) fn lack_of_log(&self, store: &Store) -> Option<Lack> {
         let others = self.around.ranking.lacks_space.then_some(Lack::Space);
         store.log.as_ref()?.full_for().or(others)
     }
 
-    /// The error of a write that is refused for that.
+    /// The error for a write refused because of [`Self::lack_of_log`].
     #[cold]
     pub(crate) fn refuse_growth(&self, store: &Store) -> CommandError {
         if let Some(lack) = store.log.as_ref().and_then(|log| log.full_for()) {

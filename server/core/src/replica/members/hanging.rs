@@ -1,6 +1,6 @@
-//! A disk that does not answer: a volume that is frozen, or storage on a network that stands still.
-//! Nothing fails, so who leads would go on leading and acknowledge nothing. It gives up the lead:
-//! the others can go on. Lives on each core, for its own log.
+//! Detects a hung disk, such as a frozen volume or stalled network storage. No I/O fails, so a
+//! leader would keep leading without acknowledging writes. It resigns instead, so that the other
+//! nodes can continue. Each core watches its own log.
 
 use base::limits::DISK_LOOKS_MAX;
 use replication::group::Role;
@@ -13,7 +13,7 @@ use crate::replica::Replication;
 use crate::store::Store;
 
 impl Replication {
-    /// Now and then, while something is on its way there.
+    /// Periodically checks that pending log writes make progress.
     pub(crate) fn look_for_answers(&mut self, context: &Context, store: &Store) {
         let Some(log) = &store.log else { return };
         let (seen, waits) = ((log.durable(), log.ended_writes()), awaits_disk(log));
@@ -46,13 +46,12 @@ impl Replication {
 }
 
 impl Membership {
-    /// Whether what was written before has been for long on its way to the disk.
     pub(crate) fn is_disk_hanging(&self) -> bool {
         self.hanging.looks > DISK_LOOKS_MAX
     }
 }
 
-/// One that lacks space is not waited for.
+/// Whether log writes are pending. A log that is out of space does not count as hung.
 pub(crate) fn awaits_disk(log: &LogWriter) -> bool {
     log.appended() > log.durable() && log.lack().is_none()
 }

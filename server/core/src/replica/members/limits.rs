@@ -1,14 +1,14 @@
-//! The bounds of changes of a cluster's members and shards.
+//! Limits and timeouts for membership changes, shard splits and fitness checks.
 
-/// The leader of a cluster waits so long for all nodes to agree to a split, while it serves. Then
-/// it waits for them to have all entries, while commands wait: less long than a command does.
+/// Split timeouts: for all nodes to agree, while the leader still serves; then for all to catch up,
+/// while commands are paused. The second is shorter than a command's own timeout.
 pub const SPLIT_ASKED_NS_MAX: u64 = 10_000_000_000;
 pub const SPLIT_HELD_NS_MAX: u64 = 2_000_000_000;
 
-/// So many nodes get the roster with each gossip: all of them while leaders are together.
+/// Peers that get the member list per gossip round. With a single leader this covers all.
 pub const ROSTERS_PER_GOSSIP_MAX: usize = 8;
 
-/// For how long a node's word that it is unfit holds: three rounds of gossip.
+/// Lifetime of a peer's report that it is unfit: three gossip rounds.
 pub const FITNESS_NS_MAX: u64 = 3 * base::limits::GOSSIP_NS;
 
 /// A disk is slow if its latency is at least this, and so many times that of a majority, for so
@@ -24,5 +24,5 @@ pub const SLOW_TURN_NS_MAX: u64 = 1_000_000;
 pub const SLOW_HOLD_NS_MIN: u64 = 30_000_000_000;
 pub const SLOW_HOLD_DOUBLINGS_MAX: u32 = 6;
 
-/// A hand-over waits for three writes of a slow disk. One of more than 3 s ends the lead anyway.
+/// Allows for three writes to a slow disk. A write of more than 3 s ends leadership anyway.
 pub const SLOW_DRAIN_NS_MAX: u64 = 9_000_000_000;

@@ -1,9 +1,9 @@
-//! The members of the cluster, as a core knows them.
+//! Cluster membership, as seen by one core. The roster is the replicated list of nodes.
 //!
-//! - [`peers`]: the nodes. [`orders`], [`plan`]: they come and go. [`versions`]: their programs.
-//! - [`moves`], [`names`], [`entrances`]: their addresses.
-//! - [`fitness`]: whether they should lead. `slow_disk`, [`hanging`]: their disks.
-//! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: they get more shards.
+//! - [`peers`]: known nodes. [`orders`], [`plan`]: adding and removing. [`versions`]: upgrades.
+//! - [`moves`], [`names`], [`entrances`]: peer addresses, DNS names and client addresses.
+//! - [`fitness`]: whether a node should lead. `slow_disk`, [`hanging`]: disk health.
+//! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: increasing the shard count.
 
 pub mod entrances;
 pub mod fitness;
@@ -29,33 +29,32 @@ use replication::ids::Lsn;
 use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
 use crate::mesh::members::{ClusterView, Entrances, Followed, GroupsHave, Out, Outlook, Plan};
 
-/// What a core knows of the nodes of its cluster.
 #[derive(Default)]
 pub struct Membership {
-    /// The first core's word.
+    /// The coordinator's latest view.
     pub(super) around: ClusterView,
-    /// The other cores have heard it since the start: those without a shard know nobody but whom
-    /// the operator has named.
+    /// The view was broadcast at least once. Until then, cores without shards know only the
+    /// configured peers.
     around_told: bool,
-    /// All nodes of the groups of each core: on the first core of all, on others their own.
+    /// The members of each core's groups. Only the coordinator has those of other cores.
     of_cores: Vec<Option<GroupsHave>>,
-    /// The other nodes that any group has.
+    /// The peers that are members of any group.
     peers: BTreeMap<NodeId, SocketAddr>,
-    /// Members of a group have changed since that was looked at.
+    /// A group's members have changed since `note_members` last ran.
     pub(super) changed: bool,
-    /// Links with who has gone are to end, once what was said last is out.
+    /// Links to removed peers must be closed, after the last messages are sent.
     peers_changed: bool,
-    /// What this core's groups were told last: this node leaves elections to others.
+    /// The value last set on this core's groups: this node lets others campaign first.
     is_reluctant: bool,
-    /// This node is none of them any more.
+    /// This node is no longer a member.
     pub(super) removed: bool,
-    /// It takes no part for this reason.
+    /// Why this node is excluded although it is in the roster.
     pub(super) out: Option<Out>,
-    /// What is to become of all groups' members, and how far each core is with it.
+    /// The target membership of all groups, and each core's progress towards it.
     plan: Option<Plan>,
     followed: Vec<Option<Followed>>,
     next_drain_ns: u64,
-    /// What others have said: nodes that came while this one was away may lead by now.
+    /// The roster gossiped by peers. A node that joined while this one was down may now lead.
     heard: Roster,
     found: BTreeMap<NodeId, Found>,
     entrances: Entrances,
@@ -63,16 +62,16 @@ pub struct Membership {
     outlook: Outlook,
     /// During an election, the leader before it.
     last_leader: Option<NodeId>,
-    /// Nodes that are linked, and have heard where clients reach this one.
+    /// Connected peers that have been sent this node's client address.
     greeted: BTreeSet<NodeId>,
     names: Names,
-    /// When others hear from this node, and when it asks why it hears of no leader.
+    /// Timers for gossip, and for probing peers while there is no leader.
     next_gossip_ns: u64,
     leaderless_ns: u64,
     next_call_ns: u64,
-    /// The log has named the founders that this node waits for.
+    /// The warning about founders that this node waits for has been logged.
     has_named_unmet: bool,
-    /// Since it was started.
+    /// A leader has been known since startup.
     has_had_leader: bool,
     fitness: Fitness,
     hanging: Hanging,
@@ -82,47 +81,46 @@ pub struct Membership {
 /// A split of the shards; on the first core.
 #[derive(Default)]
 pub struct Splitting {
-    /// The revision of the roster that has asked.
+    /// The roster revision that requested the split.
     revision: u64,
-    /// Of this node, and at the leader of the others. An empty text is a yes.
+    /// This node's vote and, on the leader, those of its peers. An empty string means yes.
     answers: BTreeMap<NodeId, String>,
-    /// When this node began to wait as the leader: while it serves, and while it does not.
+    /// When the leader began to wait for votes, and when it paused commands.
     asked_ns: Option<u64>,
     held_ns: Option<u64>,
     next_answer_ns: u64,
-    /// The plan is kept as decided. The node stops then.
+    /// When the node shuts down. Set once the decision is persisted.
     stops_ns: Option<u64>,
-    /// Why this node gave up the last one.
+    /// Why this node aborted the last split.
     failure: Option<String>,
 }
 
 #[derive(Default)]
 pub struct Hanging {
-    /// What was durable, and how many writes had ended: a large value is many writes.
+    /// The durable position and the count of completed writes. A large value takes many writes.
     seen: (Lsn, u64),
-    /// How often the log was looked at since, and that was the same. A process that stood still has
-    /// looked once.
+    /// Consecutive checks without progress. A pause of the process counts as one.
     looks: u32,
 }
 
-/// What is known of names; on the first core.
+/// DNS resolution state, on the coordinator core.
 #[derive(Default)]
 pub struct Names {
     is_looking: bool,
     next_ns: u64,
-    /// Where they lead.
+    /// Resolved addresses.
     found: Vec<SocketAddr>,
-    /// Those that had no address.
+    /// Names that did not resolve.
     unknown: Vec<String>,
 }
 
-/// A node is elsewhere than the roster has it.
+/// A peer address that overrides the roster's.
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     address: SocketAddr,
-    /// Where the roster had it. What that says later counts before this.
+    /// The roster's address at the time. The override ends when that changes.
     instead_of: SocketAddr,
-    /// It was reached there; an operator may just have said so.
+    /// A connection succeeded. Otherwise the address only comes from the configuration.
     reached: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Nodes that have moved. Where one is reached counts here at once, on all cores; whoever leads
-//! notes it in the roster, from which every node has it.
+//! Peer address changes. A new address takes effect on all local cores at once. The leader records
+//! it in the roster (the replicated member list), from which every node learns it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,8 +20,8 @@ use crate::replica::lead::Serving;
 use crate::store::Store;
 
 impl Replication {
-    /// Whether others may look for this node elsewhere: the cluster has had it at another address
-    /// than this directory knew of at its start.
+    /// Whether the roster's address for this node differs from the one known at startup, so that
+    /// peers may be dialling the wrong one.
     pub(crate) fn has_moved(&self, context: &Context) -> bool {
         let own = NodeId(context.node.node);
         let Some(cluster) = &context.config.cluster else { return false };
@@ -30,7 +30,7 @@ impl Replication {
         began.zip(known).is_some_and(|((_, began), known)| *began != known.address)
     }
 
-    /// The first core notes where links were made.
+    /// On the coordinator: records the addresses at which peers were reached.
     pub(crate) fn note_moves(&mut self, context: &mut Context) {
         let mut news = false;
         for (node, address) in self.links.take_reached() {
@@ -57,9 +57,9 @@ impl Replication {
         }
     }
 
-    /// Whoever leads hears of it until the roster says something else.
+    /// Resends new addresses to the leader until the roster changes.
     pub(crate) fn tell_moves(&mut self, context: &Context, store: &mut Store) {
-        // No other node can find a lone one at its new address.
+        // The only node of a cluster has no peer to discover its new address.
         if let ([only], Some(address)) = (&self.roster().nodes[..], context.config.lone_address)
             && only.node.0 == context.node.node
             && only.address != address
@@ -79,7 +79,7 @@ impl Replication {
                 message.push(MOVED);
                 self.links.send(leader, ShardId(0), &message);
             } else {
-                // It is tried again.
+                // A failure is retried on the next call.
                 let _ = self.obey_members(context, store, MembersOrder::Move(node, address));
             }
         }
@@ -100,7 +100,7 @@ impl Replication {
 }
 
 impl Membership {
-    /// What an operator has said at this start counts before what is known.
+    /// Lets addresses configured at startup override the roster's.
     pub(crate) fn take_told_addresses(
         &mut self,
         links: &mut Links,
@@ -114,14 +114,14 @@ impl Membership {
         };
         let found: BTreeMap<NodeId, Found> = roster.nodes.iter().filter_map(told).collect();
         self.found = found;
-        // The roster may say something else soon, which is older than that; and a node may come to
-        // where it was said to be after it was found elsewhere.
+        // Keep them as candidates: the roster may yet replay an older address, and a node found
+        // elsewhere may later move to its configured one.
         let others = cluster.nodes.iter().filter(|(node, _)| node.0 != context.node.node);
         let others = others.map(|(_, address)| *address).collect();
         links.set_named(others);
     }
 
-    /// Where nodes are.
+    /// The nodes' effective addresses, with overrides applied.
     pub(crate) fn reached<'a>(
         &self,
         nodes: impl IntoIterator<Item = &'a Known>,

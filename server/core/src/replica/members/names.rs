@@ -1,5 +1,5 @@
-//! Names by which nodes are reached. While one is missed, all that are known are looked up again:
-//! it may have come back elsewhere.
+//! DNS resolution of peers. While any peer is disconnected, all known names are resolved
+//! periodically, since it may have restarted at a new address.
 
 use std::net::SocketAddr;
 
@@ -35,7 +35,7 @@ impl Replication {
 }
 
 impl Membership {
-    /// The first core does so once a tick.
+    /// Called on each tick of the coordinator core.
     pub(crate) fn look_up_names(&mut self, links: &Links, context: &mut Context) {
         let Membership { names, removed, .. } = self;
         let is_due = !names.is_looking && !*removed && names.next_ns <= context.now.mono_ns;

@@ -1,5 +1,5 @@
-//! An operator's orders about the nodes, and machines that ask to join. An order only begins a
-//! change; [`super::plan`] carries it out.
+//! Validates membership commands and join requests. This file only starts a change; [`super::plan`]
+//! completes it. The roster is the replicated member list.
 
 use std::net::SocketAddr;
 
@@ -28,7 +28,7 @@ use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 
 impl Replication {
-    /// Begins what was asked for; the rest follows by itself. Returns the node that it is about.
+    /// Starts a membership change, which completes asynchronously. Returns the affected node.
     pub fn obey_members(
         &mut self,
         context: &Context,
@@ -69,7 +69,7 @@ impl Replication {
         Ok(node)
     }
 
-    /// The first group's members after an order, and the node that it is about.
+    /// The members of shard 0's group after `order`, and the affected node.
     fn goal_of_order(
         &self,
         context: &Context,
@@ -134,7 +134,7 @@ impl Replication {
         Ok((goal, node))
     }
 
-    /// Another node was asked.
+    /// Handles a join request forwarded by a follower.
     pub(crate) fn on_join_passed_on(
         &mut self,
         context: &Context,
@@ -144,7 +144,7 @@ impl Replication {
         let mut rest = message;
         let directory = take(&mut rest).map(DirectoryId);
         if let (Some(directory), Some(address)) = (directory, decode_address(&mut rest)) {
-            // It asks again until it is in, and hears why not from whom it asks.
+            // The joiner retries, and gets any error from the node that it contacted.
             let _ = self.obey_members(context, store, MembersOrder::Add { address, directory });
         }
     }
@@ -160,7 +160,7 @@ impl Replication {
         }
     }
 
-    /// Refuses a new machine at this address. Every node can tell that.
+    /// Checks whether a new node may join at this address. Followers can check this too.
     fn check_join(
         &self,
         context: &Context,
@@ -221,7 +221,7 @@ impl Replication {
                 ),
             });
         }
-        // Without one that is lost nobody leads who did not before.
+        // Removing an unreachable node takes away no candidate for leadership.
         let is_there = node.0 == context.node.node || self.links.is_linked(node);
         match members.voters.contains(&node) && is_there {
             true => self.check_others_lead(context, members, node),
@@ -229,7 +229,7 @@ impl Replication {
         }
     }
 
-    /// Whether somebody may lead and is there, if not this node.
+    /// Checks that a voter other than `node` is reachable and may lead.
     fn check_others_lead(
         &self,
         context: &Context,
@@ -248,7 +248,7 @@ impl Replication {
         }
     }
 
-    /// The number that a directory has in this cluster.
+    /// The node ID that belongs to a data directory.
     pub fn number_of(&self, directory: DirectoryId) -> Option<NodeId> {
         let nodes = &self.roster().nodes;
         let known = nodes.iter().find(|known| match known.directory == DirectoryId::default() {
@@ -258,7 +258,7 @@ impl Replication {
         known.map(|known| known.node)
     }
 
-    /// What a node with this directory starts with, if it has a number in this cluster.
+    /// The initial cluster configuration for the node with this directory, if it is a member.
     pub fn welcome(&self, context: &Context, directory: DirectoryId) -> Option<Cluster> {
         let (node, of) = (self.number_of(directory)?, context.config.cluster.as_ref()?);
         let nodes = self.roster().nodes.iter();
@@ -269,7 +269,7 @@ impl Replication {
         Some(Cluster { keys, founders, founded, epoch, lost, ..Cluster::of(of.id, node, nodes) })
     }
 
-    /// A machine without a number asks at the port for nodes.
+    /// Answers a machine without a node ID that has connected to the peer port.
     pub(crate) fn answer_meeting(
         &mut self,
         context: &Context,
@@ -324,7 +324,7 @@ impl Replication {
     }
 }
 
-/// A node that wants to join has asked here, and another one leads: that one hears of it.
+/// Forwards a join request to the leader.
 pub(crate) fn pass_on_join(
     links: &mut Links,
     leadership: &Leadership,

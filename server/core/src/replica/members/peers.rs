@@ -1,6 +1,6 @@
-//! The nodes of the cluster, as far as this node knows. Each core tells the first one whom its
-//! groups have, and that one tells all: a node has links with another as long as any group of any
-//! core has it.
+//! Maintains the set of peers and gossips the roster (the replicated member list). Each core
+//! reports its groups' members to the coordinator core, which broadcasts the union. A peer stays
+//! connected as long as it is in any group of any core.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ impl Replication {
         &self.membership.around.roster
     }
 
-    /// Whether a node may lead: it votes, and nobody wants otherwise.
+    /// Whether a node may lead: it is not drained or being removed.
     pub(crate) fn may_lead(&self, context: &Context, node: NodeId) -> bool {
         if node.0 == context.node.node && self.membership.is_out(context) {
             return false;
@@ -43,7 +43,7 @@ impl Replication {
         self.roster().get(node).is_none_or(|known| known.duty == Duty::Full)
     }
 
-    /// A core begins: it knows what its own groups have, and what it was told.
+    /// Initializes membership from this core's groups and the configuration.
     pub(crate) fn begin_membership(&mut self, context: &mut Context) {
         let cores = if context.is_coordinator() { context.config.cores } else { 1 };
         self.membership.of_cores = vec![None; cores];
@@ -59,13 +59,13 @@ impl Replication {
         self.note_members(context);
         self.refresh_peers(context);
         self.use_peers();
-        // An operator may have said where nodes were some time ago.
+        // The configured addresses may be outdated.
         for known in self.roster().nodes.clone() {
             self.links.hear_of(known.node, known.address);
         }
     }
 
-    /// Members are other ones than they were, or this core starts.
+    /// Recomputes this core's member set, at startup and after a membership change.
     fn note_members(&mut self, context: &mut Context) {
         self.membership.changed = false;
         if !self.replicas.is_grouped() {
@@ -107,7 +107,7 @@ impl Replication {
         }
     }
 
-    /// A core's groups have these.
+    /// On the coordinator: records the members of one core's groups.
     pub(crate) fn on_groups_have(&mut self, context: &mut Context, have: GroupsHave) {
         let place = usize::from(have.from);
         self.membership.of_cores[place] = Some(have);
@@ -146,7 +146,7 @@ impl Replication {
         }
     }
 
-    /// The first core's word.
+    /// Applies the view broadcast by the coordinator.
     pub(crate) fn on_cluster_view(&mut self, context: &mut Context, around: ClusterView) {
         if context.is_coordinator() && around.roster != self.membership.around.roster {
             audit_members(context, &around.roster);
@@ -169,7 +169,7 @@ impl Replication {
         }
     }
 
-    /// Also whom a group here has and the first core has not heard of, or not yet.
+    /// Recomputes the peers, including members of local groups that the coordinator's view lacks.
     fn refresh_peers(&mut self, context: &Context) {
         let own = NodeId(context.node.node);
         let have = self.membership.of_cores.iter().flatten().flat_map(|have| &have.nodes);
@@ -203,7 +203,7 @@ impl Replication {
             self.membership.on_removed(context);
         }
         if let Some(why) = self.links.told_out {
-            // One node, with a copy that went on alone perhaps, must not end a cluster that works.
+            // A single peer, perhaps a copy with a forced quorum, must not stop a working cluster.
             let by_one = matches!(why, Out::LeftBehind | Out::Wiped);
             match by_one && (self.membership.has_had_leader || !context.is_coordinator()) {
                 true => self.links.told_out = None,
@@ -229,8 +229,8 @@ impl Replication {
         self.links.set_last_node(self.roster().last_node);
     }
 
-    /// Now and then the others hear who is in the cluster; and who hears of no leader of all shards
-    /// asks, as does one that others may look for elsewhere.
+    /// Periodically sends the roster to peers. Also probes them if there is no serving leader, or
+    /// if this node's address has changed.
     fn gossip(&mut self, context: &Context, store: &mut Store) {
         let now_ns = context.now.mono_ns;
         let Some(first) = self.replicas.iter().next().map(|(first, _)| first) else { return };
@@ -246,8 +246,8 @@ impl Replication {
         let begins = self.membership.leaderless_ns == 0;
         if is_led && !self.has_moved(context) || begins {
             self.membership.leaderless_ns = now_ns;
-            // Who should connect here may have given it up for a while. A leader that stops hands
-            // over to nodes that are linked with each other.
+            // Peers that should dial this node may be backing off. A stopping leader needs its
+            // successors to be connected to each other.
             if begins {
                 self.links.ask_around();
             }
@@ -280,7 +280,7 @@ impl Replication {
         roster.encode(&mut message);
         message.push(ROSTER);
         let others: Vec<NodeId> = self.membership.other_nodes().map(|(node, _)| node).collect();
-        // The roster grows with the nodes. Of many, some get it from each node, in turns.
+        // The roster grows with the cluster, so each round sends it to a rotating subset.
         let turns = others.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
         let turn = now_ns / GOSSIP_NS + context.node.node;
         for (place, node) in (0..).zip(others) {
@@ -294,7 +294,7 @@ impl Replication {
         self.say_status(context, None);
     }
 
-    /// Another node says who is in the cluster.
+    /// Handles a roster gossiped by a peer.
     pub(crate) fn on_gossip(&mut self, context: &mut Context, message: &[u8]) {
         let Some(heard) = Roster::decode(message) else { return };
         heard.nodes.iter().for_each(|known| self.links.hear_of(known.node, known.address));
@@ -317,7 +317,6 @@ impl Replication {
 }
 
 impl Membership {
-    /// The other nodes, and where they are.
     pub(crate) fn other_nodes(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
         self.peers.iter().map(|(node, address)| (*node, *address))
     }
@@ -326,17 +325,16 @@ impl Membership {
         &self.around.entrances
     }
 
-    /// Gossip goes to the first core, so only that one can tell silence.
+    /// Whether a peer is responsive, according to the coordinator, which alone receives gossip.
     pub(crate) fn is_heard_by_first(&self, node: NodeId) -> bool {
         self.around.outlook.heard.contains(&node)
     }
 
-    /// Others say that this node was removed. What its own groups have comes later, or never.
+    /// Whether peers report this node as removed. Its own groups may learn that later, or never.
     pub(crate) fn is_out(&self, context: &Context) -> bool {
         self.around.heard.has_removed(NodeId(context.node.node))
     }
 
-    /// This node takes no part any more.
     pub(crate) fn on_removed(&mut self, context: &mut Context) {
         if !std::mem::replace(&mut self.removed, true) {
             context.tell_others(&CoordinatorMessage::Removed);
@@ -349,7 +347,8 @@ impl Membership {
         }
     }
 
-    /// A leader has had more confirmed by this node than its directory has: that is an old one.
+    /// Handles an outdated data directory: it lacks entries that this node acknowledged to a
+    /// leader.
     pub(crate) fn on_loss(
         &mut self,
         links: &mut Links,
@@ -376,7 +375,7 @@ impl Membership {
         self.leave(links, context, Out::Outdated);
     }
 
-    /// This node takes no part any more; with an old directory neither does a later start.
+    /// Withdraws this node from the cluster. For an outdated directory, that persists on restart.
     fn leave(&mut self, links: &mut Links, context: &mut Context, why: Out) {
         if self.out.is_some() {
             return;
@@ -390,8 +389,8 @@ impl Membership {
         self.on_out(links, why);
     }
 
-    /// A node with an old directory connects anew, so that the others hear why. One that is a
-    /// second process does not: it would take the place of the first one when that restarts.
+    /// An outdated node reconnects, so that peers learn the reason. A duplicate process does not,
+    /// since it would displace the original when that restarts.
     pub(crate) fn on_out(&mut self, links: &mut Links, why: Out) {
         (self.out, self.removed) = (Some(why), true);
         match why {
@@ -401,7 +400,7 @@ impl Membership {
         }
     }
 
-    /// The flags of a founder do not name the nodes that have joined, so these call it.
+    /// A founding node's flags do not list nodes that joined later, so those dial the founders.
     fn call_founders(&mut self, links: &mut Links, context: &Context) {
         let Some(cluster) = &context.config.cluster else { return };
         let has_joined = !cluster.founders.contains(&cluster.node) && !self.removed;
@@ -418,18 +417,18 @@ pub(crate) fn unmet_founder(links: &Links, context: &Context, replica: &Replica)
     let voters = &replica.group.members().voters;
     let is_new = replica.group.term().0 == 0
 && voters.contains(&NodeId(context.node.node))
-// A machine that joins gets no number that another directory had.
+// A joining node never gets an ID that another directory had.
 && context.config.join.is_none()
 && !is_planted(Fault::VotesUnmet);
     is_new.then(|| voters.iter().copied().find(|node| !links.has_met(*node)))?
 }
 
-/// A node without replicas has nodes to talk to all the same: in tests.
+/// The roster from the configuration. In tests, a node without replicas still has peers.
 fn told_roster(context: &Context) -> Option<Roster> {
     context.config.cluster.as_ref().map(|cluster| cluster.members().roster)
 }
 
-/// Also where a cluster that older programs began has none yet.
+/// A group's roster, or the configured one if an older version created the group without any.
 pub(crate) fn roster_of(context: &Context, replica: &Replica) -> Roster {
     let roster = &replica.group.members().roster;
     match roster.nodes.is_empty() {

@@ -37,8 +37,7 @@ use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replication {
-    /// With each tick that has a turn, on every core: as long as this node is the primary, its
-    /// groups' members become what they are to be.
+    /// On each core's tick, while this node leads: moves the groups towards the planned membership.
     pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         self.drive_peers(context, store);
         self.drive_split(context);
@@ -66,7 +65,7 @@ impl Replication {
         }
     }
 
-    /// Brings this core's groups a step nearer to what is planned, and tells how far they are.
+    /// Moves this core's groups one step towards the plan, and reports the progress.
     fn follow_plan(&mut self, context: &mut Context, store: &mut Store) {
         let Some(plan) = self.membership.plan.take() else { return };
         if plan.period == self.leadership.period {
@@ -102,10 +101,10 @@ impl Replication {
         self.membership.plan = Some(plan);
     }
 
-    /// Whether all groups of all cores are as the first one, and as it is now.
+    /// Whether all groups on all cores match the current membership of shard 0.
     pub(super) fn is_followed(&self) -> bool {
         if self.leadership.mode() == Mode::PerShard {
-            // Each leader follows by itself.
+            // Each shard's leader updates its own group.
             return self
                 .replicas
                 .first_members()
@@ -120,7 +119,7 @@ impl Replication {
             && all.into_iter().all(|own| own.as_ref().is_some_and(follows))
     }
 
-    /// Whether a node lacks little of any group; where leaders are spread, of the first.
+    /// Whether a node is nearly caught up in all groups; with per-shard leaders, in shard 0.
     pub(super) fn is_near(&self, node: NodeId) -> bool {
         if let Some(first) =
             self.replicas.get(FIRST.0).filter(|_| self.leadership.mode() == Mode::PerShard)
@@ -208,9 +207,8 @@ impl Replication {
         near.next().filter(|_| near.next().is_some() || !is_growing(context, members))
     }
 
-    /// Whether those of these voters that lack little are a majority of them. One that would have
-    /// to get a checkpoint first does not count: there may be none without it to commit what that
-    /// has.
+    /// Whether a majority of these voters is nearly caught up. A voter that needs a checkpoint does
+    /// not count, since committing that checkpoint's entries might require its vote.
     pub(super) fn has_majority(&self, members: &Members) -> bool {
         let near = members.voters.iter().filter(|node| self.is_near(**node)).count();
         near * 2 > members.voters.len() || is_planted(Fault::RemovesAnyway)
@@ -218,7 +216,7 @@ impl Replication {
 }
 
 impl Membership {
-    /// The first core's word on what is to be, if it is another than before.
+    /// On the coordinator: broadcasts the target membership if it changed.
     fn make_plan(
         &mut self,
         replicas: &Replicas,
@@ -249,8 +247,7 @@ impl Membership {
         self.followed[place] = Some(followed);
     }
 
-    /// Whether this core has nothing to do until a plan changes, as far as it knows: it looks only
-    /// now and then.
+    /// Whether this core has completed the current plan, so that a periodic check suffices.
     fn is_as_planned(&self, leadership: &Leadership, context: &Context) -> bool {
         let own = self.followed[usize::from(context.id)].as_ref();
         let plan = self.plan.as_ref().filter(|plan| plan.voting.is_none());
@@ -283,7 +280,7 @@ fn is_near_here(links: &Links, replicas: &Replicas, context: &Context, node: Nod
         || links.is_linked(node) && groups.all(|group| group.is_close(node, HANDOVER_CLOSE_ENTRIES))
 }
 
-/// The members with the keys of linked nodes pinned, if that is news (`docs/adr/0048`).
+/// The members with the keys of linked nodes pinned, if that changes any (`docs/adr/0048`).
 fn with_pins(links: &Links, context: &Context, members: &Members) -> Option<Members> {
     if members.roster.version < Version::CLOSED {
         return None;
@@ -291,7 +288,7 @@ fn with_pins(links: &Links, context: &Context, members: &Members) -> Option<Memb
     let mut goal = members.clone();
     for known in &mut goal.roster.nodes {
         known.key = match known.node.0 == context.node.node {
-            // A survivor that went on alone may have lost its key.
+            // A node restarted with a forced quorum may have lost its key.
             true => context.host.link_credential().ok()??.key().or(known.key),
             false => known.key.or_else(|| links.credential_of(known.node)?.key()),
         };
@@ -299,8 +296,7 @@ fn with_pins(links: &Links, context: &Context, members: &Members) -> Option<Memb
     (goal != *members).then_some(goal)
 }
 
-/// The members of the first group, with the roster that holds and all that is known of it: what
-/// a change begins with.
+/// Shard 0's members, with the roster and known directory IDs filled in: the base for a change.
 pub(super) fn members_of_first(
     links: &Links,
     replicas: &Replicas,
@@ -323,15 +319,14 @@ fn leaving_node(context: &Context, members: &Members) -> Option<NodeId> {
     Some(leaving.node).filter(|node| node.0 != context.node.node)
 }
 
-/// Proposes the next step towards these members, if it would be taken now. Returns whether it
-/// was.
+/// Proposes the next change towards `goal`, if possible now. Returns whether it did.
 pub(crate) fn change_members(
     store: &mut Store,
     shard: ShardId,
     replica: &mut Replica,
     goal: &Members,
 ) -> bool {
-    // It takes the next index: nothing may be collected for that, here or elsewhere.
+    // The change takes the next index, so no core may have pending effects for that index.
     let held = store.shards.get(usize::from(shard.0));
     let quiet = held.is_some_and(|held| held.effects.is_empty());
     let goes_on = replica.group.would_commit(&goal.voters) || is_planted(Fault::RemovesAnyway);
@@ -347,7 +342,7 @@ pub(crate) fn change_members(
     proposed
 }
 
-/// The plan is what its members are.
+/// The shard whose members all other groups follow.
 pub(super) const FIRST: ShardId = ShardId(0);
 
 pub(super) fn without(members: &Members, node: NodeId) -> Members {

@@ -1,4 +1,4 @@
-//! The latency of a core's log, and the verdict that a node's disk is slow. Pure.
+//! Measures the write latency of a core's log, and decides whether the disk is slow. No I/O.
 
 use base::limits::GOSSIP_NS;
 use replication::ids::Lsn;

@@ -70,7 +70,8 @@ impl Replication {
         }
     }
 
-    /// Whether every node has all entries of this core's shards on its disk.
+    /// Whether a split is requested and every node has all entries of this core's shards on its
+    /// disk.
     pub(crate) fn is_everywhere_for_split(&self) -> bool {
         matches!(self.roster().layout.split, Split::Asked(_))
             && self.replicas.iter().all(|(_, replica)| {
@@ -118,7 +119,7 @@ impl Replication {
         is_proposed
     }
 
-    /// A leader that does not serve would keep its replies, and its stop would wait for them.
+    /// Resigns first: a leader that is not serving withholds replies, which would block shutdown.
     pub(crate) fn stop_for_split(&mut self, context: &mut Context) {
         self.for_each_replica(|_, _, replica| replica.group.resign());
         self.handover.drain(context);
@@ -126,7 +127,7 @@ impl Replication {
 }
 
 impl Membership {
-    /// Keeps the plan, and tells the leader now and then.
+    /// Persists the split plan, and periodically sends this node's vote to the leader.
     fn answer_split(
         &mut self,
         links: &mut Links,
@@ -160,7 +161,7 @@ impl Membership {
         }
     }
 
-    /// The first node that has not agreed, with its reason if it has answered.
+    /// A node that has not agreed, preferably one that gave a reason.
     fn split_objector(&self, replicas: &Replicas) -> Option<(NodeId, Option<&str>)> {
         let (first, split) = (replicas.first_members()?, &self.split);
         let is_current = split.revision == first.roster.layout.revision;
@@ -199,7 +200,7 @@ impl Membership {
         self.split.failure = Some(why);
     }
 
-    /// The stop waits for a heartbeat, by which the followers hear of the decision.
+    /// Persists the decision. Shutdown waits one heartbeat, so that followers learn of it.
     pub(crate) fn on_split_decided(&mut self, context: &mut Context, count: u16) {
         let (kept, split) = (context.host.acquaintances(), &mut self.split);
         let is_due = context.is_coordinator() && split.stops_ns.is_none();
@@ -244,12 +245,12 @@ pub(super) fn check_split(
     })
 }
 
-/// Keeps the plan, unless this node could not carry it out.
+/// Persists the plan, unless this node could not carry it out.
 fn agree(context: &Context, plan: SplitPlan, probed: Result<(), String>) -> Result<(), String> {
     if context.config.archive.is_on() {
         return Err(HAS_ARCHIVE.into());
     }
-    // A start may go through the roster of an earlier attempt again.
+    // A restart may replay the roster of an earlier attempt.
     let (kept, revision) = (context.host.acquaintances(), plan.members.roster.layout.revision);
     if kept.split().is_some_and(|later| later.members.roster.layout.revision > revision) {
         return Err("it has agreed to a later split".into());

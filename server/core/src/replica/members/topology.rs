@@ -29,7 +29,7 @@ pub struct Endpoint {
     pub node: NodeId,
     /// Never empty.
     pub host: String,
-    /// The one of the next two that suits the client, or else the only one.
+    /// `plain_port` or `tls_port`: whichever matches the client's connection, or the only one.
     pub port: u16,
     pub plain_port: Option<u16>,
     pub tls_port: Option<u16>,
@@ -39,14 +39,13 @@ pub struct Endpoint {
     /// The node speaks the cluster protocol, at a port that suits the client.
     pub cluster_enabled: bool,
     pub is_up: bool,
-    /// Of the node.
     pub core_ports: Option<CorePorts>,
     /// The ports above are those of this core, or else the node's.
     pub core: Option<u16>,
 }
 
 pub struct Topology {
-    /// By number; this node is one of them.
+    /// Sorted by node ID, including this node.
     pub endpoints: Vec<Endpoint>,
     pub own: Endpoint,
     /// During an election, the leader before it.
@@ -64,7 +63,7 @@ pub struct Topology {
 }
 
 impl Endpoint {
-    /// As a client sees it that has reached this node at `local`, with or without TLS.
+    /// The endpoint for a client that connected to `local`, with or without TLS.
     pub(crate) fn seen_from(mut self, context: &Context, local: SocketAddr) -> Endpoint {
         let is_tls = context.config.is_tls_port(local.port());
         match if is_tls { self.tls_port } else { self.plain_port } {
@@ -87,12 +86,12 @@ impl Endpoint {
         }
     }
 
-    /// The same for the core that has a slot.
+    /// The endpoint of the core that owns a slot.
     pub(crate) fn of_slot(&self, slot: u16, shard_count: usize) -> Endpoint {
         self.of_core(home_of(shard_of_slot(slot, shard_count), shard_count, self.core_count()))
     }
 
-    /// As clients see it.
+    /// The number of cores visible to clients.
     pub(crate) fn core_count(&self) -> usize {
         self.core_ports.map_or(1, |ports| ports.cores.into())
     }
@@ -105,7 +104,7 @@ impl Topology {
         format!("{:08x}{}", endpoint.node.0 as u32 ^ core << CORE_SHIFT, self.cluster_id)
     }
 
-    /// Of a master with its replicas, by its first slot.
+    /// The ID of a master and its replicas, derived from its first slot.
     pub fn shard_id(&self, first_slot: u16) -> String {
         format!("{}{first_slot:08x}", self.cluster_id)
     }
@@ -184,7 +183,7 @@ impl Replication {
         let is_wanted = keeps_outlook(context) && self.membership.peers.contains_key(&from);
         if let Some(said) = Announcement::decode(body).filter(|_| is_wanted) {
             let before = self.membership.outlook.announcements.insert(from, said.clone());
-            // The next tick would do for a node that is known and heard.
+            // An unchanged announcement from a responsive peer can wait for the next tick.
             if before != Some(said) || !self.membership.is_heard_by_first(from) {
                 self.refresh_outlook(context);
             }
@@ -230,14 +229,14 @@ impl Membership {
         Some(Endpoint { core_ports, ..endpoint_of(node, said, tls_port, address, is_up) })
     }
 
-    /// It counts with the announcement that follows.
+    /// Records a peer's TLS port, which takes effect with the announcement that follows.
     pub(crate) fn on_tls_port(&mut self, context: &Context, from: NodeId, body: &[u8]) {
         if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
             self.outlook.tls_ports.insert(from, u16::from_le_bytes(*port));
         }
     }
 
-    /// As [`Replication::on_tls_port`].
+    /// Records a peer's per-core ports, like [`Self::on_tls_port`].
     pub(crate) fn on_core_ports(&mut self, context: &Context, from: NodeId, body: &[u8]) {
         let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| keeps_outlook(context)) else {
             return;
@@ -284,7 +283,7 @@ fn own_endpoint(context: &Context, address: SocketAddr) -> Endpoint {
     Endpoint { core_ports, ..endpoint_of(node, said, own_tls_port(context), address, true) }
 }
 
-/// `address` is the one for other nodes.
+/// `address` is the peer address.
 fn endpoint_of(
     node: NodeId,
     said: Announcement,

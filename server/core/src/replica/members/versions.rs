@@ -1,10 +1,9 @@
-//! The cluster's version (`docs/adr/0018`): what this node may emit, what it takes, and how the
-//! version is raised. It is part of the roster, so it comes to all groups as other changes of the
-//! members do, and holds in each from where it is applied there.
+//! The cluster version (`docs/adr/0018`): which formats this node may emit and accept, and how the
+//! version is raised. It is part of the roster (the replicated member list), so it reaches each
+//! group as a membership change and takes effect where that is applied.
 //!
-//! Invariant: what needs a version goes to nobody whose program does not apply it. A version comes
-//! with the entry, or the checkpoint, that says it, and as soon as a core has one of these its
-//! links require that version of the other side.
+//! Invariant: data is never sent to a node that does not support its version. As soon as a core has
+//! an entry or checkpoint that declares a version, its links require that version of peers.
 
 use replication::fault::{Fault, is_planted};
 use replication::group::Work;
@@ -19,8 +18,8 @@ use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 
-/// Whether this program applies all that a group wants taken: else the node stops before it has
-/// any of it. From now on links require what was said.
+/// Whether this binary supports every version in `work`. If not, the node stops before storing any
+/// of it. Otherwise links require the declared version from now on.
 pub(crate) fn takes_versions(
     links: &mut Links,
     context: &mut Context,
@@ -40,14 +39,14 @@ pub(crate) fn takes_versions(
     true
 }
 
-/// A core begins with what its groups have said.
+/// At startup, makes links require the highest version declared in this core's groups.
 pub(crate) fn begin_versions(links: &mut Links, replicas: &Replicas) {
     let said = replicas.iter().map(|(_, replica)| replica.group.said_version());
     let said = said.max().unwrap_or_default();
     links.require(said);
 }
 
-/// The version that the cluster is to be raised to, if all its nodes are known to apply it.
+/// The version that the cluster is to be raised to, if all its nodes are known to support it.
 pub(crate) fn check_raise(
     links: &Links,
     context: &Context,
@@ -81,7 +80,7 @@ pub(crate) fn check_raise(
     Ok(version)
 }
 
-/// What the next entry of a shard's group may be made of.
+/// The format version allowed for the shard's next entry.
 pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
     match is_planted(Fault::EmitsUnraised) {
         false => replica.group.version(),
@@ -89,7 +88,7 @@ pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
     }
 }
 
-/// Tells a shard that is in hand what its commands may not make yet.
+/// Disables the features that the cluster version does not allow yet, in a shard held here.
 pub(crate) fn follow_version(context: &Context, store: &mut Store, shard: u16, replica: &Replica) {
     if let Some(held) = store.shards.get_mut(usize::from(shard)) {
         held.awaits_version = emitted_version(context, replica) < Version::STREAMS;

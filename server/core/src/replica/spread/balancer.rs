@@ -1,15 +1,15 @@
-//! The choice of the next move. Pure.
+//! Chooses the next move of a replica or leader between nodes. No I/O.
 //!
-//! Repairs come first: the number of replicas, nodes that leave, zones. Then leads are evened out
-//! by load, and replicas by bytes. A move must narrow the gap between two nodes by more than a
-//! tolerance, so moves come to an end.
+//! Repairs come first: replica counts, leaving nodes, zones. Then leaders are balanced by load, and
+//! replicas by size. A move must narrow the gap between two nodes by more than a tolerance, so
+//! balancing converges.
 
 use replication::group::NodeId;
 
 use super::limits::COPIES_PER_NODE_MAX;
 use crate::mesh::spread::{Goal, Report};
 
-/// The weight of an average shard. Half of it is for being a shard at all.
+/// The weight of an average shard. Half of it is a fixed cost per shard.
 const UNIT: i64 = 1000;
 /// Differences below these count little: operations a second, and bytes.
 const LOAD_FLOOR: u64 = 10_000;
@@ -22,12 +22,12 @@ pub struct Node {
     pub zone: String,
     pub is_up: bool,
     pub is_leaving: bool,
-    /// It votes in the first shard, has space and does not stop.
+    /// The node votes in shard 0, has disk space and is not stopping.
     pub takes_replicas: bool,
     pub may_lead: bool,
 }
 
-/// A shard, with the nodes by their places.
+/// A shard's placement. Nodes are indexes into `Balancer::nodes`.
 struct Place {
     leader: Option<usize>,
     voters: Vec<usize>,
@@ -36,7 +36,7 @@ struct Place {
     has_strangers: bool,
     load: i64,
     bytes: i64,
-    /// It moves, has no leader, or is the first.
+    /// Not movable: the shard is already moving, has no leader, or is shard 0.
     is_fixed: bool,
 }
 
@@ -124,7 +124,7 @@ impl Balancer {
 
     /// The next move, which counts as done from then on. `evens`: not only repairs.
     pub fn next(&mut self, evens: bool, revision: u64) -> Option<Goal> {
-        // While a node is away its replicas stay where they are, and so do the others.
+        // While any node is down, replicas are not rebalanced.
         let copies = evens && self.nodes.iter().all(|node| node.is_up);
         let choice = self
             .repair()
@@ -266,7 +266,7 @@ impl Balancer {
         best.1
     }
 
-    /// A lead goes to the node with the fewest, which has to get a replica first.
+    /// Moves a leadership to the least loaded node, which must get a replica first.
     fn lead_by_copy(&self) -> Option<Choice> {
         let takers = (0..self.nodes.len()).filter(|at| self.takes(*at) && self.leads(*at));
         let (to, tolerance) = (takers.min_by_key(|at| self.led[*at])?, tolerance(&self.led));
@@ -284,7 +284,7 @@ impl Balancer {
         choices.max().map(|(_, shard, voters)| (shard, voters, Some(to)))
     }
 
-    /// The voters with one in the place of another, unless that costs a zone or the only leader.
+    /// The voters with `from` replaced by `to`, unless that costs a zone or the only leader.
     fn replace(&self, place: &Place, from: usize, to: usize) -> Option<Vec<usize>> {
         let voters: Vec<usize> =
             place.voters.iter().map(|at| if *at == from { to } else { *at }).collect();

@@ -1,5 +1,5 @@
-//! The rounds of the balancer, and an operator's moves. They run on the first core of the first
-//! shard's leader, and keep nothing that its successor needs.
+//! Runs the balancer periodically, and handles manual shard moves. Runs on the coordinator core of
+//! shard 0's leader, and keeps no state that a successor needs.
 
 use base::limits::GOSSIP_NS;
 use replication::group::NodeId;
@@ -44,7 +44,7 @@ impl Replication {
         self.spread.moves = moves;
     }
 
-    /// `None` until every shard has reported, and every node that is there has named its zone.
+    /// `None` until every shard has reported, and every live node has announced its zone.
     fn balancer(&self, context: &Context) -> Option<Balancer> {
         let reports: Option<Vec<&Report>> = self.spread.known.iter().map(Option::as_ref).collect();
         let voters = &self.replicas.get(0)?.group.members().voters;
@@ -130,12 +130,12 @@ impl Replication {
     /// Whether a node is known to have no replica except of the first shard.
     pub(crate) fn is_emptied(&self, node: NodeId) -> bool {
         let revision = self.roster().layout.revision;
-        // A group with this roster takes the node as a member no more.
+        // A group with this roster revision will not add the node again.
         let lacks = |report: &Report| !report.has(node) && report.revision == revision;
         self.spread.known.iter().skip(1).all(|report| report.as_ref().is_some_and(lacks))
     }
 
-    /// An operator moves a replica, or with `from` unnamed the lead.
+    /// Starts a manual move of a replica or, without `from`, of the leadership.
     pub(crate) fn order_move(
         &mut self,
         context: &Context,
@@ -194,7 +194,7 @@ impl Replication {
 }
 
 impl Spread {
-    /// Another node leads the first shard.
+    /// Called when another node leads shard 0.
     pub(crate) fn forget_moves(&mut self) {
         self.moves.clear();
     }
@@ -212,7 +212,7 @@ fn is_up(links: &Links, context: &Context, node: NodeId) -> bool {
     node.0 == context.node.node || links.is_heard(node)
 }
 
-/// The numbers of nodes, with commas.
+/// Comma-separated node IDs.
 pub fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
 }

@@ -1,4 +1,4 @@
-//! The bounds of a cluster whose leaders are spread.
+//! Limits and timeouts for spread mode, in which each shard has its own leader.
 
 use base::limits::GOSSIP_NS;
 
@@ -12,20 +12,20 @@ pub const NARROW_NODES_MAX: usize = 32;
 /// longer. Then it gets CLUSTERDOWN. Most clients give up after two seconds.
 pub const LEADER_WAIT_NS_MAX: u64 = 1_500_000_000;
 
-/// Once this node has heard of a shard's new leader, the others have within so long.
+/// Time allowed for all other nodes to learn of a shard's new leader.
 pub const CLAIM_SPREADS_NS: u64 = 20_000_000;
 
-/// A tick looks at so many shards for such waits.
+/// Shards checked per tick against `LEADER_WAIT_NS_MAX`.
 pub const TIMED_PER_TICK_MAX: usize = 256;
 
-/// A line of the log names so many shards.
+/// Shards listed in one log line.
 pub const LOGGED_SHARDS_MAX: usize = 16;
 
 /// Commands wait so long for the first try of a shard's hand-over. Each further try gets twice as
 /// long, up to `HANDOVER_DRAIN_NS_MAX`.
 pub const HOLD_NS_MIN: u64 = 30_000_000;
 
-/// A follower's word that it has a shard in memory counts for some ticks.
+/// Lifetime of a follower's report that it has a shard loaded.
 pub const READY_NS_MAX: u64 = 500_000_000;
 
 /// A follower with more to apply is not ready to lead: one turn applies so much.
@@ -46,21 +46,21 @@ pub const MOVES_MAX: usize = 32;
 /// Copies under way to one node, and from one. A core receives one checkpoint at a time.
 pub const COPIES_PER_NODE_MAX: usize = 2;
 
-/// A cut holds replies so long at most: two hops between zones, and a busy turn at each end. A cut
-/// that was late doubles it for the next, up to so many times.
+/// How long a cut (a consistent point for the archive) may hold replies: two cross-zone hops and a
+/// busy turn at each end. Each late cut doubles it, up to `CUT_DOUBLINGS_MAX` times.
 pub const CUT_HOLD_MS_MIN: u8 = 10;
 pub const CUT_DOUBLINGS_MAX: u32 = 3;
 
 /// A cut whose answers have not all come by then is given up.
 pub const CUT_NS_MAX: u64 = 900_000_000;
 
-/// A learner waits so many periods of the archive for that to reach its log: an hour by default,
-/// and a minute where the shard lacks a replica.
+/// Archive periods that a learner waits for the archive to reach the start of its log: an hour by
+/// default, or a minute if the shard is under-replicated.
 pub const MOVE_WAITS_MAX: u64 = 720;
 pub const REPAIR_WAITS_MAX: u64 = 12;
 
-/// After so many turns of cuts without one, the archive says that it cannot restore that time.
+/// After this many missed cuts, the archive marks the interval as not restorable.
 pub const CUTS_MISSED_MAX: u64 = 10;
 
-/// Publishers wait while a link has so much to send: an eighth of what it takes.
+/// Backpressure threshold for publishers: an eighth of a link's send queue.
 pub const LINK_PUBLISHED_BYTES_MAX: usize = replication::link::LINK_BYTES_MAX / 8;

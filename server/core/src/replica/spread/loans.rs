@@ -27,8 +27,8 @@ impl Spread {
     }
 }
 
-/// The sizes of the shards with which no node has more than `target_bytes`. One that has not
-/// reported keeps what it has.
+/// Shard size limits that keep every node within `target_bytes`. A shard that has not reported
+/// keeps its allowance.
 fn allowances(reports: &[Option<&Report>], target_bytes: u64) -> Vec<u64> {
     let mut held = BTreeMap::<NodeId, (u64, u64)>::new();
     for report in reports.iter().flatten() {

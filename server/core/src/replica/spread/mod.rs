@@ -1,10 +1,10 @@
-//! Leaders spread: each shard has a leader of its own, and replicas on some of the nodes
-//! (`docs/adr/0056`). The first shard is on all. Its leader has the roster and the balancer.
+//! Spread mode: each shard has its own leader, and replicas on some nodes (`docs/adr/0056`). Shard
+//! 0 is on all nodes. Its leader maintains the roster (member list) and runs the balancer.
 //!
-//! - [`tenure`]: a shard is served, handed over or lost. [`moves`]: its members change.
-//! - [`reports`]: leaders tell all nodes of their shards. [`verdict`]: the fate of a command.
-//! - [`balancer`]: the choice of moves. [`balancing`]: its rounds, and the operator's orders.
-//! - [`switch`]: from together to spread, and back. `loans`: a large shard borrows memory.
+//! - [`tenure`]: gaining and losing a shard's leadership. [`moves`]: changing its members.
+//! - [`reports`]: leaders broadcast shard status. [`verdict`]: run, delay or redirect a command.
+//! - [`balancer`]: chooses moves. [`balancing`]: runs the balancer and manual moves.
+//! - [`switch`]: entering and leaving this mode. `loans`: a large shard borrows memory.
 
 pub mod balancer;
 pub mod balancing;
@@ -22,33 +22,33 @@ use replication::group::NodeId;
 
 use crate::mesh::spread::{Claim, Goal, LocalLeadState, Report, Status};
 
-/// A core's part of it.
+/// One core's state in spread mode.
 #[derive(Default)]
 pub struct Spread {
-    /// The first core's roster says so. The core follows once it can.
+    /// The roster specifies spread mode. This core switches as soon as it can.
     pub(super) is_wanted: bool,
-    /// Read behind the last input. A lease that holds then covers all commands that have come.
+    /// The clock, read after the last input. A lease valid then covers all commands received.
     pub(super) checked_ns: u64,
     /// By shard, of all cores.
     pub(super) leads: Vec<ShardLead>,
     /// By shard; those of other cores stay unused.
     tenures: Vec<Tenure>,
-    /// The groups have had a tick since the flows looked, or a move can go on at once.
+    /// A tick has passed since `take_tick`, or a move can continue at once.
     pub(super) has_ticked: bool,
-    /// Shards whose lead has gone, and when their subscribers hear of it. Clients then ask once for
-    /// the slots, which have to name the next leader.
+    /// Shards no longer led here, and when to notify their subscribers. Clients then refresh the
+    /// slot map only once, so it must already name the next leader.
     left: Vec<(u16, u64)>,
     /// The shard whose wait for a leader is looked at next.
     next_timed: usize,
     /// Own reports of this turn.
     reports: Vec<Report>,
-    /// Claims have changed since the flows looked.
+    /// Leadership claims have changed since `take_news`.
     pub(super) has_news: bool,
-    /// What other nodes' clients have published, as it came.
+    /// Pub/sub messages from other nodes, still encoded.
     published: Vec<Vec<u8>>,
-    /// For a cut: clients hear of no further entry of this core's shards.
+    /// An archive cut is in progress, so this core releases no further entries.
     pub(super) holds_replies: bool,
-    /// Nodes that have not got all that this core's clients have published, and do not know.
+    /// Peers that missed pub/sub messages from this core and have not been notified.
     have_missed: BTreeSet<NodeId>,
 
     // On the first core.
@@ -61,7 +61,7 @@ pub struct Spread {
     /// How many shards each node holds, and the most of these.
     held: BTreeMap<NodeId, u16>,
     pub(super) held_max: u16,
-    /// How many shards the log has as down.
+    /// The number of leaderless shards last logged.
     logged_down: usize,
 }
 
@@ -70,7 +70,7 @@ pub struct Spread {
 pub struct ShardLead {
     pub here: LocalLeadState,
     pub claim: Option<Claim>,
-    /// Of an own shard, or of one that is in hand.
+    /// Valid only for a shard that this core owns or holds.
     pub leased_until_ns: u64,
     /// The first tick at which commands had to wait.
     waits_since_ns: Option<u64>,
@@ -84,7 +84,7 @@ struct Tenure {
     ready: Vec<(NodeId, u64)>,
     /// A learner that has caught up, the last entry then, and since when it waits for the archive.
     arrival: Option<(NodeId, u64, u64)>,
-    /// With the time at which it is forgotten.
+    /// The target placement, and when it expires.
     goal: Option<(Goal, u64)>,
     /// The next report, the last entry when its members were first seen, and its time.
     report: Option<Report>,
@@ -101,7 +101,7 @@ struct Tenure {
 struct Move {
     goal: Goal,
     began_ns: u64,
-    /// The term of the leader that was told last, and when.
+    /// The term of the leader to which the goal was last sent, and when.
     told: Option<(u64, u64)>,
 }
 

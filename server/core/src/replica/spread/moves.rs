@@ -142,8 +142,8 @@ impl Replication {
         }
     }
 
-    /// A leader says that its group lacks this node. The replica's memory goes, and two checkpoints
-    /// of nothing take the place of its files.
+    /// Handles a leader's report that this node is not in its group. Frees the shard, and replaces
+    /// its files with two empty checkpoints.
     pub(crate) fn on_outside(
         &mut self,
         context: &Context,
@@ -212,10 +212,10 @@ fn next_change(links: &Links, replica: &Replica, goal: &Goal, own: NodeId) -> Op
         next.roster.get(new).filter(|known| known.duty != Duty::Leaving)?;
         next.learners.push(new);
     } else {
-        // One that is away goes first: the rest is a majority sooner.
+        // Remove an unreachable voter first, so that the rest form a quorum sooner.
         let extra = next.voters.iter().filter(|it| **it != own && !goal.voters.contains(it));
         let gone = *extra.min_by_key(|node| links.is_linked(**node))?;
-        // Leaders may come together again at any time while every node is to hold every shard.
+        // While all nodes are to host all shards, a switch to a single leader can come at any time.
         let is_everywhere = usize::from(next.roster.layout.replicas) >= next.roster.nodes.len();
         if is_everywhere && next.roster.get(gone).is_some_and(|it| it.duty != Duty::Leaving) {
             return None;

@@ -1,5 +1,5 @@
-//! Leaders tell all nodes of their shards: at each change, and once a second. Reports pass through
-//! the first core of both nodes.
+//! Per-shard leaders broadcast the status of their shards on each change and once a second. Reports
+//! pass through the coordinator core of both nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,7 @@ impl Replication {
         false
     }
 
-    /// A core of this node has reported. Mere figures wait for the next gossip.
+    /// Handles a local core's reports. Changes of statistics alone wait for the next gossip.
     pub(crate) fn on_own_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
         let is_news = |new: &&Report| {
             !self.spread.report_of(new.shard).is_some_and(|known| {
@@ -143,7 +143,7 @@ impl Replication {
             let (is_heard, links) = (self.membership.is_heard_by_first(node), &mut self.links);
             let is_busy =
                 |links: &mut Links| links.queued_bytes(node, shard) > LINK_PUBLISHED_BYTES_MAX;
-            // A silent node holds up no publisher. It gets what its link takes.
+            // An unresponsive peer causes no backpressure. It gets only what fits in its queue.
             let is_open = links.is_linked(node) && (is_heard || !is_busy(links));
             let mut send = |message: &[u8]| is_open && links.send(node, shard, message);
             let knows = !had_missed.contains(&node) || send(&[PUBLISHED]);
@@ -163,7 +163,7 @@ impl Handover {
 }
 
 impl Spread {
-    /// Notes the members of a shard that is served, if they are news.
+    /// Updates the members in a served shard's report, if they changed.
     pub(super) fn keep_members(&mut self, shard: u16, context: &Context, replica: &Replica) {
         let (members, tenure) = (replica.group.members(), &mut self.tenures[usize::from(shard)]);
         if !tenure.report.as_ref().is_some_and(|report| is_of(report, replica)) {
@@ -181,12 +181,12 @@ impl Spread {
                 voters: members.voters.clone(),
                 learners: members.learners.clone(),
             });
-            // A node that has left may have all entries so far, and drops its log only behind them.
+            // A removed node may have all entries so far, and drops its log only at a later index.
             (tenure.since, tenure.due_ns) = (replica.group.last().0, 0);
         }
     }
 
-    /// Ends the turn of this core's reports.
+    /// Sends this turn's reports to the coordinator.
     pub(crate) fn send_reports(&mut self, context: &mut Context) {
         if !self.reports.is_empty() {
             let reports = std::mem::take(&mut self.reports);

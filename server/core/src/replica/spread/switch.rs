@@ -24,7 +24,7 @@ const NEEDS_PROTOCOL: &str =
     "only cluster clients can use spread leaders. Start all nodes with --cluster-enabled yes";
 
 impl Replication {
-    /// This node leads all shards, executes nothing, and has settled all transactions.
+    /// Proposes spread mode. This node must lead all shards, drained, with no open transaction.
     pub(crate) fn propose_spread(&mut self) -> bool {
         let mut is_proposed = false;
         self.with_replica(0, |_, first| {
@@ -37,7 +37,7 @@ impl Replication {
         is_proposed
     }
 
-    /// Leaders are together again: the logs of all shards have to say so before any is served.
+    /// Records the return to a single leader in each shard's log, as required before serving.
     pub(crate) fn unspread_groups(&mut self) {
         let revision = self.roster().layout.revision;
         let is_due = |(_, replica): &(u16, &Replica)| {
@@ -53,7 +53,7 @@ impl Replication {
         }
     }
 
-    /// This core changes over. None of its shards is served.
+    /// Switches this core's mode. None of its shards may be serving.
     pub(crate) fn set_mode(&mut self, mode: Mode) {
         self.leadership.set_mode(mode);
         self.membership.changed = true;
@@ -86,7 +86,7 @@ impl Spread {
         if members.roster.nodes.iter().any(|known| known.duty == Duty::Leaving) {
             return Err("a node is being removed; ask again in a moment".into());
         }
-        // With this roster no goal of before counts, and no later one takes a replica away.
+        // This roster revision invalidates earlier goals, and later goals remove no replica.
         let is_everywhere = |shard| {
             self.report_of(shard).is_some_and(|report| {
                 report.revision == before.revision

@@ -28,7 +28,7 @@ use crate::replica::shard::{Replica, Standing};
 use crate::store::Store;
 
 impl Replication {
-    /// The replica follows from here on. Its clients have been told.
+    /// Returns the replica to following. Its clients have already been notified.
     pub(crate) fn end_tenure(
         &mut self,
         context: &mut Context,
@@ -91,7 +91,7 @@ impl Replication {
         let Some(replica) = self.replicas.get(shard) else { return false };
         let (group, id) = (&replica.group, ShardId(shard));
         let (last, own) = (group.last(), group.members().roster.layout);
-        // A log of a later time than this node knows may have open transactions.
+        // A log with a newer layout revision than this node knows may have open transactions.
         let is_of_now = own.is_spread() || own.revision < self.roster().layout.revision;
         if group.handed_out() != last || !group.can_change() || !is_of_now {
             return false;
@@ -133,7 +133,7 @@ impl Replication {
         replica.group.step_to(&members.voters, &members.learners, self.roster()).is_ok()
     }
 
-    /// The question of a leader, or the answer of a follower.
+    /// Handles a leader's query whether a follower has the shard loaded, or the response.
     pub(super) fn on_ready(
         &mut self,
         context: &Context,
@@ -155,7 +155,7 @@ impl Replication {
         }
     }
 
-    /// The other voters of a shard that are there and may lead.
+    /// The other voters of a shard that are connected and may lead.
     pub(crate) fn successors(&self, context: &Context, replica: &Replica) -> Vec<NodeId> {
         let voters = replica.group.members().voters.iter().copied();
         let is_there =
@@ -169,8 +169,8 @@ impl Replication {
 }
 
 impl Spread {
-    /// Whether a member lacks little of the log, and has the shard in memory. A checkpoint that has
-    /// just come may take seconds to be read. Unless that is known, the member is asked.
+    /// Whether a member is nearly caught up and has the shard loaded, which can take seconds after
+    /// a checkpoint transfer. Queries the member if that is unknown.
     pub(crate) fn is_ready(
         &mut self,
         links: &mut Links,

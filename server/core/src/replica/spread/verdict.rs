@@ -1,4 +1,4 @@
-//! The fate of a command on a shard, by what this core knows of the shard's lead.
+//! With per-shard leaders: decides whether a command runs, waits, or gets MOVED or CLUSTERDOWN.
 
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -20,7 +20,7 @@ pub enum Verdict {
 }
 
 impl Replication {
-    /// `is_near`: the shard is at home here, or in hand. Otherwise its home checks the lease.
+    /// `is_near`: this core owns or holds the shard. Otherwise the owning core checks the lease.
     pub(crate) fn verdict(&self, shard: u16, is_near: bool) -> Verdict {
         let lead = &self.spread.leads[usize::from(shard)];
         let is_leased = self.spread.checked_ns < lead.leased_until_ns;
@@ -47,7 +47,7 @@ impl Replication {
         replica.is_some_and(|replica| self.spread.checked_ns < replica.group.leased_until_ns())
     }
 
-    /// With each tick: commands do not wait for ever.
+    /// On each tick, marks shards as down that have been leaderless for too long.
     pub(crate) fn time_waits(&mut self, context: &Context) {
         let (now_ns, timeout_ns) = (context.now.mono_ns, context.config.election_timeout_ns());
         let (count, spread) = (self.spread.leads.len(), &mut self.spread);
@@ -82,7 +82,7 @@ impl Replication {
         self.leadership.mode() == Mode::PerShard && (0..self.spread.leads.len() as u16).any(is_led)
     }
 
-    /// The number of parts of `maxmemory`; 0 while leaders are together.
+    /// The number of shares into which `maxmemory` is divided; 0 with a single leader.
     pub(crate) fn held_max(&self) -> u16 {
         if self.leadership.mode() == Mode::PerShard {
             self.membership.around.outlook.held_max
@@ -110,13 +110,13 @@ impl Spread {
         self.leads.iter().any(|lead| lead.claim.is_none() && !lead.is_down)
     }
 
-    /// The shards whose subscribers are told now that the lead has gone.
+    /// Takes the shards whose subscribers are now due to be notified of lost leadership.
     pub(crate) fn take_left_shards(&mut self, now_ns: u64) -> Vec<u16> {
         let due = self.left.extract_if(.., |(_, at_ns)| now_ns >= *at_ns);
         due.map(|(shard, _)| shard).collect()
     }
 
-    /// Returns what it was.
+    /// Returns the previous state.
     pub(crate) fn set_here(&mut self, shard: u16, here: LocalLeadState) -> LocalLeadState {
         let lead = &mut self.leads[usize::from(shard)];
         if here == LocalLeadState::Serves {
@@ -151,8 +151,8 @@ impl Spread {
 }
 
 impl Membership {
-    /// Whether clients can be sent to a node. One that was removed hears nobody, and its clients
-    /// find the way by any other node.
+    /// Whether clients can be redirected to a node. A removed node gets no gossip, so it redirects
+    /// without checking liveness.
     fn can_name(&self, node: NodeId) -> bool {
         (self.is_heard_by_first(node) || self.takes_no_part())
             && self.around.outlook.announcements.contains_key(&node)
