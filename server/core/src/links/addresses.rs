@@ -1,17 +1,17 @@
-//! The addresses of another node. The cluster, or an operator at this start, has an address for it;
-//! it may have moved since. Then it is looked for where it connected from last, where others have
-//! it, and where `--join` says that nodes are.
+//! Candidate addresses of a peer. The membership or the configuration gives one, but the peer may
+//! have moved. The fallbacks are its last source address, the address gossiped by other nodes, and
+//! the addresses given to `--join`.
 
 use std::net::{IpAddr, SocketAddr};
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Addresses {
     known: SocketAddr,
-    /// Where it was reached last, if that is elsewhere.
+    /// The address last reached, if different.
     found: Option<SocketAddr>,
-    /// Where it connected from last, if that is elsewhere.
+    /// The source of the last incoming connection, if different.
     seen: Option<IpAddr>,
-    /// Where another node has it, if that is elsewhere.
+    /// The address gossiped by another node, if different.
     heard: Option<SocketAddr>,
 }
 
@@ -51,7 +51,7 @@ impl Addresses {
         all
     }
 
-    /// It is known by another address from now on. Returns whether that is news.
+    /// Sets the known address. Returns whether the best candidate changed.
     pub fn know(&mut self, address: SocketAddr) -> bool {
         if self.known == address {
             return false;
@@ -65,13 +65,13 @@ impl Addresses {
         self.found = (address != self.known).then_some(address);
     }
 
-    /// It has connected from there. Returns whether it may have moved.
+    /// Records an incoming connection's source. Returns whether the peer may have moved.
     pub fn see(&mut self, ip: IpAddr) -> bool {
         self.seen = (ip != self.best().ip().to_canonical()).then_some(ip);
         self.seen.is_some()
     }
 
-    /// Another node has it there.
+    /// Records an address gossiped by another node.
     pub fn hear(&mut self, address: SocketAddr) {
         self.heard = (address != self.known).then_some(address);
     }

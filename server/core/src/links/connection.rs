@@ -1,7 +1,7 @@
-//! One connection with another node, from its first byte on, and the table of a core's.
+//! A peer connection, and a core's table of them.
 //!
-//! It begins with a hello each way, the dialler's first; before these both prove that they have the
-//! cluster's token. Then it is a link in use, or leaves for another core, or is closed.
+//! Both sides first prove that they have the cluster token, then exchange hellos, the dialler
+//! first. The connection then becomes an established link, moves to another core, or is closed.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -22,13 +22,13 @@ pub struct Connection {
     pub address: SocketAddr,
     pub stage: Stage,
     pub trust: Trust,
-    /// `None`: it is plain, or in its handshake.
+    /// `None` for plaintext, or during the TLS handshake.
     pub channel: Option<Channel>,
-    /// This side's own proof, said before anything else that it says.
+    /// This side's token proof, to be sent before anything else.
     pub proof: Option<[u8; PROOF_BYTES]>,
-    /// What came before the other side was known.
+    /// Bytes received during the handshake.
     pub received: Vec<u8>,
-    /// It is on the list of those that have something to send.
+    /// Listed in `Links::dirty`.
     pub dirty: bool,
     since_ns: u64,
     to_say: Option<Vec<u8>>,
@@ -36,42 +36,41 @@ pub struct Connection {
 }
 
 pub enum Stage {
-    /// We connected and said this.
+    /// Outgoing, with the hello that this side sends.
     Dialled {
         own: Hello,
     },
-    /// It connected here; its hello has not come.
+    /// Incoming, awaiting the peer's hello.
     Accepted,
-    /// It is for another core.
+    /// To be handed to another core.
     Leaving {
         to: u16,
     },
-    /// It gets one answer, and is closed: it has not the directory that it should have, or is no
-    /// node yet.
+    /// Closed after one response: the peer was rejected, or is not a member yet.
     Refused,
     Standing(Standing),
 }
 
-/// How far the two sides have shown each other that they have the token.
+/// Progress of mutual authentication by the cluster token.
 pub enum Trust {
-    /// Nothing was said of it.
+    /// Not started.
     Open,
-    /// We called.
+    /// This side dialled.
     Calls(Box<Caller>),
-    /// It called, and was greeted: its proof comes next.
+    /// The peer dialled and got this side's greeting. Its proof comes next.
     Greeted(Box<Exchange>),
-    /// Both have the token that this key is of.
+    /// Both sides have the token from which this key is derived.
     Proven(Key),
 }
 
-/// A link in use.
+/// An established link.
 pub struct Standing {
     pub node: NodeId,
     pub link: u16,
-    /// `None` while what has come is read.
+    /// `None` while lent out to read the received frames.
     pub reader: Option<FrameReader>,
     pub outbox: Outbox,
-    /// It connected here, with this start of this directory, and has sent no message yet.
+    /// The directory and start ID of a peer that dialled in, until its first message.
     pub announced: Option<(DirectoryId, Start)>,
     /// When bytes came last.
     pub heard_ns: u64,
@@ -87,7 +86,7 @@ enum Sending {
     Frames,
 }
 
-/// What a connection wants done at the end of a turn.
+/// A connection's pending output at the end of a turn.
 pub enum Flush {
     Nothing,
     Send { bytes: Vec<u8>, await_sent: bool },
@@ -130,7 +129,7 @@ impl Connection {
         }
     }
 
-    /// Whose link it is, or is to be; not known of one that was accepted and has not said so.
+    /// The peer and link number; unknown for an incoming connection until its hello.
     pub fn link(&self) -> Option<(NodeId, u16)> {
         match &self.stage {
             Stage::Dialled { own } => Some((NodeId(own.to_node), own.link)),
@@ -139,20 +138,19 @@ impl Connection {
         }
     }
 
-    /// The next thing to say, before the connection is a link.
+    /// Queues a handshake message.
     pub fn say(&mut self, bytes: &[u8]) {
         let mut all = self.proof.take().map_or(Vec::new(), |proof| proof.to_vec());
         all.extend_from_slice(bytes);
         self.to_say = Some(all);
     }
 
-    /// Whether what has come has to wait: a send is under way, and the answer may be another core's
-    /// to give.
+    /// Whether input must wait for a send in flight, since the connection may move to another core.
     pub fn defers(&self) -> bool {
         matches!(self.trust, Trust::Greeted(_)) && self.sending != Sending::Nothing
     }
 
-    /// All of what was sent is with the kernel. Returns whether there is more.
+    /// Handles a completed send. Returns whether more is queued.
     pub fn on_sent(&mut self, buffer: Vec<u8>) -> bool {
         let sent = std::mem::replace(&mut self.sending, Sending::Nothing);
         let Stage::Standing(standing) = &mut self.stage else { return self.to_say.is_some() };
@@ -162,7 +160,7 @@ impl Connection {
         self.to_say.is_some() || standing.outbox.bytes() > 0
     }
 
-    /// What is to be done now; one send at a time.
+    /// The next output. Only one send is in flight at a time.
     pub fn flush(&mut self) -> Flush {
         self.dirty = false;
         if let Stage::Leaving { to } = self.stage {
@@ -179,7 +177,8 @@ impl Connection {
         let Stage::Standing(standing) = &mut self.stage else { return Flush::Nothing };
         let Some(bytes) = standing.outbox.take() else { return Flush::Nothing };
         self.sending = Sending::Frames;
-        // What comes next is of a later turn, by which this is known to be out, or will be said.
+        // Further messages come in a later turn, when this send's completion is or will be
+        // reported.
         Flush::Send { bytes, await_sent: standing.outbox.has_unframed() }
     }
 
@@ -235,12 +234,12 @@ impl Table {
         Some(connection)
     }
 
-    /// Whether it connected here, and has only said who it is.
+    /// Whether this is an incoming connection that is still in its handshake.
     pub fn is_accepted(&mut self, conn: ConnId) -> bool {
         self.get_mut(conn).is_some_and(|c| matches!(c.stage, Stage::Accepted))
     }
 
-    /// The other side gets no more than this answer.
+    /// Sends a final response, after which the connection is closed.
     pub fn refuse(&mut self, conn: ConnId, answer: Vec<u8>) {
         if let Some(connection) = self.get_mut(conn) {
             connection.stage = Stage::Refused;
@@ -248,14 +247,14 @@ impl Table {
         }
     }
 
-    /// A connection is for another core of this node.
+    /// Marks a connection for hand-over to another core.
     pub fn leave(&mut self, conn: ConnId, to: u16) {
         if let Some(connection) = self.get_mut(conn) {
             connection.stage = Stage::Leaving { to };
         }
     }
 
-    /// A connection is a link from now on. `answer`: it has not heard yet who we are.
+    /// Establishes a link. `answer`: this side's hello has yet to be sent.
     pub fn stand(
         &mut self,
         conn: ConnId,
@@ -288,14 +287,13 @@ impl Table {
         self.hellos_awaited -= 1;
     }
 
-    /// Connections whose other side has not said yet who it is.
+    /// The number of connections still in their handshake.
     pub fn hellos_awaited(&self) -> usize {
         self.hellos_awaited
     }
 
-    /// Of those that connected here and have not said who they are, the one that is to make room:
-    /// of the address that has the most of them, the one that has had the most time for it. So a
-    /// crowd from one machine costs that machine's connections alone.
+    /// The unidentified incoming connection to evict: the oldest from the address that has the
+    /// most. A flood from one machine therefore displaces only its own connections.
     pub fn most_silent(&self) -> Option<ConnId> {
         let silent =
             || self.awaited().filter(|connection| matches!(connection.stage, Stage::Accepted));
@@ -308,12 +306,12 @@ impl Table {
         silent().min_by_key(rank).map(|connection| connection.id)
     }
 
-    /// Since when the one has been awaited that is awaited longest.
+    /// Start time of the oldest pending handshake.
     pub fn hello_since_ns(&self) -> Option<u64> {
         self.awaited().map(|connection| connection.since_ns).min()
     }
 
-    /// Those that are awaited since then or longer.
+    /// Pending handshakes that began at or before `since_ns`.
     pub fn silent_since(&self, since_ns: u64) -> Vec<ConnId> {
         let silent = self.awaited().filter(|connection| connection.since_ns <= since_ns);
         silent.map(|connection| connection.id).collect()

@@ -1,5 +1,5 @@
-//! Connection attempts between nodes. The node with the lower id connects; the other one does so
-//! only to ask why nobody comes, and is looked for where it asked from.
+//! Outgoing peer connections. The node with the lower ID dials. The other dials only to ask why it
+//! has no link, which also reveals its current address.
 
 use std::net::SocketAddr;
 
@@ -12,18 +12,18 @@ use super::Links;
 use super::connection::Connection;
 use super::peer::{self, Peer, Route};
 
-/// A connect under way.
+/// A connect in progress.
 pub struct Dial {
     node: NodeId,
     link: u16,
     address: SocketAddr,
-    /// It is to show whether the node is there, and no link.
+    /// Only tests the peer's address, and does not become a link.
     probes: bool,
 }
 
 impl Links {
-    /// The other nodes, all of them; links with those that are no more among them end. A link that
-    /// stands does not end because its node's address has changed.
+    /// Replaces the peer set, closing links to removed peers. Established links survive an address
+    /// change.
     pub fn set_peers(&mut self, peers: &[(NodeId, SocketAddr)]) {
         self.changed = true;
         let gone: Vec<NodeId> = self
@@ -49,23 +49,22 @@ impl Links {
                 }
             }
         }
-        // The last one without the newest token may have been taken out.
+        // The last peer without the newest token may have been removed.
         self.end_token_before();
     }
 
-    /// This process is not the node that it was taken for: it knows nobody any more, and says of
-    /// nobody that he was removed.
+    /// For a duplicate process: forgets all peers, without reporting any of them as removed.
     pub fn forget_all(&mut self) {
         self.set_peers(&[]);
         self.set_last_node(0);
     }
 
-    /// Where an operator has said at this start that nodes are, whichever is where.
+    /// Sets the peer addresses configured at startup, which are not tied to node IDs.
     pub fn set_named(&mut self, named: Vec<SocketAddr>) {
         self.named = named;
     }
 
-    /// Where the names of nodes lead by now.
+    /// Sets the addresses to which peer names currently resolve.
     pub fn set_looked_up(&mut self, found: Vec<SocketAddr>) {
         if self.looked_up == found {
             return;
@@ -76,7 +75,7 @@ impl Links {
         self.changed = true;
     }
 
-    /// Another node has one there.
+    /// Records a peer address learned by gossip.
     pub fn hear_of(&mut self, node: NodeId, address: SocketAddr) {
         if let Some(peer) = self.peers.get_mut(&node)
             && !peer.is_linked()
@@ -85,8 +84,8 @@ impl Links {
         }
     }
 
-    /// Nobody is heard of: the others are asked why, also those that should connect here. They may
-    /// have no reason to, or not know where this node is.
+    /// Dials all disconnected peers once, including those that should dial this node. They may have
+    /// removed it, or not know its address.
     pub fn ask_around(&mut self) {
         self.changed = true;
         let (link, now_ns) = (self.place.core, self.now_ns);
@@ -94,7 +93,7 @@ impl Links {
         unheard.for_each(|peer| peer.ask(link, now_ns));
     }
 
-    /// The same for one node.
+    /// Like [`Self::ask_around`], for one peer.
     pub fn ask(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node).filter(|peer| !peer.is_linked()) {
             peer.ask(self.place.core, self.now_ns);
@@ -102,7 +101,7 @@ impl Links {
         }
     }
 
-    /// It is there: no back-off of before has to end first.
+    /// Skips the backoff for a peer that is known to be up.
     pub fn hurry(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.hurry(self.now_ns);
@@ -115,7 +114,7 @@ impl Links {
         self.peers.get(&node).map(|peer| peer.addresses.best())
     }
 
-    /// Where nodes have turned out to be since this was asked last.
+    /// Takes the peer addresses confirmed since the last call.
     pub fn take_reached(&mut self) -> Vec<(NodeId, SocketAddr)> {
         while let Some((node, conn)) = self.take_doubted() {
             self.note_address(conn, node, 0, node < self.place.node);
@@ -147,8 +146,7 @@ impl Links {
         self.peers.get(&node).map_or(1, |peer| peer.addresses.in_order(&looked_up, &named).len())
     }
 
-    /// Those who have said nothing for too long are given up, and those connected to whose time it
-    /// is.
+    /// Closes handshakes that have timed out, and starts the dials that are due.
     pub(super) fn do_what_is_due<M, L>(&mut self, outputs: &mut Vec<Output<M, L>>) {
         let since_ns = self.now_ns.saturating_sub(LINK_HELLO_NS_MAX);
         for conn in self.table.silent_since(since_ns) {
@@ -157,7 +155,7 @@ impl Links {
         }
         let (looked_up, named) = (self.free_among(&self.looked_up), self.free_among(&self.named));
         for (node, peer) in &mut self.peers {
-            // A linked node is where its link says.
+            // A connected peer's address is known from its link.
             let is_linked = peer.is_linked();
             let Peer { addresses, routes, probe, .. } = peer;
             let routes = routes.iter_mut().map(|route| (route, false));
@@ -183,7 +181,7 @@ impl Links {
         self.changed = false;
     }
 
-    /// What became of an [`Output::Connect`] of ours.
+    /// Handles the result of an [`Output::Connect`].
     pub fn on_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
         self.changed = true;
         let wanted = self.attempts.remove(&attempt).and_then(|dial| {
@@ -215,7 +213,7 @@ impl Links {
         }
     }
 
-    /// A node has so many cores: links that only more would have end, others are begun.
+    /// Records a peer's core count, closing surplus links and dialling missing ones.
     pub(super) fn learn_cores(&mut self, node: NodeId, cores: u16) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.cores == Some(cores) {
@@ -234,7 +232,7 @@ impl Links {
         }
     }
 
-    /// A node that waits for this one to connect has asked why it does not, or has just started.
+    /// Handles a call from a peer that this node should dial: it lacks a link, or has just started.
     pub(super) fn on_asked(&mut self, conn: ConnId, node: NodeId) {
         if is_planted(Fault::AskersUnseen) {
             return;
@@ -254,8 +252,8 @@ impl Links {
         self.hurry(node);
     }
 
-    /// A link stands. If this side connected, the node is where it was tried; otherwise, if it came
-    /// from elsewhere, it may have moved: it is tried where it was, and then there.
+    /// Records the address of a new link. An outgoing link confirms it. An incoming link from
+    /// another address triggers a probe of the old address, then of the new one.
     pub(super) fn note_address(&mut self, conn: ConnId, node: NodeId, link: u16, accepted: bool) {
         let Some(connection) = self.table.get_mut(conn) else { return };
         let address = connection.address;
@@ -263,7 +261,7 @@ impl Links {
         if !accepted {
             peer.addresses.on_reached(address);
         }
-        // The first core does that for all.
+        // Only link 0, on the coordinator, reports addresses.
         if link > 0 {
         } else if accepted && peer.addresses.see(address.ip().to_canonical()) {
             peer.probe(self.now_ns);
@@ -272,7 +270,7 @@ impl Links {
         }
     }
 
-    /// A node that connects here itself was asked whether it is there, and has answered.
+    /// Handles the response to a probe of a peer that normally dials this node.
     pub(super) fn on_answered(&mut self, conn: ConnId, node: NodeId) {
         let address = self.table.get_mut(conn).map(|connection| connection.address);
         if let Some((peer, address)) = self.peers.get_mut(&node).zip(address) {

@@ -1,4 +1,4 @@
-//! This node's hello, where a link, or a client's connection, begins.
+//! Builds the hello that opens a peer link or a proxied client's connection, and rejects peers.
 
 use base::machine::io::ConnId;
 use replication::group::NodeId;
@@ -11,7 +11,6 @@ use super::{Links, peer};
 use crate::mesh::members::Out;
 
 impl Links {
-    /// What this core says to a core of another node.
     pub(super) fn hello(&mut self, to: (u64, u16), link: u16) -> Hello {
         self.last_number += 1;
         let Place { cluster, node, core, cores, shard_count, .. } = self.place;
@@ -29,19 +28,19 @@ impl Links {
         }
     }
 
-    /// What this node says to another one before it speaks for a client.
+    /// The hello for a proxied client's connection.
     pub(super) fn client_hello(&mut self, node: NodeId) -> Hello {
         let cores = self.peers.get(&node).and_then(|peer| peer.cores);
         Hello { purpose: Purpose::Client, ..self.hello((node.0, peer::core_of(0, cores)), 0) }
     }
 
-    /// What this node says to who has said this.
+    /// The response to a peer's hello.
     pub(super) fn answer_to(&mut self, hello: &[u8; FIRST_BYTES]) -> Option<Hello> {
         let other = Hello::decode_first(hello).ok()?;
         Some(self.hello((other.node, other.core), other.link))
     }
 
-    /// A node that must not take part hears why, for its operator to read, if it connected here.
+    /// Rejects a peer. If it dialled in, it may be sent the reason, for its operator.
     pub(super) fn refuse(&mut self, conn: ConnId, first: &[u8; FIRST_BYTES], error: LinkError) {
         let error = match error {
             LinkError::OtherCluster { node: Some(node) } if self.proven_key(conn).is_some() => {
@@ -50,15 +49,15 @@ impl Links {
             other => other,
         };
         if matches!(error, LinkError::StartedSince { .. }) {
-            // Before anything else is said: who hears this answer must not take this node for the
-            // one that it was, nor must a later start come so far that it seems newer.
+            // Persist this before responding: the peer must see this node as outdated, and further
+            // restarts must not make the directory look current.
             if let Err(error) = self.note_outdated() {
                 tracing::error!("cannot update node.toml: {error}");
             }
             self.told_out = Some(Out::Outdated);
         }
         let hears = error.needs_operator() || matches!(error, LinkError::WrongWay { .. });
-        // Nothing is said in the clear to a program that can encrypt.
+        // Send nothing in plaintext to a peer that supports encryption.
         let hears = hears && !matches!(error, LinkError::Plain { .. });
         let own = hears.then(|| self.answer_to(first)).flatten();
         let own = own.map(|own| match error {
@@ -83,7 +82,7 @@ impl Links {
             _ => {}
         }
         match self.table.get_mut(conn).map(|connection| connection.address) {
-            // It comes again at once, and is let in or told more.
+            // The peer retries at once, and is then admitted or finally rejected.
             Some(_) if matches!(error, LinkError::PerhapsTwin { .. }) => {}
             Some(address) => self.stats.on_refused(address, error, self.now_ns),
             None => return,
@@ -97,7 +96,7 @@ impl Links {
         }
     }
 
-    /// A machine asks that is no node yet.
+    /// Handles a request from a machine that is not a member yet.
     pub(super) fn on_question(&mut self, conn: ConnId, question: Question) {
         let own = format!("node {}", self.place.node.0);
         let is_known = question.cluster == [0; 16] && self.proven_key(conn).is_some();
@@ -105,7 +104,7 @@ impl Links {
         if !self.table.is_accepted(conn) {
             self.give_up(conn);
         } else if let Some(why) = other {
-            // Only the port is taken on trust: where it listens, not where it connected from.
+            // Trust only the claimed listening port; take the IP from the connection.
             let mut address = question.address;
             if let Some(connection) = self.table.get_mut(conn) {
                 address.set_ip(connection.address.ip());
@@ -116,7 +115,7 @@ impl Links {
         } else if self.place.core == 0 {
             self.meeting = Some((conn, question));
         } else {
-            // The first core answers.
+            // The coordinator answers.
             self.leave(conn, 0);
         }
     }

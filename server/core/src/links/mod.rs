@@ -1,23 +1,19 @@
-//! The links of one core with cores of other nodes: who connects, who is let in, what is sent and
-//! what has come. Lives on its core; deterministic, no I/O of its own.
+//! One core's links (connections) to cores of other nodes: dialling, authentication, sending and
+//! receiving. Deterministic, with no I/O of its own.
 //!
-//! Between two nodes with `a` and `b` cores there are max(a, b) links; link `k` joins core `k % a`
-//! of the one with core `k % b` of the other, so that every core has at least one with every node.
-//! The node with the lower id connects: each core its link of the same number first, the others
-//! once the answer says how many cores there are. A core that accepts a connection meant for
-//! another one of its node hands it over.
+//! Two nodes with `a` and `b` cores have max(a, b) links. Link `k` joins core `k % a` to core `k %
+//! b`, so every core reaches every node. The node with the lower ID dials: each core first the link
+//! with its own number, then the rest once it knows the peer's core count. A core that accepts a
+//! connection meant for another core hands it over.
 //!
-//! Invariant: a link in use is known by its node and number, and there is one of each: a newer
-//! connection takes the place of the one before, which is closed.
+//! Invariant: there is one established link per peer and number. A newer connection replaces and
+//! closes the older one.
 //!
-//! - `connection`: one connection, from its first byte. `peer`: another node and our links with it.
-//! - `dials`: who connects to whom; `addresses`: and where. `traffic`: their load.
-//! - `place`: where links begin. `proofs`: who has the token; `hellos`: what is said then.
-//!   [`versions`]: who applies what. `protection`: what is encrypted, and whose key is whose.
-//! - [`identity`]: whom this node knows by which data directory. `starts`: who comes with a copy of
-//!   one, or an old state.
-//! - [`batch`]: messages for groups of other cores of this node.
-//! - [`stats`]: what is counted, and what is said in the log.
+//! - `connection`: one connection. `peer`: a peer and its links. `place`: this core's identity.
+//! - `dials`, `addresses`: outgoing connections. `traffic`: sending.
+//! - `proofs`: token authentication. `hellos`: the handshake. `protection`: TLS and key pinning.
+//! - [`versions`]: version checks. `starts`: detects copied or outdated data directories.
+//! - [`stats`]: counters and logging.
 
 mod addresses;
 mod connection;
@@ -64,17 +60,17 @@ use crate::mesh::members::Out;
 
 pub struct Links {
     place: Place,
-    /// What is proven where the cluster's id is a hash of its token, once it was needed.
+    /// Cached proof key for a cluster whose ID is a hash of its token.
     key_of_hashed_id: Option<Key>,
     known_peers: Arc<dyn KnownPeers>,
-    /// The version of the cluster that the other side of a link must apply.
+    /// The cluster version that peers must support.
     required: Version,
     peers: BTreeMap<NodeId, Peer>,
     /// The keys of nodes, as the roster has them.
     pins: BTreeMap<NodeId, Fingerprint>,
-    /// The connection that was made last, if that is to do without TLS.
+    /// The most recently dialled connection, if it must not use TLS.
     plain_dial: Option<ConnId>,
-    /// The highest number that any node has had: at or below it, whoever is no peer was removed.
+    /// The highest node ID ever assigned. An ID up to this that is not a peer was removed.
     last_node: u64,
     /// Another node has said that this one was removed.
     pub told_removed: bool,
@@ -84,29 +80,28 @@ pub struct Links {
     pub heard_shards: Option<u16>,
     meeting: Option<(ConnId, Question)>,
     table: Table,
-    /// Where else than known nodes may be: as an operator has said, and where names lead. And where
-    /// they turned out to be.
+    /// Candidate peer addresses from the configuration and from DNS, and the confirmed ones.
     named: Vec<SocketAddr>,
     looked_up: Vec<SocketAddr>,
     reached: Vec<(NodeId, SocketAddr)>,
     attempts: BTreeMap<u64, Dial>,
     last_attempt: u64,
-    /// Of connections: the start in the upper half, so that none of before has the same.
+    /// The last connection number. The upper half is the incarnation, so none is ever reused.
     last_number: u64,
     rng: Rng,
     now_ns: u64,
-    /// When something is due although nothing happens. Found anew once `changed`.
+    /// The next timer deadline, recomputed when `changed` is set.
     wake_ns: Option<u64>,
     changed: bool,
     /// Connections with something to send, or to hand over; and those given up in this turn.
     dirty: Vec<ConnId>,
     closes: Vec<ConnId>,
-    /// A node speaks for a client of its own.
+    /// A proxied client that has just completed its handshake.
     arrival: Option<Arrival>,
     pub stats: LinkStats,
 }
 
-/// What came by one link, to be read frame by frame and then given back with [`Links::on_read`].
+/// Input from one link. Read it frame by frame, then return it with [`Links::on_read`].
 pub struct Incoming {
     conn: ConnId,
     from: NodeId,
@@ -114,14 +109,14 @@ pub struct Incoming {
     frames: u64,
 }
 
-/// A connection that came by the peers' port and is a client's of the node that speaks.
+/// A connection on the peer port by which a follower proxies one client.
 pub struct Arrival {
     pub conn: ConnId,
     pub node: NodeId,
     pub address: SocketAddr,
-    /// What it is to be told first.
+    /// The handshake response, to be sent first.
     pub answer: Vec<u8>,
-    /// What has come behind its hello.
+    /// Bytes received after the hello.
     pub rest: Vec<u8>,
 }
 
@@ -134,7 +129,7 @@ impl Incoming {
     }
 }
 
-/// What a client hears that has come to the port for nodes.
+/// The error for a Redis client that connects to the peer port.
 pub const FOR_NODES: &[u8] =
     b"-ERR This port is for the other nodes of a cluster. Clients must connect to --port\r\n";
 
@@ -182,18 +177,18 @@ impl Links {
         }
     }
 
-    /// A lone server has become a node. It has had no links.
+    /// A standalone server has become a node. It has had no links.
     pub fn found_cluster(&mut self, founding: &Founding, encrypts: bool) {
         self.place.encrypts = encrypts;
         (self.place.keys, self.place.founded) = (Some(founding.key.into()), founding.version);
     }
 
-    /// Who is no peer and has a number up to this is no more.
+    /// Sets the highest node ID ever assigned, by which removed nodes are recognized.
     pub fn set_last_node(&mut self, last_node: u64) {
         self.last_node = last_node;
     }
 
-    /// A node has this directory, by what the cluster says of it: it is known by no other.
+    /// Binds a node to the data directory that the membership records for it.
     pub fn note_directory(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
         let own = node == self.place.node;
         if own { Ok(()) } else { self.meet(node, directory) }
@@ -209,25 +204,24 @@ impl Links {
         self.now_ns = now_ns;
     }
 
-    /// Whether a connection is one of these.
     #[inline]
     pub fn has(&self, conn: ConnId) -> bool {
         self.table.has(conn)
     }
 
-    /// Somebody came by the peers' port, or a core of this node handed it over.
+    /// Registers a connection accepted on the peer port or handed over by another core.
     pub fn on_accepted(&mut self, conn: ConnId, address: SocketAddr) {
         self.changed = true;
         if self.table.hellos_awaited() >= LINK_HELLOS_MAX {
             self.stats.refused += 1;
-            // A node says at once who it is: whoever is silent must not keep it out.
+            // Real peers identify themselves at once, so idle connections must not lock them out.
             let Some(silent) = self.table.most_silent() else { return self.closes.push(conn) };
             self.give_up(silent);
         }
         self.table.insert(Connection::accepted(conn, address, self.now_ns));
     }
 
-    /// Bytes came by one of these connections. What is in them is to be read at once.
+    /// Handles received bytes. The caller must read the returned frames at once.
     pub fn on_received(&mut self, conn: ConnId, bytes: &[u8]) -> Option<Incoming> {
         if !bytes.is_empty()
             && let Err(error) = self.on_first_message(conn)
@@ -283,7 +277,7 @@ impl Links {
         self.on_received(conn, &received[HELLO_BYTES..])
     }
 
-    /// Somebody who is no node yet has just asked something.
+    /// Takes the pending request of a machine that is not a member yet.
     pub fn take_question(&mut self) -> Option<(ConnId, Question)> {
         self.meeting.take()
     }
@@ -293,7 +287,7 @@ impl Links {
         self.mark_dirty(conn);
     }
 
-    /// Everything that had come is read.
+    /// Takes back the reader after all received frames were processed.
     pub fn on_read(&mut self, mut incoming: Incoming) {
         self.stats.frames_received += incoming.frames;
         let Some(connection) = self.table.get_mut(incoming.conn) else { return };
@@ -327,7 +321,7 @@ impl Links {
         }
     }
 
-    /// Whether something has come that had to wait for a send.
+    /// Whether input that was deferred during a send can now be processed.
     pub fn has_deferred(&mut self, conn: ConnId) -> bool {
         let connection = self.table.get_mut(conn);
         connection.is_some_and(|c| c.awaits_hello() && !c.received.is_empty() && !c.defers())
@@ -344,19 +338,19 @@ impl Links {
         self.peers.get(&node).is_some_and(Peer::is_linked)
     }
 
-    /// Whether a node says something, as each does now and then that does not stand still.
+    /// Whether a peer is connected and has sent something recently, as every live node does.
     pub fn is_heard(&self, node: NodeId) -> bool {
         let is_late = |heard_ns: u64| self.now_ns > heard_ns + LINK_SILENCE_NS_MAX;
         self.is_linked(node) && !self.heard_ns(node).is_some_and(is_late)
     }
 
-    /// When anything came from a node last, by the links that stand.
+    /// When data last arrived from a peer on any established link.
     pub fn heard_ns(&self, node: NodeId) -> Option<u64> {
         let routes = self.peers.get(&node)?.routes.iter().filter(|route| route.stands());
         routes.filter_map(|route| self.table.heard_ns(route.conn()?)).max()
     }
 
-    /// Ends the turn: what is due is begun, and each link's messages go out as one send.
+    /// Runs due timers, and flushes each link's messages as one send.
     pub fn end_turn<M, L>(&mut self, outputs: &mut Vec<Output<M, L>>) {
         if self.wake_ns.is_some_and(|at| at <= self.now_ns) || self.changed {
             self.do_what_is_due(outputs);
@@ -383,20 +377,18 @@ impl Links {
         outputs.extend(self.closes.drain(..).map(|conn| Output::Close { conn }));
     }
 
-    /// When a turn is wanted although nothing happens.
     pub fn next_wake_ns(&self) -> Option<u64> {
         self.wake_ns
     }
 
-    /// A connection is another core's.
+    /// Hands a connection over to another core.
     fn leave(&mut self, conn: ConnId, to: u16) {
         self.seal(conn);
         self.table.leave(conn, to);
         self.mark_dirty(conn);
     }
 
-    /// The other side has said who it is: the connection is a link from now on, or leaves for the
-    /// core that it is for.
+    /// Handles the peer's hello: establishes the link, or hands the connection to the right core.
     fn on_hello(&mut self, conn: ConnId, other: Hello) -> Result<(), LinkError> {
         let Some(connection) = self.table.get_mut(conn) else { return Ok(()) };
         let dialled = match &connection.stage {
@@ -421,7 +413,7 @@ impl Links {
             }
             error => error,
         })?;
-        // What there is to apply may be more than when this side spoke.
+        // The required version may have risen since this side sent its hello.
         Hello { version: self.required, ..own }.check_versions(&other)?;
         if own.purpose == Purpose::Client {
             return self.on_client_hello(conn, own, &other);
@@ -461,7 +453,7 @@ impl Links {
         !self.peers.contains_key(&node) && (1..=self.last_node).contains(&node.0)
     }
 
-    /// A connection is the link that its hello names.
+    /// Registers a connection as the link named in its hello.
     fn on_linked(&mut self, conn: ConnId, other: &Hello) {
         let (node, newest) = (NodeId(other.node), self.place.keys.map(|keys| keys.newest));
         let has_newest_token = self.proven_key(conn) == newest;
@@ -481,7 +473,7 @@ impl Links {
         self.end_token_before();
     }
 
-    /// A node that is known speaks for one of its clients: the connection is no link.
+    /// Handles a peer's hello for a proxied client. The connection does not become a link.
     fn on_client_hello(
         &mut self,
         conn: ConnId,
@@ -511,7 +503,7 @@ impl Links {
         self.arrival.take()
     }
 
-    /// Closes a connection; the link that it was is tried again if that is up to this side.
+    /// Closes a connection, and schedules a redial if this side is the dialler.
     fn give_up(&mut self, conn: ConnId) {
         self.changed = true;
         let Some(connection) = self.table.remove(conn) else { return };
@@ -526,7 +518,7 @@ impl Links {
         }
     }
 
-    /// A route is no more: neither is its connection.
+    /// Closes the connection of a removed route.
     fn drop_route(&mut self, route: &Route) {
         let Some(conn) = route.conn() else { return };
         self.table.remove(conn);

@@ -17,53 +17,52 @@ use super::place::Place;
 
 pub struct Peer {
     pub addresses: Addresses,
-    /// As it said last.
+    /// From the peer's latest hello.
     pub cores: Option<u16>,
-    /// What its program applies, as it said when a link was made last.
+    /// The cluster versions that the peer supports, as of its latest link.
     pub applied: Versions,
-    /// Which start of its directory it said it is, when a link was made last.
+    /// The peer's start ID, as of its latest link.
     pub start: Start,
-    /// It has shown so when a link was made last.
+    /// The peer proved the newest token on its latest link.
     pub has_newest_token: bool,
-    /// What it showed then. `None`: that link is plain.
+    /// The TLS credential of the latest link; `None` for plaintext.
     pub credential: Option<Credential>,
-    /// Another start came while a link stood.
     pub duplicate_check: DuplicateCheck,
     /// Ascending by link.
     pub routes: Vec<Route>,
-    /// A connect that is to show whether it is where it is known to be.
+    /// A dial that only verifies the peer's address.
     pub probe: Option<Route>,
-    /// It got another address while it was linked. If the first link is heard after this time, the
-    /// node is still at the link's end, and that address may be the older one.
+    /// Set if the address changed while connected. Traffic on link 0 after this time shows that the
+    /// peer is still at the link's address, so the change may be stale.
     pub doubted_ns: Option<u64>,
-    /// That was looked into for this link. Nodes that reach it by different addresses do not go on.
+    /// Limits that check to once per link, so nodes that see different addresses do not flap.
     pub is_rechecked: bool,
-    /// The log has said that it cannot be reached.
+    /// The peer has been logged as unreachable.
     pub told: bool,
 }
 
-/// A start that comes while another one is linked: the node has ended, which is not noticed yet, or
-/// there are two processes.
+/// Examines a new start ID from a peer that is still connected. Either it restarted before the old
+/// link broke, or two processes run as one node.
 #[derive(Clone, Copy, Default)]
 pub struct DuplicateCheck {
     start: Start,
-    /// When it came and the first one had been heard anew, and how often that was so.
+    /// When the old process was last seen alive during such an attempt, and how many times.
     at_ns: u64,
     heard: u8,
 }
 
 impl DuplicateCheck {
-    /// How often the first one has to be heard: what a process left behind is read at once, or a
-    /// few times, if this one stands still in between.
+    /// Signs of life required from the old process. A dead process's buffered data arrives in one
+    /// read, or in a few if this process is paused in between.
     const HEARD_MIN: u8 = 3;
 
-    /// `start` comes, and the one that is linked was heard last at this time. Returns whether that
-    /// one runs for sure.
+    /// Records an attempt by `start`. `heard_ns`: the connected process's last traffic. Returns
+    /// whether that process is certainly alive.
     pub fn on_came(&mut self, start: Start, heard_ns: u64, now_ns: u64) -> bool {
         if self.start != start {
             *self = DuplicateCheck { start, at_ns: now_ns, heard: 0 };
         } else if (self.at_ns + GOSSIP_NS / 2..=now_ns).contains(&heard_ns) {
-            // What seems to have been heard later is of before the clock was set back.
+            // The range excludes future times, which predate a backward step of the clock.
             (self.at_ns, self.heard) = (now_ns, self.heard.saturating_add(1));
         }
         self.heard >= DuplicateCheck::HEARD_MIN
@@ -77,9 +76,9 @@ pub struct Route {
     /// It is up to this side to connect.
     dials: bool,
     backoff: Backoff,
-    /// How many of the node's addresses were tried in vain since the last wait.
+    /// Addresses that have failed since the last backoff.
     pub tried: usize,
-    /// This try is without TLS: the one before it, with TLS, was ended.
+    /// This attempt is plaintext, because the peer closed the previous TLS attempt.
     pub is_plain: bool,
     restart: Restart,
 }
@@ -89,7 +88,7 @@ pub struct Route {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Restart {
     Unused,
-    /// If the try under way fails.
+    /// If the try in progress fails.
     Wanted,
     Used,
 }
@@ -103,7 +102,7 @@ enum State {
     Connecting {
         attempt: u64,
     },
-    /// Connected: who is there is not known.
+    /// Connected, with the handshake in progress.
     Greeting {
         conn: ConnId,
     },
@@ -112,7 +111,7 @@ enum State {
     },
 }
 
-/// The core of a node with so many at which a link ends.
+/// The core at which a link ends, on a node with `cores` cores.
 pub fn core_of(link: u16, cores: Option<u16>) -> u16 {
     cores.map_or(CORE_UNKNOWN, |cores| link % cores)
 }
@@ -137,7 +136,7 @@ impl Peer {
         }
     }
 
-    /// If it is elsewhere now, what is not connected is to be connected there, at once.
+    /// Sets the peer's address. If it changed, unconnected links redial at once.
     pub fn move_to(&mut self, address: SocketAddr, now_ns: u64) {
         if self.addresses.know(address) {
             self.dial_anew(now_ns);
@@ -146,7 +145,7 @@ impl Peer {
         }
     }
 
-    /// Gives up the connects under way, and begins with the likeliest address.
+    /// Gives up the connects in progress, and begins with the likeliest address.
     pub fn dial_anew(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.conn().is_none()) {
             route.state = State::Due { at_ns: now_ns };
@@ -155,14 +154,14 @@ impl Peer {
         }
     }
 
-    /// It is there: what waits for its next try waits no more.
+    /// Ends the backoff of all links.
     pub fn hurry(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.due_ns().is_some()) {
             route.state = State::Due { at_ns: now_ns };
         }
     }
 
-    /// It has asked from its likeliest address.
+    /// Restarts the address rotation, after the peer called from its likeliest address.
     pub fn restart_rounds(&mut self, now_ns: u64) {
         let may_restart = |route: &&mut Route| !route.stands() && route.restart == Restart::Unused;
         for route in self.routes.iter_mut().filter(may_restart) {
@@ -191,7 +190,7 @@ impl Peer {
         self.probe.get_or_insert_with(|| Route::new(0, state, true));
     }
 
-    /// From now on this side keeps up that link.
+    /// Makes this side responsible for dialling and redialling a link.
     pub fn dial(&mut self, link: u16, now_ns: u64) {
         let Err(place) = self.routes.binary_search_by_key(&link, |route| route.link) else {
             return;
@@ -200,7 +199,7 @@ impl Peer {
         self.routes.insert(place, Route::new(link, state, true));
     }
 
-    /// This side connects once, although that is up to the other: to hear what that has to say.
+    /// Dials once although the peer is the dialler, to get its handshake response.
     pub fn ask(&mut self, link: u16, now_ns: u64) {
         if let Err(place) = self.routes.binary_search_by_key(&link, |route| route.link) {
             let state = State::Due { at_ns: now_ns };
@@ -208,9 +207,8 @@ impl Peer {
         }
     }
 
-    /// A connect came to nothing: of a link, or of a probe. One that is not up to this side is not
-    /// tried again once all of the node's addresses, so many, were. A probe is repeated as long as
-    /// the node is linked: nobody else may know where it is.
+    /// Handles a failed dial. A one-off dial ends after all `addresses` were tried. A probe repeats
+    /// while the peer is connected, since no other node may know its address.
     pub fn on_failed(
         &mut self,
         (link, probes): (u16, bool),
@@ -229,7 +227,7 @@ impl Peer {
         }
     }
 
-    /// The try by this connection is repeated without TLS, unless it was without.
+    /// Retries a failed TLS attempt in plaintext.
     pub fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
         let mut routes = self.routes.iter_mut().chain(&mut self.probe);
         if let Some(route) = routes.find(|route| route.conn() == Some(conn) && !route.is_plain) {
@@ -241,7 +239,7 @@ impl Peer {
         self.routes.iter_mut().find(|route| route.link == link)
     }
 
-    /// A connection is that link now. Returns the one that was, or was to be, and whether it stood.
+    /// Assigns a connection to a link. Returns the replaced one, and whether it was established.
     pub fn on_linked(&mut self, link: u16, conn: ConnId, now_ns: u64) -> Option<(ConnId, bool)> {
         let state = State::Standing { conn };
         self.told = false;
@@ -264,8 +262,8 @@ impl Peer {
         }
     }
 
-    /// The connection of a link is no more. Returns whether the link stood, `None` if it had
-    /// another connection by then.
+    /// Handles a closed connection. Returns whether the link was established, or `None` if it
+    /// already has another connection.
     pub fn on_broken(
         &mut self,
         (link, conn): (u16, ConnId),
@@ -282,18 +280,18 @@ impl Peer {
             return None;
         }
         let stood = route.stands();
-        // One that stood is had where it was, or after a while.
+        // An established link is redialled at the same address, after a backoff.
         self.on_failed((link, false), if stood { 1 } else { addresses }, now_ns, chance);
         Some(stood)
     }
 
-    /// This connection was to hear whether the node is there, and has.
+    /// Ends a probe or one-off dial that got its response.
     pub fn on_answered(&mut self, conn: ConnId) {
         self.probe.take_if(|probe| probe.conn() == Some(conn));
         self.routes.retain(|route| route.conn() != Some(conn));
     }
 
-    /// Links of this number and above are no more.
+    /// Removes the links numbered `links` and above.
     pub fn cut_routes(&mut self, links: u16) -> Vec<Route> {
         let left = self.routes.partition_point(|route| route.link < links);
         self.routes.split_off(left)
@@ -303,8 +301,8 @@ impl Peer {
         self.routes.iter().any(Route::stands)
     }
 
-    /// The link for a shard's messages: if one stands that ends at the core where the shard is at
-    /// home over there, that; otherwise one of the others, by the shard.
+    /// The link for a shard's messages: preferably one that ends at the peer's core that owns the
+    /// shard, otherwise one chosen by shard number.
     pub fn choose(&self, shard: ShardId, place: &Place) -> Option<ConnId> {
         let shard = usize::from(shard.0);
         let mut standing = self.routes.iter().filter(|route| route.stands());
@@ -361,8 +359,7 @@ impl Route {
         self.state = State::Greeting { conn };
     }
 
-    /// The next try is at the node's next address at once, or after a while at the first one.
-    /// Returns whether there is to be any.
+    /// Schedules the next address at once, or the first after a backoff. Returns whether to retry.
     fn on_failed(&mut self, addresses: usize, now_ns: u64, chance: u64) -> bool {
         if self.restart == Restart::Wanted && addresses > 1 {
             self.restart_round(now_ns);

@@ -1,9 +1,7 @@
-//! Proofs of the token. The connecting side proves that it has the cluster's token before it is
-//! heard, and so does this side before it answers (`docs/adr/0025`). Nodes of clusters whose id is
-//! a hash of the token know each other by that on plain links; inside TLS, and from machines that
-//! ask, it is proven all the same.
-//! While a token is replaced, node by node, the one before holds too: until
-//! all nodes have the newest.
+//! Mutual authentication by the cluster token (`docs/adr/0025`). The dialler proves it before its
+//! hello is processed, and the acceptor before it responds. If the cluster ID is a hash of the
+//! token, the ID suffices on plaintext links, but TLS links and join requests still need a proof.
+//! During a token rotation, the old token stays valid until all nodes have the new one.
 
 use base::machine::io::ConnId;
 use replication::link::LinkError;
@@ -17,20 +15,20 @@ use replication::link::proof::{
 use super::Links;
 use super::connection::{Stage, Trust};
 
-/// A connection begins with it that another core of this process has handed over: then the seal,
-/// and the proof that this side owes.
+/// Prefix of an authenticated connection handed over by another core. The seal and this side's
+/// pending proof follow it.
 const SEALED: &[u8; 8] = b"QUORSEAL";
 const SEALED_BYTES: usize = SEALED.len() + 2 * PROOF_BYTES;
 
 impl Links {
-    /// How this side begins where it has to be sure whom it talks to.
+    /// Starts the dialler's side of the authentication.
     pub(super) fn caller(&mut self, own: &Hello) -> Caller {
         let keys = self.keys();
         let greeting = self.greeting(keys.newest, own.to_node);
         Caller::new(keys, greeting, own.encode().to_vec())
     }
 
-    /// Once all nodes have shown that they have the newest token, the one before holds no more.
+    /// Retires the old token once all peers have proven the new one.
     pub(super) fn end_token_before(&mut self) {
         let Some(keys) = self.place.keys.filter(Keys::is_being_replaced) else { return };
         if self.peers.is_empty() || self.peers.values().any(|peer| !peer.has_newest_token) {
@@ -58,7 +56,7 @@ impl Links {
     }
 
     fn greeting(&mut self, key: Key, to_node: u64) -> Greeting {
-        // No start of a directory is like another, and none of its connections.
+        // Directory, start ID, core and connection number make the nonce unique.
         self.last_number += 1;
         let occasion = [
             &self.known_peers.own().0[..],
@@ -80,7 +78,7 @@ impl Links {
         *self.key_of_hashed_id.get_or_insert_with(|| Key::of_hashed_id(cluster))
     }
 
-    /// Reads what comes before a hello or a question. False: more has to come, or it is wrong.
+    /// Processes the authentication that precedes a hello or request. False: incomplete or failed.
     pub(super) fn is_trusted(&mut self, conn: ConnId) -> bool {
         match self.read_proof(conn) {
             Ok(trusted) => trusted,
@@ -110,7 +108,7 @@ impl Links {
                 }
             },
             Trust::Greeted(exchange) => {
-                // Who it is stands behind the proof, for the log.
+                // Also wait for the identity that follows the proof, for logging.
                 if connection.received.len() < PROOFS_BYTES + FIRST_BYTES {
                     return Ok(false);
                 }
@@ -127,7 +125,7 @@ impl Links {
         }
     }
 
-    /// Somebody who connected here has said something.
+    /// Processes the first bytes of an incoming connection.
     fn read_first(&mut self, conn: ConnId) -> Result<bool, LinkError> {
         let Some(connection) = self.table.get_mut(conn) else { return Ok(false) };
         let Some(first) = connection.received.first_chunk::<FIRST_BYTES>().copied() else {
@@ -141,7 +139,7 @@ impl Links {
         if first.starts_with(SEALED) {
             return self.unseal(conn);
         }
-        // An id is not bound to a session: whoever is in the middle could pass it on.
+        // The cluster ID is not bound to the TLS session, so a man in the middle could relay it.
         if connection.channel.is_none() && (self.place.keys.is_none() || self.knows_by_id()) {
             return Ok(true);
         }
@@ -152,7 +150,7 @@ impl Links {
         Err(LinkError::Unproven { node: Some(node) })
     }
 
-    /// This node has the first token that is proven in its cluster, and not all others have it.
+    /// Whether the cluster is still rotating from authentication by ID to its first proven token.
     fn knows_by_id(&mut self) -> bool {
         let replaced = self.place.keys.filter(Keys::is_being_replaced);
         replaced.is_some_and(|keys| keys.all().any(|key| key == self.key_of_hashed_id()))
@@ -169,11 +167,11 @@ impl Links {
         self.mark_dirty(conn);
     }
 
-    /// Who came without the token hears so, if it connected here.
+    /// Rejects a connection that failed authentication, with a response if it is incoming.
     fn distrust(&mut self, conn: ConnId, error: LinkError) {
         let Some(connection) = self.table.get_mut(conn) else { return };
         let question = connection.received.first_chunk().and_then(Question::decode);
-        // Only the port is taken on trust: where it listens, not where it connected from.
+        // Trust only the claimed listening port; take the IP from the connection.
         let mut address = connection.address;
         question.into_iter().for_each(|question| address.set_port(question.address.port()));
         let accepted = matches!(connection.stage, Stage::Accepted);
@@ -199,7 +197,7 @@ impl Links {
         }
     }
 
-    /// A connection whose other side has proven itself is another core's: that one has to know.
+    /// Marks a connection as authenticated before it is handed to another core.
     pub(super) fn seal(&mut self, conn: ConnId) {
         let Some(connection) = self.table.get_mut(conn) else { return };
         let Trust::Proven(key) = connection.trust else { return };

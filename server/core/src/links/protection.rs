@@ -1,8 +1,8 @@
-//! The encryption of links, as far as a core decides on it (`docs/adr/0048`): which connection may
-//! be plain, and whose key is whose. TLS itself is in `runtime::tls`.
+//! Link encryption policy (`docs/adr/0048`): when plaintext is allowed, and which key is pinned for
+//! each node. TLS itself is in `runtime::tls`.
 //!
-//! Invariant: a link is plain only with a program that cannot encrypt, and only while the cluster's
-//! version admits such programs.
+//! Invariant: a link is plaintext only with a binary that cannot encrypt, and only while the
+//! cluster version admits such binaries.
 
 use base::machine::io::ConnId;
 use replication::fault::{Fault, is_planted};
@@ -19,8 +19,7 @@ use super::Links;
 use super::connection::{Stage, Trust};
 
 impl Links {
-    /// From now on a node is known by the key that this roster has for it. Links by other keys
-    /// end: they were made before the pin was known here.
+    /// Pins the roster's node keys, and closes links established earlier with other keys.
     pub fn set_pins(&mut self, roster: &Roster) {
         // A node that joins goes through earlier rosters, whose leader may have had another key.
         if roster.get(self.place.node).is_none() {
@@ -43,7 +42,7 @@ impl Links {
         self.pins.get(&node).copied()
     }
 
-    /// What a linked node has shown. `None`: it is not linked, or its link is plain.
+    /// A peer's TLS credential; `None` if it is disconnected or uses plaintext.
     pub fn credential_of(&self, node: NodeId) -> Option<Credential> {
         self.peers.get(&node).filter(|peer| peer.is_linked())?.credential
     }
@@ -58,7 +57,7 @@ impl Links {
         self.plain_dial == Some(conn)
     }
 
-    /// The handshake of a connection is over.
+    /// Handles a completed TLS handshake.
     pub fn on_secured(&mut self, conn: ConnId, channel: Channel) {
         let Some(connection) = self.table.get_mut(conn) else { return };
         connection.channel = Some(channel);
@@ -67,7 +66,7 @@ impl Links {
         }
     }
 
-    /// How a connection for a client begins. It is protected as the link with that node is.
+    /// Starts a proxied client's connection, with the same protection as the link to that node.
     pub fn begin_tunnel(&mut self, conn: ConnId, node: NodeId) -> (Hello, Option<Caller>) {
         let own = self.client_hello(node);
         let is_older = self.is_linked(node) && self.credential_of(node).is_none();
@@ -103,7 +102,7 @@ impl Links {
         self.table.get_mut(conn)?.channel
     }
 
-    /// Comes before anything in a hello is acted on.
+    /// Checks encryption and key pins. Must run before a hello is acted on.
     pub(super) fn check_channel(&mut self, conn: ConnId, other: &Hello) -> Result<(), LinkError> {
         let node = other.node;
         let Some(channel) = self.channel_of(conn) else {
@@ -126,7 +125,7 @@ impl Links {
         }
     }
 
-    /// Why a machine that is no node gets no answer by this connection.
+    /// Why a non-member's request on this connection is refused, if it is.
     pub(super) fn why_unanswered(
         &mut self,
         conn: ConnId,
@@ -143,7 +142,7 @@ impl Links {
         Some(why)
     }
 
-    /// `applied`: by the other side's program.
+    /// `applied`: the versions that the peer supports.
     fn refuses_plain(&self, applied: Versions) -> bool {
         self.place.encrypts && self.required.max(applied.most) >= Version::CLOSED
     }

@@ -1,6 +1,6 @@
-//! The check whether a node comes with its directory as it was last. A copy of a directory, or an
-//! old state of it, lacks what its node has voted for and acknowledged since; and two processes
-//! with one must not both be taken for the node (`docs/adr/0024`).
+//! Detects copied or outdated data directories by their start ID, which changes with each process
+//! start (`docs/adr/0024`). Such a directory lacks the node's later votes and acknowledged entries,
+//! and two processes must never both be accepted as one node.
 
 use base::limits::LINK_SILENCE_NS_MAX;
 use base::machine::io::ConnId;
@@ -15,7 +15,7 @@ use super::connection::Stage;
 use super::peer::Route;
 
 impl Links {
-    /// A node has this directory, by what the cluster says of it.
+    /// Records the data directory that the membership lists for a node.
     pub(super) fn meet(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
         self.known_peers.meet(node.0, directory, Start::UNSAID).map(drop)
     }
@@ -25,16 +25,15 @@ impl Links {
         node == self.place.node || self.known_peers.known(node.0).is_some()
     }
 
-    /// Whether a node comes with the directory that it had when it was first met, as it was last,
-    /// and knows of no start of this node's that its directory lacks. What is new of that is
-    /// written down before anything that the node says counts: if it connected here (`accepted`),
-    /// once it has heard what is known of it here.
+    /// Checks that a peer has the latest state of its original directory, and knows no start of
+    /// this node that the local directory lacks. A new start ID is persisted before any of the
+    /// peer's messages count; if `accepted`, only after the peer has seen this node's hello.
     pub(super) fn check_directory(
         &mut self,
         other: &Hello,
         accepted: bool,
     ) -> Result<(), LinkError> {
-        // Of another directory it says nothing.
+        // Ignore a start ID that the peer recorded for a different directory.
         let knows_this = other.known_by.is_none_or(|known| known == self.known_peers.own());
         let lacks = knows_this && self.known_peers.lacks_start(other.known_start);
         if lacks && !is_planted(Fault::StartsUnchecked) {
@@ -56,7 +55,7 @@ impl Links {
         self.note_start(node, directory, start)
     }
 
-    /// The first message of a node that connected here has come.
+    /// Persists the start ID of a peer that dialled in, on its first message.
     pub(super) fn on_first_message(&mut self, conn: ConnId) -> Result<(), LinkError> {
         let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
             return Ok(());
@@ -91,7 +90,7 @@ impl Links {
         if start == known || is_planted(Fault::TwinsTaken) {
             return Ok(());
         }
-        // The first core hears from every node that runs, and decides for all.
+        // The coordinator gets traffic from every live peer, so it decides for all cores.
         if self.place.core > 0 && self.known_peers.announced().has(node, start) {
             return Ok(());
         }
@@ -105,14 +104,14 @@ impl Links {
         if now_ns > heard_ns + LINK_SILENCE_NS_MAX {
             return Ok(());
         }
-        // A node that has ended may come back before its link is known to be broken.
+        // A peer may restart before its old link is known to be broken.
         match peer.duplicate_check.on_came(start, heard_ns, now_ns) {
             true => Err(LinkError::Twin { node }),
             false => Err(LinkError::PerhapsTwin { node }),
         }
     }
 
-    /// This node's directory lacks what the node had confirmed: hellos say so from now on.
+    /// Persists that this directory lacks acknowledged data. Future hellos report it.
     pub fn note_outdated(&self) -> std::io::Result<()> {
         match self.known_peers.is_outdated() {
             true => Ok(()),
@@ -120,14 +119,14 @@ impl Links {
         }
     }
 
-    /// All links end; they are made anew as far as that is up to this side.
+    /// Closes all links. Those that this side dials are reconnected.
     pub fn break_all(&mut self) {
         let routes = self.peers.values().flat_map(|peer| &peer.routes);
         let conns: Vec<_> = routes.filter(|route| route.stands()).filter_map(Route::conn).collect();
         conns.into_iter().for_each(|conn| self.give_up(conn));
     }
 
-    /// Who speaks for a client is the process that is linked, or was last.
+    /// Checks that a proxied client comes from the peer's current or most recent process.
     pub(super) fn check_client_start(&self, other: &Hello) -> Result<(), LinkError> {
         let Hello { node, start, directory, .. } = *other;
         let known = self.known_peers.known_start(node);

@@ -1,5 +1,4 @@
-//! A core's counters of its links, and the lines that it writes to the log about them: few, and
-//! none over and over.
+//! A core's link counters, and rate-limited logging of link events.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -19,14 +18,14 @@ pub struct LinkStats {
     pub replaced: u64,
     /// Connects that failed.
     pub unreachable: u64,
-    /// Connections closed for what they said, or for being too many; and for saying nothing.
+    /// Connections closed as invalid or over the limit; and closed on handshake timeout.
     pub refused: u64,
     pub silent: u64,
     /// Connections given to the core that they were for.
     pub handed_over: u64,
     pub frames_sent: u64,
     pub frames_received: u64,
-    /// Messages that found no link, a full one, or a core of this node that takes no more.
+    /// Messages dropped for a missing link, a full send queue, or a full cross-core queue.
     pub dropped_unlinked: u64,
     pub dropped_full: u64,
     pub dropped_pressed: u64,
@@ -51,12 +50,11 @@ impl LinkStats {
         self.dropped_pressed += other.dropped_pressed;
     }
 
-    /// The last refusal.
     pub fn last_error(&self) -> Option<&LinkError> {
         self.last_error.as_ref()
     }
 
-    /// A link stands. One line a node is enough: that of its first link.
+    /// Counts an established link. Only a peer's first link is logged.
     pub fn on_linked(
         &mut self,
         node: NodeId,
@@ -96,7 +94,7 @@ impl LinkStats {
         }
     }
 
-    /// One line a stranger and reason, not one each time that it comes back.
+    /// Logs once per address and reason, not on every retry.
     pub fn on_refused(&mut self, address: SocketAddr, error: LinkError, now_ns: u64) {
         self.refused += 1;
         if self.refusals.admits((address.ip(), error.clone()), now_ns) {

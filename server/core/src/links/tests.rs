@@ -1,4 +1,4 @@
-//! Links: two and three nodes on a network that cuts, delays and splits; and strangers.
+//! Link tests: nodes on a network that drops, delays and fragments, and unauthorized peers.
 
 mod moves;
 mod net;
@@ -61,7 +61,7 @@ fn conn(index: u32) -> ConnId {
     ConnId { index, generation: 0 }
 }
 
-/// A connection that node 2's only core accepted and on which `hello` came; what it does about it.
+/// Accepts a connection, delivers `hello`, and returns the outputs.
 fn greeted(links: &mut Links, index: u32, hello: &Hello) -> Vec<Out> {
     links.on_accepted(conn(index), address_of(1));
     if let Some(incoming) = links.on_received(conn(index), &hello.encode()) {
@@ -94,7 +94,7 @@ fn strangers_are_closed() {
     }
 }
 
-/// The operators of both hear of it, and the stranger nothing of the token.
+/// Both sides can log the rejection, and nothing about the token is disclosed.
 #[test]
 fn one_with_another_token_is_told_who_refuses_it() {
     let mut links = links(2, 0, 1);
@@ -115,7 +115,7 @@ fn one_with_another_token_is_told_who_refuses_it() {
     assert!(!links.has(conn(7)) && !links.is_linked(NodeId(1)));
 }
 
-/// A machine that wants to become a node is told as well, by whichever core it comes to.
+/// A joining machine gets the rejection too, from any core.
 #[test]
 fn who_asks_with_another_token_is_told_so() {
     for core in 0..2 {
@@ -143,7 +143,7 @@ fn who_asks_with_another_token_is_told_so() {
     }
 }
 
-/// A program of before says less, and reads the beginning of what is said to it.
+/// An older version sends a shorter hello, and reads only a prefix of the response.
 #[test]
 fn an_older_program_is_told_which_version_is_spoken() {
     let mut links = links(2, 0, 1);
@@ -161,12 +161,12 @@ fn an_older_program_is_told_which_version_is_spoken() {
     assert_eq!(links.stats.last_error(), Some(&error));
 }
 
-/// The wiped one is told why, the one that it was is let in again, and to who has not the directory
-/// that another one knows it by nothing is said as to a member.
+/// A wiped node gets the reason, the original is readmitted, and a node with the wrong directory is
+/// never treated as a member.
 #[test]
 fn whose_operator_has_to_do_something_is_told_and_closed() {
     let mut links = links(2, 0, 1);
-    // Who has connected now is not one who has said nothing since the beginning of time.
+    // The handshake timeout must count from the connect, not from time zero.
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
     greeted(&mut links, 0, &hello_of(1));
     assert!(links.is_linked(NodeId(1)));
@@ -204,7 +204,7 @@ fn whose_operator_has_to_do_something_is_told_and_closed() {
         assert_eq!((said.len(), answer.known_by), (HELLO_BYTES, Some(directory_of(1))));
         assert_eq!(links.stats.last_error(), Some(&error));
         assert!(!links.is_linked(NodeId(1)) && !links.send(NodeId(1), ShardId(0), b"x"));
-        // Whatever it says now, nobody reads it.
+        // Further input is ignored.
         assert!(links.on_received(conn(index), b"more").is_none());
         links.on_sent(conn(index), said);
         let closed = |o: &Out| matches!(o, Output::Close { conn: id } if *id == conn(index));
@@ -214,7 +214,7 @@ fn whose_operator_has_to_do_something_is_told_and_closed() {
     assert!(links.is_linked(NodeId(1)), "the one that is known");
 }
 
-/// Of links that stand, and of those that come: from when it was said on.
+/// A required version applies to both established and new links.
 #[test]
 fn who_does_not_apply_what_was_said_has_no_link() {
     let mut links = links(2, 0, 1);
@@ -232,7 +232,7 @@ fn who_does_not_apply_what_was_said_has_no_link() {
     let closed = |o: &Out| matches!(o, Output::Close { conn: id } if *id == conn(0));
     assert!(end_turn(&mut links).iter().any(closed));
     assert_eq!(links.applied_by(NodeId(1)), None, "it may come with another program");
-    // It comes again as it was, and hears why; so does one that has more than this program applies.
+    // The old peer retries and gets the reason; so does one that requires too new a version.
     let newer = Hello { version: Version(4), ..program(4) };
     let more = NotApplied { version: Version(4), applied: of(3) };
     let cases = [(program(1), refusal), (newer, LinkError::MustApply { node: 1, error: more })];
@@ -259,7 +259,7 @@ fn a_newer_connection_takes_the_place_of_the_one_before() {
     let outputs = greeted(&mut links, 1, &Hello { number: 78, ..hello_of(1) });
     assert!(outputs.iter().any(|o| matches!(o, Output::Close { conn: id } if *id == conn(0))));
     assert_eq!((links.stats.standing, links.stats.replaced), (1, 1));
-    // That the old one ends is of no account any more.
+    // Closing the replaced connection has no effect.
     links.on_ended(conn(0));
     assert!(links.is_linked(NodeId(1)));
     links.on_ended(conn(1));
@@ -297,7 +297,7 @@ fn who_says_nothing_and_who_are_too_many_are_closed() {
     };
     assert_eq!(closes(&end_turn(&mut links)), 1, "the one too many");
     assert!(!links.has(conn(0)), "it has been silent for longest");
-    // The newest says who it is, another one less than a hello.
+    // The newest connection sends a full hello, another only part of one.
     if let Some(incoming) = links.on_received(newest, &hello_of(1).encode()) {
         links.on_read(incoming);
     }
@@ -366,7 +366,7 @@ fn a_node_that_is_no_member_any_more_is_let_go_and_one_that_moved_is_followed() 
         dials(&end_turn(&mut links)).iter().map(|d| d.1).collect::<Vec<_>>(),
         [address_of(22)]
     );
-    // What the connects of before come to is not wanted.
+    // Results of the earlier dials are discarded.
     links.on_connected(first[0].0, Ok(conn(0)));
     links.on_connected(first[1].0, Ok(conn(1)));
     let outputs = end_turn(&mut links);
@@ -388,13 +388,13 @@ fn every_core_has_its_links_through_cuts_and_restarts() {
         tokens_replaced += usize::from(net.check_tokens());
         net.add_stats(&mut sum);
     }
-    // Troubles that never come would prove nothing.
+    // Make sure that the faults actually occurred.
     assert!(sum.broken > 100 && sum.unreachable > 100 && sum.handed_over > 100, "{sum:?}");
     assert!(sum.frames_received > 10_000 && sum.replaced > 0, "{sum:?}");
     assert!(tokens_replaced > 10, "{tokens_replaced} times all nodes had another one");
 }
 
-/// A node that is known speaks for one of its clients; the higher id may, which begins no links.
+/// Any member may proxy a client, even the one with the higher ID, which dials no links.
 #[test]
 fn a_connection_of_a_client_is_no_link() {
     let mut links = links(2, 0, 1);
@@ -423,8 +423,7 @@ fn a_connection_of_a_client_is_no_link() {
     assert!(!links.has(conn(9)) && !links.is_linked(NodeId(3)) && links.take_arrival().is_none());
 }
 
-/// A node that has ended may come back before its link is known to be broken; a second process of
-/// one that runs may not.
+/// A restarted node may reconnect before its old link breaks; a duplicate process may not.
 #[test]
 fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     let mut links = links(2, 0, 1);
@@ -449,21 +448,21 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     let refused = Some(Notice::OtherProcess);
     assert_eq!(told, [None, None, None, refused, refused, refused]);
     assert!(links.has(conn(0)));
-    // The first one has ended, which nothing has told.
+    // The first process has died without closing its link.
     links.begin_turn(now_ns + LINK_SILENCE_NS_MAX + 1);
     assert_eq!(notice_of(&greeted(&mut links, 7, &of_start(6, 2))), Some(Notice::None));
     assert!(links.has(conn(7)) && !links.has(conn(0)));
-    // It counts once it has sent a message: it has seen what is known of its directory.
+    // The start ID is recorded at the first message, after the peer has seen this node's hello.
     assert_eq!(links.known_peers.known_start(1), Start { count: 5, chance: 1 });
     let incoming = links.on_received(conn(7), b"a");
     incoming.into_iter().for_each(|incoming| links.on_read(incoming));
     assert_eq!(links.known_peers.known_start(1), Start { count: 6, chance: 2 });
-    // What it was before is an old state, however often that is started.
+    // An old copy of the directory stays outdated, however often it is started.
     for (index, (count, chance)) in (8..).zip([(5, 1), (6, 3), (2, 9)]) {
         greeted(&mut links, index, &of_start(count, chance));
         assert_eq!(links.stats.last_error(), Some(&LinkError::EarlierStart { node: 1 }));
     }
-    // One that knows of a start of this node that its directory has not had, later or not.
+    // The peer knows a start of this node, earlier or later, that the local directory lacks.
     for (index, count) in (20..).zip([2, 4]) {
         let copy = (0..3).fold(Remembered::new(directory_of(2)), |copy, _| copy.begin(4));
         links.known_peers = Arc::new(copy);
@@ -475,7 +474,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     }
 }
 
-/// It was heard last at a time that has not come yet.
+/// The peer's last traffic appears to be in the future.
 #[test]
 fn a_clock_that_is_set_back_makes_no_second_process() {
     let mut links = links(2, 0, 1);
@@ -492,7 +491,7 @@ fn a_clock_that_is_set_back_makes_no_second_process() {
     assert!(links.has(conn(7)) && !links.has(conn(0)));
 }
 
-/// Else the nodes of a cluster that works would stop at the word of a copy.
+/// Otherwise a duplicate process could stop the nodes of a healthy cluster.
 #[test]
 fn a_process_that_takes_no_part_says_of_nobody_that_he_was_removed() {
     for forgets in [false, true] {

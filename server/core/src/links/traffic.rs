@@ -1,5 +1,5 @@
-//! Messages on a link. With older programs heartbeats wait behind a long one, so its progress
-//! counts as a sign of life.
+//! Sending messages to peers. With older versions heartbeats queue behind a large message, so its
+//! progress counts as a sign of life.
 
 use base::limits::LINK_LONG_BYTES_MIN;
 use base::machine::io::ConnId;
@@ -14,9 +14,8 @@ use super::Links;
 use super::connection::{Stage, Standing};
 
 impl Links {
-    /// Sends a message to a node's replica of a shard, on a link that this core has with it: always
-    /// the same one while the same links stand. Returns whether it goes out: it is dropped if none
-    /// stands, or too much waits already.
+    /// Queues a message for a peer's replica of a shard. A shard always uses the same link while
+    /// the set of links is unchanged. Returns false if it is dropped: no link, or a full queue.
     pub fn send(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
         self.queue(to, shard, |outbox| outbox.push(Frame { shard, payload }))
     }
@@ -59,12 +58,12 @@ impl Links {
         true
     }
 
-    /// What waits on the link that a message of this shard would take.
+    /// Bytes queued on the link that this shard uses.
     pub fn queued_bytes(&mut self, to: NodeId, shard: ShardId) -> usize {
         self.link_of(to, shard).map_or(0, |link| link.outbox.bytes())
     }
 
-    /// The socket of a link has taken more.
+    /// Records the progress of a partial send.
     pub fn on_sent_part(&mut self, conn: ConnId) {
         if let Some(Stage::Standing(link)) = self.table.get_mut(conn).map(|it| &mut it.stage)
             && link.outbox.in_flight_bytes() >= LINK_LONG_BYTES_MIN
@@ -73,8 +72,7 @@ impl Links {
         }
     }
 
-    /// Whether a part of a long message has come by a shard's link within so long, and whether one
-    /// has left.
+    /// Whether part of a large message was received, and whether one was sent, within `within_ns`.
     pub fn long_traffic(&mut self, node: NodeId, shard: ShardId, within_ns: u64) -> (bool, bool) {
         let now_ns = self.now_ns;
         let is_recent = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| now_ns < at_ns + within_ns);

@@ -1,6 +1,6 @@
-//! The versions of the cluster that the other nodes' programs apply, and that nobody gets what its
-//! own does not (`docs/adr/0018`). What a core's groups have said is what its links require: before
-//! a message leaves that may bring a version to a node, no link stands with one that lacks it.
+//! Version checks on links (`docs/adr/0018`). Links require the highest cluster version declared in
+//! this core's groups. Links to peers that do not support it are closed before any message of that
+//! version is sent.
 
 use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
@@ -11,8 +11,8 @@ use replication::version::{NotApplied, Version, Versions};
 use super::Links;
 
 impl Links {
-    /// From now on the other side of each link must apply this version. Links with those that do
-    /// not end; hellos say why they do not come back.
+    /// Requires peers to support `version`. Other links are closed, and later hellos give the
+    /// reason.
     pub fn require(&mut self, version: Version) {
         if version <= self.required {
             return;
@@ -38,7 +38,7 @@ impl Links {
         }
     }
 
-    /// What a node's program applies; not known of one that is not linked.
+    /// The versions that a node supports; `None` if it is disconnected.
     pub fn applied_by(&self, node: NodeId) -> Option<Versions> {
         if node == self.place.node {
             return Some(self.place.applied);
@@ -46,7 +46,7 @@ impl Links {
         self.peers.get(&node).filter(|peer| peer.is_linked()).map(|peer| peer.applied)
     }
 
-    /// The linked nodes whose programs know a version, as this one does, with their starts.
+    /// Connected peers that share support for `version` with this node, and their start IDs.
     pub fn peers_applying(&self, version: Version) -> Vec<(NodeId, Start)> {
         let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked());
         let able =

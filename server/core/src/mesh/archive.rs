@@ -1,4 +1,4 @@
-//! The messages between the first core and the others about the archive.
+//! The messages between the coordinator and the others about the archive.
 
 use archive::node::CoreView;
 
@@ -19,7 +19,7 @@ pub enum ArchiveNews {
 #[derive(Clone, Debug)]
 pub struct Polled {
     pub view: CoreView,
-    /// The changes of the core's shards, if all are at home.
+    /// The change count of the core's shards, unless one is lent out.
     pub changes: Option<u64>,
     pub takes_entries: bool,
 }

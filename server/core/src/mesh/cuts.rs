@@ -1,4 +1,5 @@
-//! The messages of a cut where leaders are spread, between nodes and between cores.
+//! Messages between nodes and cores that take a cut (a consistent point across all shards, for the
+//! archive) when each shard has its own leader.
 //!
 //! Little-endian: the step u8, the cut's id u64, a number u8, then notes. A note is a shard u16,
 //! its index u64 and its number of keys u64. In the step `Made`, the number says whether the time

@@ -1,4 +1,4 @@
-//! The fitness of nodes to lead, as the cores of one node tell each other.
+//! Cross-core messages about the fitness of nodes to lead.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl Unfit {
             .find(|it| *it as u8 == code)
     }
 
-    /// Its word in INFO.
+    /// The name shown in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Unfit::SlowDisk => "slow_disk",
@@ -50,7 +50,7 @@ pub struct DiskReport {
     pub latency_us: Option<u32>,
 }
 
-/// The first core's view of all nodes, its own included.
+/// The coordinator's view of all nodes, its own included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranking {
     pub unfit: BTreeMap<NodeId, Unfit>,

@@ -1,16 +1,16 @@
-//! Messages by which the cores of a lone server become those of a cluster's first node.
+//! Cross-core messages that convert a standalone server into a cluster's first node.
 
 use base::machine::founding::Founding;
 
 #[derive(Clone, Copy, Debug)]
 pub enum GrowthStep {
-    /// From the first core: commands wait.
+    /// From the coordinator: commands wait.
     Hold { attempt: u32 },
-    /// From each core to all: nothing is under way there.
+    /// From each core to all: nothing is in progress there.
     Idle(IdleReport),
-    /// From the first core: the server stays alone, and commands go on.
+    /// From the coordinator: the server stays alone, and commands go on.
     Resume,
-    /// From the first core: the directory is a node's now.
+    /// From the coordinator: the directory is a node's now.
     Founded(Founding),
 }
 
@@ -18,6 +18,6 @@ pub enum GrowthStep {
 pub struct IdleReport {
     pub attempt: u32,
     pub round: u32,
-    /// Something was under way on the core since its report before.
+    /// Something was in progress on the core since its report before.
     pub was_busy: bool,
 }

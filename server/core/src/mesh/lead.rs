@@ -1,22 +1,21 @@
-//! Messages by which the cores of a node lead together: each tells the first one how it stands, and
-//! that one says what is next ([`crate::replica::lead::coordinator`]).
+//! Cross-core messages for taking up leadership. Each core reports its status to the coordinator
+//! (core 0), which orders the next step ([`crate::replica::lead::coordinator`]).
 
 use replication::group::NodeId;
 use replication::release::takeover::Log;
 
 use super::members::{ClusterView, Out, Plan};
 
-/// Numbers the times in which this node is the primary, odd, and those between, even, since its
-/// start. All cores count alike, but not at the same moment: what one does with another's shard
-/// counts only if both are in the same period.
+/// Counts this node's leadership periods since startup: odd while it is the single leader, even
+/// otherwise. Cores advance at different moments, so work on another core's shard is valid only if
+/// both are in the same epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaderEpoch(pub u32);
 
 impl LeaderEpoch {
-    /// Stands for all times in which leaders are spread.
+    /// The constant epoch used with per-shard leaders.
     pub const SPREAD: LeaderEpoch = LeaderEpoch(u32::MAX - 1);
 
-    /// Whether the node is the primary in it.
     pub fn is_primary(self) -> bool {
         self.0 % 2 == 1
     }
@@ -26,12 +25,12 @@ impl LeaderEpoch {
     }
 }
 
-/// How a core stands.
+/// A core's report to the coordinator.
 #[derive(Clone, Debug)]
 pub struct CoreStatus {
     pub from: u16,
     pub period: LeaderEpoch,
-    /// It leads all its groups, has everything, and could begin.
+    /// Set if the core leads all its groups and their entries are committed.
     pub ready: Option<Ready>,
     /// Until when it holds the leases of all its groups, in this period.
     pub leased_until_ns: u64,
@@ -39,42 +38,41 @@ pub struct CoreStatus {
 
 #[derive(Clone, Debug)]
 pub struct Ready {
-    /// Names this state of its logs: what is said of another is void.
+    /// Identifies this state of the logs. Orders that refer to another number are stale.
     pub number: u64,
     /// Everything is applied.
     pub is_caught_up: bool,
-    /// A split is asked for, and every node has everything.
+    /// A split is requested, and every node has every entry.
     pub is_everywhere: bool,
-    /// Of its shards.
     pub logs: Vec<(u16, Log)>,
 }
 
-/// Which node leads, as the first core sees it: of the first shard, and so of all, soon.
+/// The coordinator's view of the leader of shard 0, which will soon lead all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lead {
     pub leader: Option<NodeId>,
-    /// It is this one, or is to be.
+    /// This node leads, or is about to.
     pub is_own: bool,
-    /// No core is the primary's any more, so that leads may go.
+    /// All cores have left the leader epoch, so groups may be transferred.
     pub is_apart: bool,
-    /// A planned hand-over is under way.
+    /// A planned hand-over is in progress.
     pub is_handing_over: bool,
 }
 
-/// What the first core says to all others; of a period's end every core tells.
+/// Messages from the coordinator to the other cores. Any core may send `Ended`.
 #[derive(Clone, Debug)]
 pub enum CoordinatorMessage {
-    /// Decide what is open in the receiver's logs: by shard, the first entry to be voided.
+    /// Resolve open transactions. `cuts` has the first entry to void in each shard.
     Settle {
         number: u64,
         cuts: Vec<Option<replication::ids::Index>>,
     },
-    /// Be the primary's core in this period, if the logs are as they were; clients wait.
+    /// Enter this epoch, if the logs still match report `number`. Clients keep waiting.
     Begin {
         period: LeaderEpoch,
         number: u64,
     },
-    /// Every core is.
+    /// All cores have entered the epoch: start serving.
     Open {
         period: LeaderEpoch,
     },
@@ -87,50 +85,49 @@ pub enum CoordinatorMessage {
         until_ns: u64,
     },
     Lead(Lead),
-    /// Who the nodes are.
     Around(Box<ClusterView>),
-    /// What is to become of the groups' members.
+    /// The target membership of the groups.
     Plan(Box<Plan>),
-    /// The first core has a link with this node: it is there for the others too.
+    /// The coordinator has connected to this peer, so the other cores can reach it too.
     Linked(NodeId),
-    /// This node is not of the cluster any more; any core that hears so tells.
+    /// This node was removed from the cluster. Any core may send this.
     Removed,
-    /// This node takes no part for this reason.
+    /// This node is excluded from the cluster.
     Out(Out),
     HandOver(Step),
-    /// No core of this node, which stops, has an answer to give any more.
+    /// During shutdown: no core owes a reply.
     AllQuiet,
-    /// Another node has so many shards; any core that hears so tells.
+    /// A peer has this many shards. Any core may send this.
     HeardShards(u16),
     StopForSplit,
 }
 
-/// What the first core says to the others.
+/// A hand-over step ordered by the coordinator.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Clients' commands wait from now on.
     Hold { hold: u32 },
-    /// The lead is this node's still: they go on.
+    /// The hand-over was abandoned: resume commands.
     Resume { why: &'static str },
     /// All cores are drained.
     Transfer { to: NodeId },
-    /// There is nothing to hand over: whoever was told to stop does.
+    /// Nothing is left to hand over: a requested shutdown may proceed.
     Stop,
 }
 
-/// A core has nothing under way that would keep this node from handing over.
+/// A core has nothing in progress that would keep this node from handing over.
 #[derive(Clone, Debug)]
 pub struct Drained {
     pub(crate) from: u16,
     pub(crate) hold: u32,
-    /// Nodes that lack nothing of its shards.
+    /// Followers that are caught up in all of the core's shards.
     pub(crate) ready: Vec<NodeId>,
 }
 
 /// What FAILOVER asks of every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverOrder {
-    /// To this node, or any; how long it may take to get what it lacks.
+    /// The target (`None` for any), and the time it is given to catch up.
     Begin {
         to: Option<NodeId>,
         sync_ns_max: Option<u64>,

@@ -11,18 +11,18 @@ use replication::version::Version;
 use super::kinds::{ANNOUNCEMENT, CLIENTS};
 use super::lead::LeaderEpoch;
 
-/// What the first core knows.
+/// The coordinator core's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {
-    /// As the first group has it, or this start was told.
+    /// The member list, from shard 0's group or the configuration.
     pub(crate) roster: Roster,
-    /// As another node has said, which knows of more.
+    /// A newer roster, gossiped by a peer.
     pub(crate) heard: Roster,
     pub(crate) peers: BTreeMap<NodeId, SocketAddr>,
     pub(crate) entrances: Entrances,
     pub(crate) outlook: Outlook,
     pub(crate) ranking: super::fitness::Ranking,
-    /// Where names lead, whichever node is where.
+    /// Addresses resolved from peer names, not yet matched to nodes.
     pub(crate) named: Vec<SocketAddr>,
     pub(crate) removed: bool,
 }
@@ -32,25 +32,25 @@ pub struct ClusterView {
 pub struct GroupsHave {
     pub from: u16,
     pub(crate) nodes: Vec<Known>,
-    /// None of them has this one any more.
+    /// All of the groups have removed this node.
     pub(crate) without_own: bool,
 }
 
-/// Why a node takes no part although the cluster has it.
+/// Why a node is excluded although it is a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Out {
-    /// Its directory lacks what the node had confirmed.
+    /// Its data directory lacks entries that it had acknowledged.
     Outdated,
     /// Another process runs as the node.
     Twin,
-    /// A survivor of the cluster went on without it.
+    /// A surviving node forced a quorum without it.
     LeftBehind,
     /// The others know the node by another directory.
     Wiped,
 }
 
 impl Out {
-    /// What clients hear.
+    /// The error returned to clients.
     pub fn refusal(self) -> &'static str {
         match self {
             Out::Outdated => {
@@ -69,8 +69,7 @@ impl Out {
     }
 }
 
-/// What is to become of the members of all groups but the first, whose these are already. It holds
-/// in one period of the primary only.
+/// The target membership of all groups, taken from shard 0's. Valid for one leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub(crate) period: LeaderEpoch,
@@ -81,7 +80,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// What the members of another group than the first are to be: a learner may vote there.
+    /// The target members of a group other than shard 0's, where a learner may already vote.
     pub(crate) fn goal_of_other(&self, own: &Members) -> Members {
         let voting = |node: &&NodeId| own.voters.contains(node) || self.voting == Some(**node);
         let ahead = self.members.learners.iter().filter(voting);
@@ -89,14 +88,14 @@ impl Plan {
     }
 }
 
-/// How far a core is with it.
+/// A core's progress on a [`Plan`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Followed {
     pub from: u16,
     pub(crate) period: LeaderEpoch,
-    /// Of the last plan that all its groups are like.
+    /// The last plan that all of the core's groups match.
     pub(crate) number: u64,
-    /// Nodes that lack little of any of its groups.
+    /// Nodes that are nearly caught up in all of the core's groups.
     pub(crate) near: Vec<NodeId>,
 }
 
@@ -110,16 +109,15 @@ pub enum MembersOrder {
     Remove(NodeId),
     Drain(NodeId),
     Undrain(NodeId),
-    /// To this version of the cluster; to the newest that the primary's program applies if none is
-    /// named.
+    /// Raise the cluster version; by default to the newest that the leader supports.
     Raise(Option<Version>),
-    /// A node is found there.
+    /// Change a node's peer address.
     Move(NodeId, SocketAddr),
-    /// With so many replicas of each shard; 0 for as many as before, or three.
+    /// Use per-shard leaders with this many replicas; 0 keeps the number (initially three).
     Spread(u8),
     Together,
     Balance(bool),
-    /// Into so many shards.
+    /// Split into this many shards.
     Split(u16),
     /// A replica of a shard goes to another node; without `from`, its lead does.
     MoveShard {
@@ -134,7 +132,7 @@ const NAME_BYTES_MAX: usize = 253;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entrance {
-    /// As it was advertised; without one clients reach the node where the others do.
+    /// The advertised host. Without one, clients use the peer address.
     pub(crate) name: Option<String>,
     pub(crate) port: u16,
 }
@@ -161,7 +159,7 @@ impl Entrance {
     }
 }
 
-/// By node.
+/// The client address of each node.
 pub type Entrances = BTreeMap<NodeId, Entrance>;
 
 /// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`, 2: a
@@ -202,7 +200,7 @@ impl Announcement {
     }
 }
 
-/// The first core's knowledge for cluster and Sentinel clients. Empty on a node that has none.
+/// The coordinator's knowledge for cluster and Sentinel clients. Empty on a node that has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outlook {
     pub(crate) announcements: BTreeMap<NodeId, Announcement>,
@@ -210,11 +208,11 @@ pub struct Outlook {
     pub(crate) core_ports: BTreeMap<NodeId, base::placement::CorePorts>,
     /// Other nodes that are linked and not silent.
     pub(crate) heard: BTreeSet<NodeId>,
-    /// Where leaders are spread: nodes that stop or lack space, this one included.
+    /// With per-shard leaders: nodes that stop or lack space, this one included.
     pub(crate) shunned: BTreeSet<NodeId>,
-    /// Where leaders are spread: the most shards that a node holds.
+    /// With per-shard leaders: the most shards that a node holds.
     pub(crate) held_max: u16,
-    /// With this one they are a majority of the voters.
+    /// This node and `heard` form a majority of the voters.
     pub(crate) has_majority: bool,
     /// Rises with the term of the first shard.
     pub(crate) epoch: u64,

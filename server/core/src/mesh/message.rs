@@ -1,4 +1,6 @@
-//! Messages between the cores of one node. Only pointers and small values move.
+//! Messages between the cores of one node. Only pointers and small values move. A gathering borrows
+//! shards from their homes (owning cores) to run a cross-core command. An entry is released once it
+//! is durable and decided.
 
 use std::sync::Arc;
 
@@ -31,19 +33,19 @@ pub enum Message {
     Parcel(Vec<Message>),
     /// Run commands on the receiver's shards and answer each under its ticket.
     Run(Box<ForwardedCommands>),
-    /// Answers: released, ready to be sent.
+    /// Replies to forwarded commands, released and ready to send.
     Answers(Box<Answers>),
     /// A gathering on its way through the owners, in ascending order.
     Gather(Box<Gather>),
-    /// Shards come home. `gathering` is told when what it left in them is released.
+    /// Returns borrowed shards. If `gathering` is set, its origin gets `Released` later.
     Home {
         shards: Vec<Box<Shard>>,
         origin: u16,
         gathering: Option<u64>,
-        /// What the open entries of those shards that it names are part of.
+        /// The transaction that the participating shards' open entries belong to.
         transaction: Option<Arc<Transaction>>,
     },
-    /// What the sender's start had to write to its log is on its disk.
+    /// The log records that the sender wrote at startup are durable.
     Started,
     /// A shard of this follower was replaced by a checkpoint of the leader.
     ShardLoaded {
@@ -51,22 +53,23 @@ pub enum Message {
     },
     /// Messages of other nodes for groups of the receiver's shards.
     GroupMessages(Box<GroupMessages>),
-    /// How the sender stands, for the first core; what that one says is next.
+    /// A core's status report, and the coordinator's next order.
     Stand(Box<CoreStatus>),
     Word(Box<CoordinatorMessage>),
-    /// A lone server becomes a node.
+    /// A standalone server becomes a node.
     Growth(Box<GrowthStep>),
-    /// Whom the sender's groups have, and how far they are with what is planned for them.
+    /// The members of the sender's groups, and its progress on the membership plan.
     GroupsHave(Box<GroupsHave>),
     Followed(Box<Followed>),
-    /// The sender has nothing under way that would keep this node from handing over the lead.
+    /// The sender has nothing in progress that would keep this node from handing over the
+    /// leadership.
     Drained(Box<Drained>),
     /// The state of the sender's log.
     Disk {
         from: u16,
         report: super::fitness::DiskReport,
     },
-    /// A node has said nothing for long: its clients are let go of.
+    /// A follower has timed out: disconnect its proxied clients.
     Silent {
         node: NodeId,
     },
@@ -81,7 +84,7 @@ pub enum Message {
     Released {
         gathering: u64,
     },
-    /// A shard in which a key serves a client of the receiver's that waits for it.
+    /// Lends a shard in which a key is ready for one of the receiver's blocked clients.
     Lend(Box<Loan>),
     /// A blocked client waits no more for these keys of the receiver's shards.
     Forget {
@@ -101,7 +104,7 @@ pub enum Message {
         from: u16,
         report: MemoryReport,
     },
-    /// Something for every core: settings, statistics, clients.
+    /// A request broadcast to all cores, answered by `Told`.
     Ask {
         from: u16,
         ticket: u64,
@@ -111,8 +114,7 @@ pub enum Message {
         ticket: u64,
         answer: Answer,
     },
-    /// What the sender's clients have published, for those of the receiver's that listen; and how
-    /// many bytes of the receiver's the sender has delivered.
+    /// Pub/sub messages for the receiver's subscribers. `Delivered` acknowledges them.
     Published {
         from: u16,
         publications: Vec<Arc<Publication>>,
@@ -120,12 +122,12 @@ pub enum Message {
     Delivered {
         bytes: usize,
     },
-    /// Of tracking and MONITOR.
+    /// Client tracking and MONITOR events.
     News {
         from: u16,
         news: Box<News>,
     },
-    /// Who asked which nodes have something waits for no more of them.
+    /// Cancels the watch of a WAIT or WAITAOF.
     WaitEnded(Asker),
     Scripts(Box<ScriptNews>),
     Jobs(Box<JobNews>),
@@ -142,7 +144,6 @@ impl Message {
     }
 }
 
-/// A watch that ends.
 pub type UnwatchedKey = crate::connection::watched::WatchedKey;
 
 /// The commands of one turn for shards of one other core, in the order in which they came.
@@ -162,7 +163,7 @@ pub struct ForwardedHead {
     pub conn: ConnId,
     pub ticket: u64,
     pub shard: u16,
-    /// Of the second word, which is the key in nearly all commands.
+    /// Location of `args[1]`, which is the key in nearly all commands.
     pub key_place: Option<KeyPlace>,
     pub db: u16,
     pub protocol: Protocol,
@@ -172,7 +173,7 @@ pub struct ForwardedHead {
     pub is_tracked: bool,
     /// READONLY.
     pub reads_replica: bool,
-    /// In which it was sent.
+    /// The sender's leader epoch.
     pub period: LeaderEpoch,
     /// Its words in the batch: number of the command and how many they are.
     pub words: (u32, u32),
@@ -183,11 +184,11 @@ pub struct ForwardedHead {
 pub struct Answers {
     heads: Vec<AnswerHead>,
     bytes: Vec<u8>,
-    /// The large strings that some of them lack, by connection and ticket.
+    /// Large strings to splice into the replies, by connection and ticket.
     pub shared: Vec<(ConnId, u64, SharedBytes)>,
 }
 
-/// An answer, and the large string that it lacks.
+/// A reply, and the large string to splice into it.
 pub type AnswerRef<'a> = (&'a [u8], Option<&'a SharedBytes>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,13 +234,13 @@ pub struct Gather {
     /// Shards still to be collected, ascending.
     pub wanted: Vec<u16>,
     pub collected: Vec<Box<Shard>>,
-    /// In which it set out.
+    /// The leader epoch in which the gathering started.
     pub period: LeaderEpoch,
-    /// It could not go on: what it has goes home, and it sets out again.
+    /// Aborted: the collected shards are returned, and the gathering is retried.
     pub is_turned_back: bool,
     /// Leaders are spread, and a wanted shard is not served here.
     pub has_skipped: bool,
-    /// Where leaders are spread: the end of the first lease of those that it has.
+    /// With per-shard leaders: the earliest lease expiry of the collected shards.
     pub leased_until_ns: u64,
     /// At a follower, for several shards.
     pub alignment: Option<Box<Alignment>>,
@@ -266,7 +267,7 @@ impl Gather {
     }
 }
 
-/// In the order in which they came.
+/// A batch of peer messages, in order of arrival.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupMessages {
     heads: Vec<(NodeId, ShardId, usize)>,
@@ -294,14 +295,14 @@ impl GroupMessages {
     }
 }
 
-/// What one core tells the others of itself.
+/// A core's memory usage, broadcast to the other cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryReport {
-    /// What its shards and clients take, garbage included.
+    /// Memory of shards and clients, including garbage.
     pub bytes: u64,
     /// What is deleted and not yet freed.
     pub garbage_bytes: u64,
-    /// It has keys that the policy may take.
+    /// The core has keys that the eviction policy allows it to evict.
     pub can_evict: bool,
     /// Shards that it leads. Others are not in `bytes`.
     pub led: u16,
@@ -313,6 +314,6 @@ pub struct Loan {
     pub(crate) db: u16,
     pub(crate) key: Box<[u8]>,
     pub(crate) waiter: Waiter,
-    /// In which it set out.
+    /// The leader epoch in which the shard was lent.
     pub(crate) period: LeaderEpoch,
 }

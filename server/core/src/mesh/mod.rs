@@ -1,8 +1,8 @@
-//! Messages between the cores of a node, as plain data, and their way out.
+//! Messages between the cores of a node, as plain data, and the queue for sending them.
 //!
-//! - [`message`]: all of them, with [`question`], [`lead`], [`members`], [`growth`] and [`news`].
-//! - [`outbox`]: their order.
-//! - [`kinds`]: the kinds of those that come from other nodes.
+//! - [`message`]: the enum, with [`question`], [`lead`], [`members`], [`growth`] and [`news`].
+//! - [`outbox`]: batching and ordering.
+//! - [`kinds`]: type tags of the messages between nodes.
 
 pub mod alignment;
 pub mod archive;

@@ -8,14 +8,14 @@ use crate::connection::listener::Listener;
 use crate::connection::subscriptions::Name;
 
 pub enum News {
-    /// A client of the sender listens like this from now on, or no more. The message precedes the
-    /// client's next command at every home.
+    /// Sets or clears a client's tracking and MONITOR state. Reaches every core before that
+    /// client's next command.
     Listener(Client, Option<Arc<Listener>>),
     /// For clients of the receiver.
     Pushes(Vec<Push>),
     /// Any key may have changed.
     Flushed,
-    /// Whether the sender has so much to deliver that all clients wait.
+    /// Whether the sender's delivery backlog requires all clients to pause.
     Congested(bool),
 }
 
@@ -23,7 +23,7 @@ pub enum News {
 pub struct Push {
     pub to: Client,
     pub body: Body,
-    /// As bounds count it.
+    /// The size charged against queue limits.
     pub bytes: usize,
 }
 

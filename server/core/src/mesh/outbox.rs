@@ -1,10 +1,10 @@
-//! The outbox of a core: all that a turn has for other cores, one parcel for each.
+//! A core's outgoing cross-core messages: one parcel per destination per turn (event loop pass).
 //!
-//! Commands, answers, reports, publications and messages of groups are collected in batches.
+//! Commands, replies, commit reports, publications and Raft messages are batched.
 //!
-//! Invariant: a message stands behind all that was collected for its core before it.
-//! Invariant: a message leaves behind all commands that were forwarded before it, to any core. A
-//! core gets a further parcel in a turn only for that, or if one is full.
+//! Invariants: a message follows everything batched earlier for the same core, and is sent after
+//! all commands forwarded earlier to any core. A core gets a second parcel in a turn only to
+//! preserve this order, or if the first is full.
 
 use std::sync::Arc;
 
@@ -23,14 +23,14 @@ use crate::connection::publication::Publication;
 pub struct Outbox {
     own: u16,
     by_core: Vec<Batches>,
-    /// Some batch is open; some batch of commands is.
+    /// Whether any batch is open, and whether any command batch is.
     has_batches: bool,
     has_commands: bool,
     /// In the order in which they leave.
     parcels: Vec<(u16, Message)>,
     /// Position of the last parcel with commands.
     last_with_commands: usize,
-    /// Batches that were received, to be sent again.
+    /// Received batches, kept to reuse their buffers.
     spare_commands: Vec<Box<ForwardedCommands>>,
     spare_answers: Vec<Box<Answers>>,
 }
@@ -43,7 +43,7 @@ struct Batches {
     reports: Vec<Report>,
     publications: Vec<Arc<Publication>>,
     of_groups: Option<Box<GroupMessages>>,
-    /// Position of the parcel that takes more.
+    /// Index of the parcel that is still open.
     parcel: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Questions and orders for every core, and their answers.
+//! Requests that are broadcast to all cores, and their responses.
 
 use std::sync::Arc;
 
@@ -34,16 +34,16 @@ pub enum Question {
     /// The client with this id, for CLIENT TRACKING REDIRECT.
     RedirectTarget(u64),
     Settings(Vec<(String, Vec<u8>)>),
-    /// The first core answers.
+    /// The coordinator answers.
     ClusterSettings(Arc<SettingsChange>),
     /// CONFIG REWRITE has written the file.
     Rewritten,
-    /// Without handing over the lead first, or not.
+    /// `at_once` skips the leadership transfer.
     Shutdown {
         at_once: bool,
     },
     Failover(FailoverOrder),
-    /// Who is in the cluster is to change; the first core answers.
+    /// A membership change; the coordinator answers.
     Members(MembersOrder),
     /// Where the shards are, or where the balancer would move them.
     Shards {
@@ -51,7 +51,7 @@ pub enum Question {
     },
     /// How far a split of the shards is.
     Split,
-    /// NODES GROW; the first core answers.
+    /// NODES GROW; the coordinator answers.
     Grow(Box<GrowthOrder>),
     /// CLIENT PAUSE, until this monotonic time.
     Pause {
@@ -84,15 +84,15 @@ pub enum Question {
     KillScripts,
     RunningFunction,
     Archive(ArchiveOrder),
-    /// ENCRYPTION ROTATE or REWRAP; the first core answers.
+    /// ENCRYPTION ROTATE or REWRAP; the coordinator answers.
     Encryption {
         rotates: bool,
     },
-    /// What another core's clients listen to has changed.
+    /// Another core's subscriptions have changed.
     Subscriptions(Change),
-    /// Which nodes have on stable storage what is released here now.
+    /// Which nodes have durably stored the entries that this core has released so far.
     Holders(Watching),
-    /// Checkpoints of all shards; answered once they are there if `wait`.
+    /// Checkpoint all shards. With `wait`, the answer is sent on completion.
     Checkpoint {
         wait: bool,
     },
@@ -114,34 +114,34 @@ pub enum Answer {
     Histograms(Vec<(String, Histogram)>),
     Members(Result<(), String>),
     Text(String),
-    /// Nodes that have what was asked about, besides those named before; whether none were.
+    /// Additional nodes that have the watched entries. `first` marks the first answer.
     Holders {
         nodes: Vec<NodeId>,
         first: bool,
     },
-    /// Comes later.
+    /// The answer is deferred.
     Later,
 }
 
-/// Who is told of what took some time.
+/// The return address for a deferred answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Asker {
     pub core: u16,
     pub ticket: u64,
 }
 
-/// What an asker is told.
+/// When a [`Question::Holders`] watch answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Watching {
-    /// Of every node, until it says that it is enough.
+    /// Whenever another node catches up, until cancelled.
     Always,
-    /// Who has it now.
+    /// Once, with the current state.
     Once,
-    /// The same, once this core's log has it too, if there is one.
+    /// Once, after the entries are durable in this core's log, if it has one.
     OnceDurable,
 }
 
-/// A wish for every core.
+/// A DEBUG option that applies to all cores.
 #[derive(Clone, Copy, Debug)]
 pub enum DebugSetting {
     ActiveExpire(bool),

@@ -1,4 +1,4 @@
-//! The news about scripts that cores tell each other.
+//! Cross-core messages about cached scripts and long-running jobs.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ pub enum ScriptNews {
         script: Arc<Script>,
         load: Load,
     },
-    /// Scripts up to this stamp go, at all nodes. `None`: all go, at this node.
+    /// Flushes scripts up to this stamp on all nodes. `None` flushes all, on this node only.
     Flushed {
         stamp: Option<u64>,
     },
@@ -48,20 +48,20 @@ pub struct Load {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Client,
-    /// That node has it from a client.
+    /// From the peer on which a client loaded it.
     Node(NodeId),
     /// From a node that has it from a third one.
     Relay,
 }
 
-/// Shards that have been with a script for so long that no trip should wait for them.
+/// Shards that a job has held for so long that cross-core gathers should not wait for them.
 #[derive(Clone, Debug)]
 pub struct Occupation {
     pub core: u16,
     pub trip: u64,
     pub shards: ShardSet,
     pub since_ns: u64,
-    /// Otherwise a large command has them. That ends by itself, so nobody is told BUSY.
+    /// False for a large command, which always terminates and so causes no BUSY errors.
     pub is_script: bool,
 }
 

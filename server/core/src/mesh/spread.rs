@@ -15,7 +15,7 @@ use replication::group::roster::take;
 use super::cuts::CutMessage;
 use super::kinds::{GOAL, REPORTS};
 
-/// This node's part in the lead of a shard, as the shard's home says.
+/// This node's leadership state for a shard, as announced by the owning core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LocalLeadState {
     #[default]
@@ -33,7 +33,7 @@ pub struct Claim {
     pub is_over: bool,
 }
 
-/// What a leader says of its shard.
+/// A leader's status report for its shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub shard: u16,
@@ -50,18 +50,18 @@ pub struct Report {
     pub learners: Vec<NodeId>,
 }
 
-/// What a node says of itself.
+/// A node's own status, sent with its reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub is_stopping: bool,
     pub zone: String,
 }
 
-/// Where a shard is to be.
+/// A shard's target placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Goal {
     pub shard: u16,
-    /// Of the roster that it was planned with.
+    /// The roster revision on which the goal is based.
     pub revision: u64,
     pub voters: Vec<NodeId>,
     /// `None`: any of them.
@@ -71,11 +71,11 @@ pub struct Goal {
 pub enum SpreadNews {
     /// From a shard's home to all cores.
     Here(u16, LocalLeadState),
-    /// From a shard's home to the first core.
+    /// From a shard's home to the coordinator.
     Reports(Vec<Report>),
-    /// From the first core to all.
+    /// From the coordinator to all.
     Claims(Vec<(u16, Claim)>),
-    /// From the first core to the home of shards whose groups lack this node.
+    /// From the coordinator to the home of shards whose groups lack this node.
     Outside(Vec<Report>),
     Goal(Goal),
     /// With the node that has sent it.
@@ -87,11 +87,11 @@ pub enum SpreadNews {
         slot: u16,
         to: NodeId,
     },
-    /// From the first core to all: the size to which each shard may grow on a loan.
+    /// From the coordinator to all: the size to which each shard may grow on a loan.
     Allowances(Vec<u64>),
-    /// Publications of another node have not all come.
+    /// Some pub/sub messages from a peer were lost.
     MessagesLost,
-    /// What a gathering left in a shard may never be committed.
+    /// A gathering's writes to a shard may never commit.
     InDoubt {
         gathering: u64,
     },
@@ -106,7 +106,7 @@ impl Report {
         self.members().any(|member| member == node)
     }
 
-    /// Later reports have a higher one.
+    /// Sort key: later reports compare greater.
     pub fn order(&self) -> (u64, u64, bool) {
         (self.claim.term, self.index, self.claim.is_over)
     }

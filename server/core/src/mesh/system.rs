@@ -1,4 +1,4 @@
-//! The first core's news about the system keyspace.
+//! The coordinator core's updates about the system keyspace (users, functions and settings).
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use engine::system::Records;
 #[derive(Clone, Debug)]
 pub struct SystemNews {
     pub records: Records,
-    /// This node had no lease: it may have let clients in by users that had changed already.
+    /// This node had no lease, so clients may have authenticated against outdated users.
     pub is_late: bool,
     pub currency: Currency,
 }
 
-/// The state of this node's copy in its cluster.
+/// How current this node's copy of the system keyspace is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Currency {
     /// At a leader: every node has this revision, or has no lease.
     pub confirmed: u64,
-    /// Until then no change is answered that this node lacks.
+    /// Until then, the leader acknowledges no change that this node lacks.
     pub leased_until_ns: u64,
     /// At a follower: newer records are on their way.
     pub is_behind: bool,

@@ -40,7 +40,7 @@ fn elsewhere(node: u64) -> SocketAddr {
     SocketAddr::from(([10, 9, 8, 7], address_of(node).port()))
 }
 
-/// It waits to be connected to, and nobody knows where it is: it asks.
+/// The moved node is not the dialler and its address is unknown, so it calls in.
 #[test]
 fn a_node_that_asks_is_looked_for_where_it_asked_from() {
     let mut links = one_of_two(1);
@@ -65,7 +65,7 @@ fn a_node_that_asks_is_looked_for_where_it_asked_from() {
     assert_eq!(links.address_of(NodeId(2)), Some(elsewhere(2)));
 }
 
-/// It connects from elsewhere, and others need to know where they reach it.
+/// The peer dials from a new address, which other nodes need to learn.
 #[test]
 fn a_node_that_connects_from_elsewhere_is_tried_there_if_it_has_left() {
     for has_left in [false, true] {
@@ -88,7 +88,7 @@ fn a_node_that_connects_from_elsewhere_is_tried_there_if_it_has_left() {
     }
 }
 
-/// The link stands, so that nothing else brings another try.
+/// The link is established, so nothing else would trigger a retry.
 #[test]
 fn a_linked_node_that_is_not_found_is_tried_until_it_is_no_more_linked() {
     let mut links = one_of_two(2);
@@ -112,7 +112,7 @@ fn a_linked_node_that_is_not_found_is_tried_until_it_is_no_more_linked() {
     assert!(!end_turn(&mut links).iter().any(connects));
 }
 
-/// It was given up for a while. It asks, or another core has a link with it.
+/// The backoff ends when the peer calls in, or when another core connects to it.
 #[test]
 fn a_node_that_is_there_is_connected_to_at_once() {
     for asks in [false, true] {
@@ -192,7 +192,7 @@ fn a_node_that_asks_is_not_sought_at_abandoned_addresses_first() {
     assert_eq!(fail(&mut links, first).1, address_of(8));
     let (again, address) = ask(&mut links, 0).unwrap();
     assert_eq!(address, address_of(2));
-    // However often it asks, the round comes to its end.
+    // The address rotation completes however often the peer calls in.
     let (second, _) = fail(&mut links, again);
     assert_eq!(ask(&mut links, 1), None);
     assert_eq!(fail(&mut links, second).1, address_of(9));

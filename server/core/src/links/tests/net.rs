@@ -38,9 +38,9 @@ pub struct Net {
     now_ns: u64,
     nodes: Vec<Node>,
     pipes: Vec<Pipe>,
-    /// Connects under way: node and core, attempt, the node wanted.
+    /// Connects in progress: node and core, attempt, the node wanted.
     connects: Vec<(usize, usize, u64, usize)>,
-    /// Sends whose core has not heard that they are out: node, core, connection, buffer.
+    /// Sends with an unreported completion: node, core, connection, buffer.
     sends: Vec<(usize, usize, ConnId, Vec<u8>)>,
     next_index: u32,
     /// Messages sent so far; each carries its number.
@@ -77,7 +77,7 @@ enum Input {
 /// A connection: its ends, and what is on the way to each.
 struct Pipe {
     ends: [End; 2],
-    /// Somebody has closed it: no more goes in.
+    /// Closed by either end, so further writes are dropped.
     closed: bool,
 }
 
@@ -113,7 +113,7 @@ impl Net {
         net
     }
 
-    /// A node starts, perhaps with another number of cores; what was of it is gone.
+    /// Restarts a node, perhaps with another core count, dropping its connections.
     fn start(&mut self, node: usize) {
         let of_node = |pipe: &Pipe| pipe.ends.iter().any(|end| end.at.0 == node);
         for pipe in self.pipes.iter_mut().filter(|pipe| of_node(pipe)) {
@@ -268,7 +268,7 @@ impl Net {
         ConnId { index: self.next_index, generation: 0 }
     }
 
-    /// A connect ends: mostly well.
+    /// Completes a dial, usually successfully.
     fn connect(&mut self, place: usize) {
         let (node, core, attempt, wanted) = self.connects.swap_remove(place);
         if self.rng.below(6) == 0 {
@@ -403,7 +403,7 @@ impl Net {
         }
     }
 
-    /// What has reached the old core and was not given to it goes along.
+    /// Moves a connection to another core, together with its undelivered input.
     fn hand_over(&mut self, node: usize, core: usize, conn: ConnId, to: usize, bytes: Vec<u8>) {
         let new = self.new_conn();
         let seat = &mut self.nodes[node].cores[core];
@@ -453,8 +453,7 @@ impl Net {
         seat.links.send(NodeId(to as u64 + 1), shard, &payload).then_some(number)
     }
 
-    /// Between any two nodes all links stand, each at the two cores that it is for, and no more are
-    /// tried; nothing waits to be sent.
+    /// Checks that all links are established between the right cores, with no dial or send pending.
     pub fn check_links(&mut self) {
         for (one, two) in self.pairs() {
             let (a, b) = (self.nodes[one].cores.len(), self.nodes[two].cores.len());
@@ -521,7 +520,7 @@ impl Pipe {
 }
 
 impl End {
-    /// Something is to be told here.
+    /// Whether this end has data or a close to deliver.
     fn is_due(&self, closed: bool) -> bool {
         !self.told && (closed || !self.arriving.is_empty())
     }

@@ -1,4 +1,4 @@
-//! A cluster whose nodes prove that they have its token: who does is heard, and nobody else.
+//! Token authentication: only peers that prove the cluster token are accepted.
 
 use base::limits::LINK_HELLO_NS_MAX;
 use replication::link::proof::{Caller, Greeting, Keys, Kind, Step};
@@ -31,7 +31,7 @@ pub fn answer(links: &mut Links, index: u32, bytes: &[u8]) -> Vec<u8> {
     said
 }
 
-/// Node 1 calls with a key. What it hears behind the proof, and all that it said.
+/// Dials as node 1. Returns the bytes received after the proof, and everything sent.
 fn call(links: &mut Links, index: u32, key: Key) -> Result<(Vec<u8>, Vec<Vec<u8>>), LinkError> {
     call_with(links, index, key, &hello_of(1))
 }
@@ -90,7 +90,7 @@ fn a_proof_that_begins_like_a_command_is_read_as_a_proof() {
     assert_eq!(heard, replication::link::proof::REFUSAL);
 }
 
-/// Also in the name of a core of the node itself.
+/// This includes a caller that poses as another core of this node.
 #[test]
 fn who_proves_nothing_is_not_heard_and_learns_nothing() {
     let mut links = node(KEY.into());
@@ -120,7 +120,7 @@ fn who_proves_nothing_is_not_heard_and_learns_nothing() {
     }
 }
 
-/// It has the token, and was formed by itself.
+/// The other cluster has the same token but was formed separately.
 #[test]
 fn another_cluster_with_the_same_token_is_named() {
     let mut links = node(KEY.into());

@@ -36,7 +36,7 @@ fn channel(secret: u8, key: Fingerprint) -> Option<Channel> {
     Some(Channel { binding: Binding([secret; 32]), peer: Credential::Key(key) })
 }
 
-/// Node 1 calls. `ends`: the session as it and as node 2 have it. Returns what it hears in the end.
+/// Dials as node 1, and returns the final response. `ends`: each side's view of the session.
 fn call(
     links: &mut Links,
     ends: [Option<Channel>; 2],
