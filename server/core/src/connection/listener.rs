@@ -1,4 +1,4 @@
-//! A client's wish to hear of keys or commands: CLIENT TRACKING and MONITOR.
+//! A client's CLIENT TRACKING and MONITOR state.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use engine::keyspace::notices::Client;
 
 use super::subscriptions::Name;
 
-/// The part that every core knows.
+/// The state shared with all cores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listener {
     pub tracking: Option<Tracking>,
@@ -37,7 +37,7 @@ pub enum Mode {
     Broadcast,
 }
 
-/// The part that lies in the connection.
+/// The state kept in the connection.
 #[derive(Debug, Default)]
 pub struct Listening {
     pub listener: Option<Arc<Listener>>,
@@ -46,7 +46,7 @@ pub struct Listening {
     /// CLIENT CACHING holds for the current command, and for the next.
     pub is_caching_given: bool,
     pub keeps_caching: bool,
-    /// It gets messages without end, so it has the output limit of a subscriber.
+    /// The client gets an unbounded stream, so the pub/sub output limit applies.
     pub is_streamed: bool,
     /// The cores are looking for the target of its REDIRECT.
     pub awaits_target: bool,
@@ -66,7 +66,7 @@ impl Listening {
         self.listener.as_ref().is_some_and(|listener| listener.monitors)
     }
 
-    /// Whether it would miss something under another leader.
+    /// Whether the client would miss events after a leader change.
     pub fn is_bound_to_leader(&self) -> bool {
         self.listener.is_some() || self.is_target || self.awaits_target
     }

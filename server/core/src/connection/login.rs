@@ -35,7 +35,7 @@ impl Login {
         &self.user
     }
 
-    /// Whether its commands need a check.
+    /// Whether commands need an ACL check.
     #[inline]
     pub fn is_limited(&self) -> bool {
         self.is_limited

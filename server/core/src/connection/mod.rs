@@ -1,5 +1,5 @@
-//! A client's connection: what it said that has not run yet, what it is to be told, and its state.
-//! Lives on one core.
+//! A client connection: pending input, pending replies and session state. Owned by one core. A
+//! tunnel is the connection by which a follower proxies the client to the leader.
 
 pub mod filter;
 pub mod listener;
@@ -65,14 +65,14 @@ pub struct Connection {
     pub login: Login,
     pub transaction: Option<Transaction>,
     pub watched: Watched,
-    /// What it listens to; `None` for nothing.
+    /// `None` without subscriptions.
     pub subscriptions: Option<Box<Subscriptions>>,
-    /// It listens to something at the primary, on a node that follows.
+    /// On a follower: the client has subscriptions at the leader.
     pub subscribed_upstream: bool,
     pub listening: Listening,
     pub reply_mode: ReplyMode,
-    /// Entries of own shards that commands without a reply rest on, the last of each shard, unless
-    /// it is known that they are released.
+    /// Per shard of this core, the last entry on which a command without a reply depends, until it
+    /// is known to be released (durable and decided).
     pub unreleased: Vec<(u16, u64)>,
     pub name: Vec<u8>,
     pub library_name: Vec<u8>,
@@ -86,35 +86,35 @@ pub struct Connection {
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
     /// which some clients send to leaders too.
     pub expects_leader: bool,
-    /// It came by the Sentinel port.
+    /// Connected through the Sentinel port.
     pub is_sentinel: bool,
-    /// The first shard and the end of those of the core by whose own port it came, at this node or
-    /// at a follower. Commands on the whole keyspace keep to them.
+    /// The shard range of the per-core port that the client used, here or on a follower.
+    /// Keyspace-wide commands are limited to it.
     pub scope: Option<(u16, u16)>,
-    /// What it has with the primary, on a node that follows.
+    /// On a follower: the proxy state.
     pub tunnel: Option<Box<Tunnel>>,
-    /// Another node's client: that node speaks for it.
+    /// For a proxied client: the follower that it is connected to.
     pub speaker: Option<NodeId>,
-    /// What that node is told at the end.
+    /// The final message to that follower.
     pub farewell: Option<&'static [u8]>,
-    /// `query` begins with what this node has noted of it, once for each: up to its end that is run
-    /// beside the transaction that the client has open, which waits here.
+    /// One item per replay of proxy-queued commands at the front of `query`. Each holds the
+    /// client's open transaction, which is suspended until that replay ends.
     pub replays: Vec<Option<Transaction>>,
-    /// The node where it watched keys leads no more: they count as changed.
+    /// The leader changed since WATCH, so the watched keys count as modified.
     pub watch_lost: bool,
-    /// Send what is there, then close.
+    /// Close after the pending replies are sent.
     pub closing: bool,
-    /// No more bytes come.
+    /// End of input was reached.
     pub ended: bool,
-    /// Nobody is there to read: replies are dropped.
+    /// A send has failed, so replies are dropped.
     pub unheard: bool,
-    /// What is in `query` is no whole command.
+    /// `query` holds no complete command.
     pub needs_bytes: bool,
     /// On the core's list of connections with something to send.
     pub dirty: bool,
     /// On the core's list of connections with commands to run.
     pub runnable: bool,
-    /// On the list of those whose reason to wait is looked at in each turn.
+    /// On the list of connections whose wait condition is polled in each turn.
     pub polled: bool,
     /// The last error that [`Connection::reply`] wrote since this was taken.
     pub replied_error: Option<Box<[u8]>>,
@@ -123,17 +123,17 @@ pub struct Connection {
     pub soft_limit_since_ns: Option<u64>,
     /// When its socket was last given something to send, or took a part of it.
     pub taken_ns: u64,
-    /// Since when whole commands of it wait for a turn with room.
+    /// Since when complete commands have been waiting to run.
     pub queued_ns: Option<u64>,
     pub created_ns: u64,
     pub last_active_ns: u64,
     pub last_command: Option<&'static CommandSpec>,
-    /// The export that it has read last, which ends with it.
+    /// The export last read, which is abandoned on disconnect.
     pub export_id: Option<i64>,
     pub commands_total: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// What it took in memory when that was last looked at.
+    /// Memory usage when last measured.
     pub noted_bytes: usize,
     /// Its [`Replies::unsized_answers`] at that time.
     pub noted_answers: usize,
@@ -212,7 +212,7 @@ impl Connection {
         self.transaction.as_ref().and_then(|transaction| transaction.db).unwrap_or(self.db)
     }
 
-    /// Whether it is another node's client.
+    /// Whether this is a client proxied by another node.
     pub fn is_tunnelled(&self) -> bool {
         self.speaker.is_some()
     }
@@ -232,7 +232,7 @@ impl Connection {
         self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX
     }
 
-    /// Whether its next commands wait for what another client does, or a node.
+    /// Whether the client is blocked on another client or node.
     pub fn waits_for_others(&self) -> bool {
         matches!(self.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. })
             || self.blocks_upstream()
@@ -243,13 +243,13 @@ impl Connection {
         self.query.push(bytes, self.parser.bytes_wanted());
     }
 
-    /// Whether its next command lacks the end of a word, and is at least so long with that.
+    /// Whether the next command has an incomplete argument and needs at least `bytes_min` bytes.
     pub fn awaits_long_word(&self, bytes_min: usize) -> bool {
         let wanted = self.parser.bytes_wanted();
         wanted >= bytes_min && (1..wanted).contains(&self.query.len()) && !self.closing
     }
 
-    /// Whether more replies are on their way from shards, without a client's doing.
+    /// Whether more replies are due from shards, independently of any client's action.
     pub fn awaits_shards(&self) -> bool {
         match self.replies.has_held() {
             true => self.replies.awaits_answer_soon(),
@@ -262,36 +262,34 @@ impl Connection {
         matches!(self.reply_mode, ReplyMode::Off | ReplyMode::Skipping)
     }
 
-    /// Keeps a place for the answer to a command, which stays empty if the client wants none.
+    /// Reserves a reply slot, which stays empty if replies are turned off.
     pub fn expect_answer(&mut self, ticket: u64, soon: bool) {
         let silent = self.is_silent();
         self.replies.expect_answer(ticket, soon, silent);
     }
 
-    /// The same for a command of so many bytes that goes to another core.
-    /// `brief`: its answer is a status or a number.
+    /// Reserves a reply slot for a forwarded command. `brief`: the reply is a status or a number.
     pub fn expect_forwarded(&mut self, ticket: u64, brief: bool, bytes: usize) {
         let silent = self.is_silent();
         self.replies.expect_forwarded(ticket, silent, brief, bytes);
     }
 
-    /// Whether a reply, or a command without one, waits for an entry of a shard behind this one.
+    /// Whether a reply, or a command without one, waits for an entry of `shard` after `released`.
     pub fn rests_on(&self, shard: u16, released: u64) -> bool {
         let silent = self.unreleased.iter().copied();
         silent.chain(self.replies.fences()).any(|(of, index)| of == shard && index > released)
     }
 
-    /// Whether it listens to any channel or pattern.
     pub fn is_subscribed(&self) -> bool {
         self.subscribed_upstream || self.subscriptions.is_some()
     }
 
-    /// Whether it tracks or monitors at the leader, on a node that follows.
+    /// Whether it tracks or monitors at the leader, on a follower.
     pub fn listens_upstream(&self) -> bool {
         self.tunnel.as_ref().is_some_and(|tunnel| tunnel.listens.any())
     }
 
-    /// Whether the leader sends it anything beside replies, on a node that follows.
+    /// Whether the leader sends it anything beside replies, on a follower.
     pub fn hears_upstream(&self) -> bool {
         self.subscribed_upstream || self.listens_upstream()
     }
@@ -301,23 +299,22 @@ impl Connection {
         self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.listens.monitors)
     }
 
-    /// How many channels or patterns it listens to; those of a client of a node that follows are
-    /// the primary's to say.
+    /// The number of local subscriptions. Those made through a tunnel are counted by the leader.
     pub fn subscription_count(&self, kind: Kind) -> usize {
         self.subscriptions.as_ref().map_or(0, |own| own.count(kind))
     }
 
-    /// Whether the primary has something of it to answer, or will.
+    /// Whether any proxied command is queued or in flight.
     pub fn is_tunnel_busy(&self) -> bool {
         self.tunnel.as_ref().is_some_and(|tunnel| !tunnel.queue.is_empty())
     }
 
-    /// It waits for a key at the primary.
+    /// Whether the client has a blocking command at the leader.
     pub fn blocks_upstream(&self) -> bool {
         self.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.has_blocking())
     }
 
-    /// What it runs is what this node has noted of it, not what comes from the client.
+    /// Whether the current commands are replayed from the proxy queue, not read from the client.
     pub fn replays_own(&self) -> bool {
         !self.replays.is_empty()
     }
@@ -326,7 +323,6 @@ impl Connection {
         self.transaction.iter().chain(self.replays.iter().flatten())
     }
 
-    /// What it takes in memory.
     pub fn memory_bytes(&self) -> usize {
         let queued: usize = self.open_transactions().map(Transaction::memory_bytes).sum();
         let subscribed = self.subscriptions.as_ref().map_or(0, |own| own.memory_bytes());
@@ -342,13 +338,13 @@ impl Connection {
             + size_of::<Connection>()
     }
 
-    /// What one client can make this core hold, for limits and CLIENT LIST.
+    /// Size of the buffered input and queued transactions, for limits and CLIENT LIST.
     pub fn query_bytes(&self) -> usize {
         let queued: usize = self.open_transactions().map(|open| open.bytes).sum();
         self.query.received_bytes() + queued
     }
 
-    /// Writes a reply that tells nothing of the data.
+    /// Writes a reply that does not depend on the keyspace.
     pub fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
         let (out, start) = self.replies.begin();
         write(&mut Reply::new(out, self.protocol));
@@ -377,7 +373,7 @@ impl Connection {
         }
     }
 
-    /// Does what is answered at once. The reply stands behind those that the leader still owes.
+    /// Runs `act` now, and orders its reply after those that the leader still owes.
     pub fn behind_tunnel(&mut self, act: impl FnOnce(&mut Connection)) {
         let busy = self.tunnel.as_mut().is_some_and(|tunnel| {
             tunnel.session_stale = true;
@@ -394,7 +390,7 @@ impl Connection {
         }
     }
 
-    /// Whether it waits for its tunnel, and need not any more.
+    /// Whether the client waits for its tunnel and can now continue.
     pub fn is_tunnel_ready(&self) -> bool {
         let Waiting::Tunnel { until, .. } = self.waiting else { return false };
         match (until, &self.tunnel) {
@@ -408,7 +404,7 @@ impl Connection {
         }
     }
 
-    /// Whether something that it said before is not released. `released` is by shard.
+    /// Whether an earlier command still awaits release. `released` is indexed by shard.
     pub fn has_unreleased(&mut self, released: &[u64]) -> bool {
         let released = |shard: u16| released[usize::from(shard)];
         self.replies.open(released);

@@ -1,4 +1,4 @@
-//! WATCH, SUBSCRIBE or one of its kin with very many names. It runs for a piece of them a turn.
+//! Splits a WATCH, SUBSCRIBE or similar with very many names into one piece per event loop pass.
 //!
 //! Invariant: the client's next command waits until the last piece has run.
 
@@ -12,7 +12,7 @@ use super::waiting::Waiting;
 #[derive(Debug)]
 pub struct Pieces {
     pub spec: &'static CommandSpec,
-    /// The number of the lead's period in which it began.
+    /// The leader epoch in which the command began.
     pub period: u32,
     command: OwnedArgs,
     /// The first word that has not run.
@@ -20,8 +20,7 @@ pub struct Pieces {
 }
 
 impl Connection {
-    /// Keeps the names behind the first `names_max` for later turns. Returns the command without
-    /// them.
+    /// Defers all but the first `names_max` names. Returns the shortened command.
     pub fn first_piece<'a>(
         &mut self,
         (spec, period): (&'static CommandSpec, u32),
@@ -36,7 +35,7 @@ impl Connection {
         args.head(next)
     }
 
-    /// A command without names has not come to its end. It runs again.
+    /// Schedules another run of an unfinished command without names.
     pub fn repeat_piece(&mut self, (spec, period): (&'static CommandSpec, u32), args: Args<'_>) {
         let command = OwnedArgs::copy_of(args);
         self.pieces = Some(Box::new(Pieces { spec, period, command, next: 1 }));
@@ -48,7 +47,7 @@ impl Connection {
         self.pieces.is_some() && matches!(self.waiting, Waiting::Nothing) && !self.closing
     }
 
-    /// The next piece as a command of its own. Behind the last one `pieces` is empty.
+    /// The next piece as a command of its own. After the last one `pieces` is empty.
     pub fn take_piece(&mut self, names_max: usize) -> Option<(&'static CommandSpec, OwnedArgs)> {
         let mut pieces = self.pieces.take()?;
         let args = pieces.command.as_args();

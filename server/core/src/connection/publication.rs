@@ -35,11 +35,11 @@ impl Publication {
         &self.bytes[self.channel_len..]
     }
 
-    /// As bounds count it.
+    /// The size charged against queue limits.
     pub fn bytes(&self) -> usize {
         self.bytes.len() + OVERHEAD_BYTES
     }
 }
 
-/// What a message takes on its way, beside its bytes.
+/// Per-message overhead while queued.
 const OVERHEAD_BYTES: usize = 256;

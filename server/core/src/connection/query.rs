@@ -1,5 +1,5 @@
-//! The bytes of a client that have not run. Whoever writes much before it reads is kept here until
-//! it reads, so taking from the front must not move the rest each time.
+//! A client's input buffer. It grows large if the client writes much before reading, so consuming
+//! from the front must not move the rest each time.
 
 use base::limits::{IDLE_BUFFER_BYTES_MAX, QUERY_GROWTH, QUERY_SLACK_BYTES};
 use engine::shared::SharedBytes;
@@ -7,7 +7,7 @@ use engine::shared::SharedBytes;
 #[derive(Debug, Default)]
 pub struct Query {
     bytes: Vec<u8>,
-    /// So many of them have run.
+    /// Bytes already consumed.
     used: usize,
     /// Length and capacity of the buffer, while the runtime receives into it.
     lent: (usize, usize),
@@ -22,12 +22,11 @@ impl Query {
         self.len() == 0
     }
 
-    /// What it takes in memory.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity() + self.lent.1
     }
 
-    /// Its length, with what is lent.
+    /// The length, including a buffer lent to the runtime.
     pub fn received_bytes(&self) -> usize {
         self.len() + self.lent.0
     }
@@ -36,7 +35,7 @@ impl Query {
         &self.bytes[self.used..]
     }
 
-    /// Adds what has come, making room for a word of `wanted` bytes of which this is a part.
+    /// Appends input. `wanted` is the expected size up to the end of the current argument.
     pub fn push(&mut self, more: &[u8], wanted: usize) {
         if self.bytes.capacity() < self.bytes.len() + more.len() {
             self.make_room(more.len(), wanted);
@@ -44,7 +43,7 @@ impl Query {
         self.bytes.extend_from_slice(more);
     }
 
-    /// The steps are counted down from the word's end, so that the last block has just its size.
+    /// Growth steps are derived from the final size, so that the last allocation fits exactly.
     fn make_room(&mut self, more: usize, wanted: usize) {
         self.drop_used();
         let needed = self.bytes.len() + more;
@@ -65,7 +64,7 @@ impl Query {
         std::mem::take(&mut self.bytes)
     }
 
-    /// The lent buffer is back. What was put here meanwhile stands in front of it.
+    /// Takes back the lent buffer. Bytes added meanwhile stay in front of it.
     pub fn take_back(&mut self, buffer: Vec<u8>) {
         self.lent = (0, 0);
         if self.is_empty() { *self = buffer.into() } else { self.push(&buffer, 0) }
@@ -179,7 +178,7 @@ mod tests {
             grown += usize::from(query.capacity() != before);
         }
         assert!(grown < 30, "it grew {grown} times");
-        // Little that is used leaves the rest where it is.
+        // Consuming a little does not move the rest.
         let first = query.as_slice().as_ptr();
         query.consume(1000);
         assert_eq!(query.as_slice().as_ptr(), first.wrapping_add(1000));

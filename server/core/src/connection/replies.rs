@@ -1,4 +1,5 @@
-//! A connection's replies, in the order of its commands, each held until it may leave.
+//! A connection's replies, in command order. Each is held until its log entries are released
+//! (durable and decided), or until its deferred answer arrives.
 
 use std::collections::VecDeque;
 
@@ -19,30 +20,29 @@ pub use shared::take_long_body;
 pub enum Hold {
     /// Until this entry of this shard is released.
     Release { shard: u16, index: u64 },
-    /// Until another core, a gathering or a blocked command answers under this ticket. `soon`:
-    /// nothing but work of our own stands between.
+    /// Until another core, a gathering or a blocked command answers under this ticket. `soon`: the
+    /// answer depends only on the server's own work.
     Answer { ticket: u64, soon: bool },
-    /// Behind what stands before it, no longer held by itself.
+    /// Waits only for earlier replies.
     Open,
 }
 
-/// Replies are sent by themselves from here on, though more is about to come.
+/// At this size, replies are sent even if more are imminent.
 const WORTH_A_SEND_BYTES: usize = 16 * 1024;
 
-/// Used bytes in front of `later` are given up from here on, though more is held behind them.
+/// At this size, the consumed prefix of `later` is dropped even if replies are still held.
 const LATER_USED_BYTES_MAX: usize = 64 * 1024;
 
-/// One stretch of replies. Its bytes are `later` up to `end` from where the one before it ends,
-/// followed by `answer`.
+/// A stretch: consecutive replies with one hold. Its bytes are those of `later` from the previous
+/// stretch's end to `end`, followed by `answer`.
 #[derive(Debug)]
 struct Held {
     hold: Hold,
-    /// A position, counted since the connection began. Not yet known of the last one, which goes
-    /// on to the end of `later`.
+    /// Offset since the connection began. Unset in the last stretch, which extends to the end.
     end: u64,
-    /// An answer that came before what stands in front of it may leave.
+    /// An answer that arrived while earlier replies were still held.
     answer: Vec<u8>,
-    /// The answer that comes is not wanted.
+    /// Discard the answer.
     silent: bool,
     /// Another core's answer, whose size nobody knows yet, is to come.
     forwarded: bool,
@@ -50,7 +50,7 @@ struct Held {
     brief: bool,
 }
 
-/// As [`EXPECTED_BRIEF_ANSWERS_MAX`] reckons.
+/// [`EXPECTED_BRIEF_ANSWERS_MAX`] assumes this size.
 const _: () = assert!(size_of::<Held>() <= 64);
 
 impl Held {
@@ -62,7 +62,7 @@ impl Held {
         matches!(self.hold, Hold::Answer { ticket: own, .. } if own == ticket)
     }
 
-    /// Nothing but an answer may stand here.
+    /// Whether this stretch is a slot reserved for an answer.
     fn is_for_an_answer(&self) -> bool {
         matches!(self.hold, Hold::Answer { .. }) || !self.answer.is_empty()
     }
@@ -73,14 +73,14 @@ impl Held {
 #[must_use]
 pub struct Part(u64);
 
-/// What is to be sent, what is held, what is on its way.
+/// Replies that are ready, held or being sent.
 ///
 /// Invariant: `later` is empty while nothing is held.
 #[derive(Debug, Default)]
 pub struct Replies {
     ready: Vec<u8>,
     held: VecDeque<Held>,
-    /// The bytes of what is held, but for early answers, in one buffer.
+    /// The bytes of all held replies, except early answers.
     later: Vec<u8>,
     /// How much of `later` has become ready.
     later_used: usize,
@@ -90,31 +90,30 @@ pub struct Replies {
     early_bytes: usize,
     /// Held stretches that have left.
     popped: u64,
-    /// Held places without their answer.
+    /// Slots still waiting for their answer.
     expected: usize,
-    /// Those of them that are for a status or a number.
+    /// Slots that expect a status or a number.
     brief: usize,
-    /// Those of them that are for other cores' answers, and bytes of the commands that went there
-    /// since there last was none.
+    /// Slots that expect another core's answer, and the bytes forwarded since that was last zero.
     forwarded: usize,
     forwarded_bytes: usize,
-    /// How large such an answer may be, as far as those that came tell.
+    /// Estimated size of such an answer, from earlier ones.
     answer_bytes: Option<usize>,
-    /// Such answers to the pipeline under way.
+    /// Such answers to the pipeline in progress.
     pipeline_answers: usize,
-    /// The stretch behind the last answer, counted as `popped` is. The next answer is mostly there.
+    /// The stretch after the last answer, numbered like `popped`: the likeliest slot for the next.
     next_answered: u64,
     /// Size of the buffer now being sent; 0 when none is.
     sending_bytes: usize,
     /// A sent buffer, kept for the next replies.
     spare: Vec<u8>,
-    /// Large strings that the buffers lack, and their bytes.
+    /// Large strings to splice into the buffers, and their total size.
     strings: Option<Box<shared::Strings>>,
     shared_bytes: usize,
 }
 
 impl Replies {
-    /// Where the next reply is written: behind everything before it. Returns where it begins.
+    /// Returns the buffer for the next reply, and the reply's offset in it.
     pub fn begin(&mut self) -> (&mut Vec<u8>, usize) {
         if self.held.back().is_some_and(Held::is_for_an_answer) {
             self.push_held(Hold::Open, self.later.len());
@@ -124,8 +123,7 @@ impl Replies {
         (buffer, start)
     }
 
-    /// Ends the reply that `begin` started at `start`: it waits for this entry too. Returns where
-    /// it begins now, for the next thing that it waits for.
+    /// Adds a hold to the reply begun at `start`. Returns its new offset, for further holds.
     #[must_use]
     #[inline(always)]
     pub fn hold_from(&mut self, start: usize, hold: Hold) -> usize {
@@ -153,7 +151,7 @@ impl Replies {
         let at = (part.0 - self.popped) as usize;
         let alone = at + 1 == self.held.len() && !self.held[at].is_for_an_answer();
         if at > 0 && alone && holds == std::slice::from_ref(&self.held[at - 1].hold) {
-            // It stands behind what waits for the same: no need for a stretch of its own.
+            // The previous stretch has the same hold, so merge them.
             self.held.pop_back();
             return;
         }
@@ -184,8 +182,8 @@ impl Replies {
         }
     }
 
-    /// Keeps a place for the answer that comes under this ticket; `soon`, see [`Hold::Answer`].
-    /// Where the answer is not wanted, the place keeps the order and stays empty.
+    /// Reserves a slot for the answer with this ticket. For `soon`, see [`Hold::Answer`]. A
+    /// `silent` slot preserves the order but stays empty.
     pub fn expect_answer(&mut self, ticket: u64, soon: bool, silent: bool) {
         self.expected += 1;
         self.push_held(Hold::Answer { ticket, soon }, self.later.len());
@@ -194,7 +192,7 @@ impl Replies {
         }
     }
 
-    /// The same for a command of so many bytes that goes to another core.
+    /// Reserves a slot for a command of `bytes` bytes that is forwarded to another core.
     pub fn expect_forwarded(&mut self, ticket: u64, silent: bool, brief: bool, bytes: usize) {
         self.expect_answer(ticket, true, silent);
         if let Some(place) = self.held.back_mut() {
@@ -210,7 +208,7 @@ impl Replies {
         self.forwarded
     }
 
-    /// Another core has answered. `bytes`: how much, unless that tells nothing of others.
+    /// Records another core's answer. `bytes`: its size, if useful for estimating others.
     fn note_answer(&mut self, bytes: Option<usize>) {
         self.forwarded -= 1;
         if self.forwarded == 0 {
@@ -222,8 +220,7 @@ impl Replies {
         self.answer_bytes = Some(bytes.max(before - before.saturating_sub(bytes) / 4));
     }
 
-    /// Whether what other cores were asked may be answered with as much as a client may leave
-    /// unread, or the commands themselves are as much.
+    /// Whether the forwarded commands, or their estimated answers, reach the unsent reply limit.
     pub fn is_owed_plenty(&self) -> bool {
         let answer_bytes = self.answer_bytes.unwrap_or(FIRST_ANSWER_BYTES);
         let owed = self.unsent_bytes() + self.unsized_answers() * answer_bytes;
@@ -232,8 +229,8 @@ impl Replies {
         self.forwarded > 0 && plenty
     }
 
-    /// Puts an answer into its place; it may leave once what stands before it has left, and once
-    /// `hold` allows. False if nobody waits under this ticket.
+    /// Fills a slot, to be sent after earlier replies and once `hold` allows. Returns false for an
+    /// unknown ticket.
     pub fn answer(&mut self, ticket: u64, hold: Hold, bytes: &[u8]) -> bool {
         let Some(place) = self.search_order().find(|place| self.held[*place].awaits(ticket)) else {
             return false;
@@ -262,7 +259,7 @@ impl Replies {
         true
     }
 
-    /// The places in the order in which an answer looks for its own. A core answers in order.
+    /// The order in which to search slots for a ticket, given that each core answers in order.
     fn search_order(&self) -> impl Iterator<Item = usize> {
         let first = (self.next_answered.saturating_sub(self.popped) as usize).min(self.held.len());
         (first..self.held.len()).chain(0..first)
@@ -275,7 +272,7 @@ impl Replies {
         }
     }
 
-    /// What the place of this ticket held back may leave.
+    /// Completes a slot with no bytes, unblocking the replies after it.
     pub fn open_answer(&mut self, ticket: u64) {
         self.answer(ticket, Hold::Open, b"");
     }
@@ -319,7 +316,7 @@ impl Replies {
         self.held.push_back(Held::new(hold, position));
     }
 
-    /// The first stretch may leave.
+    /// Moves the first stretch to `ready`.
     fn pop_held(&mut self) {
         let Some(front) = self.held.pop_front() else { return };
         self.popped += 1;
@@ -353,7 +350,7 @@ impl Replies {
         if self.held.is_empty() { &mut self.ready } else { &mut self.later }
     }
 
-    /// Whether the next reply in line comes from our own work elsewhere, without a client's doing.
+    /// Whether the next reply depends only on the server's own work, not on a client.
     pub fn awaits_answer_soon(&self) -> bool {
         self.held.front().is_some_and(|held| matches!(held.hold, Hold::Answer { soon: true, .. }))
     }
@@ -363,7 +360,7 @@ impl Replies {
         self.ready.len() >= WORTH_A_SEND_BYTES || self.is_spliced()
     }
 
-    /// Whether something may leave now, but for entries whose release was not looked at yet.
+    /// Whether anything can be sent, without checking for newly released entries.
     pub fn has_ready(&self) -> bool {
         let opens = self.held.front().is_some_and(|held| held.hold == Hold::Open);
         !self.ready.is_empty() || opens
@@ -436,7 +433,7 @@ impl Replies {
         self.ready.len() + held + self.shared_bytes + self.sending_bytes
     }
 
-    /// What it takes: of buffers all that they have room for.
+    /// Memory usage, counting buffers by capacity.
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.ready, &self.later, &self.spare];
         let buffers: usize = buffers.iter().map(|buffer| alloc_size(buffer.capacity())).sum();
@@ -453,7 +450,7 @@ impl Replies {
         self.last_buffer().split_off(start)
     }
 
-    /// The same, to the end of a buffer.
+    /// Like [`Self::take_from`], but appends to `out`.
     pub fn move_from(&mut self, start: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.last_buffer()[start..]);
         self.discard_from(start);

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use engine::table::alloc_size;
 
-/// What a name takes in a node of a set, beside its bytes: nodes are from half to wholly full. Its
-/// core's directory has the name too, with this client.
+/// Overhead per name: a slot in a B-tree node that may be half empty, and the core's index entry.
 const ENTRY_BYTES: usize = size_of::<Name>() * 2 + 64;
 
 #[derive(Debug, Default)]
@@ -16,7 +15,7 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// False if it was there.
+    /// Returns false if already subscribed.
     pub fn add(&mut self, kind: Kind, name: &Name) -> bool {
         let added = self.names[kind as usize].insert(Name::clone(name));
         self.bytes += if added { bytes_of(name) } else { 0 };
@@ -30,7 +29,7 @@ impl Subscriptions {
         Some(name)
     }
 
-    /// Any of a kind.
+    /// Removes any one subscription of this kind.
     pub fn pop(&mut self, kind: Kind) -> Option<Name> {
         let name = self.names[kind as usize].pop_first()?;
         self.bytes -= bytes_of(&name);
@@ -45,7 +44,7 @@ impl Subscriptions {
         self.names[kind as usize].len()
     }
 
-    /// As confirmations count: channels and patterns together, shard channels by themselves.
+    /// The count shown in confirmations: channels and patterns together, shard channels separately.
     pub fn shown_count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Shard => self.count(Kind::Shard),
@@ -74,7 +73,7 @@ pub type Name = Arc<[u8]>;
 pub enum Kind {
     Channel,
     Pattern,
-    /// A channel with a slot. It is another than the plain one of that name.
+    /// A sharded channel, distinct from the plain channel of the same name.
     Shard,
 }
 

@@ -1,5 +1,4 @@
-//! The timeout of a command. Where another node goes on with one that waits already, it gets what
-//! is left of its time.
+//! Timeouts of blocking commands. A command that moves to another node gets the remaining time.
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::list_move::parse_timeout;
@@ -7,10 +6,9 @@ use engine::command::spec::{CommandSpec, Timeout};
 use engine::command::table::find_command;
 use engine::number::parse_i64;
 
-/// Of a command that waits for a bounded time.
 #[derive(Clone, Copy, Debug)]
 pub struct BlockingTimeout {
-    /// Which of its words is the time, in milliseconds or in seconds.
+    /// The index of the timeout argument.
     pub place: usize,
     in_ms: bool,
     timeout_ms: u64,
@@ -19,7 +17,7 @@ pub struct BlockingTimeout {
 }
 
 impl BlockingTimeout {
-    /// `None` for a command that waits for nothing, for ever, or for a time that is none.
+    /// `None` if the command does not block, blocks forever, or has an invalid timeout.
     pub fn of(spec: &CommandSpec, args: Args<'_>) -> Option<BlockingTimeout> {
         let (in_ms, place) = match spec.timeout? {
             Timeout::Seconds(find) => (false, find(args)?),
@@ -32,13 +30,13 @@ impl BlockingTimeout {
         (timeout_ms > 0).then_some(BlockingTimeout { place, in_ms, timeout_ms, deadline_ns: None })
     }
 
-    /// It waits from now on, unless it has begun before.
+    /// Starts the timer, unless it is running.
     pub fn begin(&mut self, now_ns: u64) {
         let most_ns = self.timeout_ms.saturating_mul(1_000_000);
         self.deadline_ns.get_or_insert(now_ns.saturating_add(most_ns));
     }
 
-    /// What is left of its time, at least a moment, as a word; `None` if it has yet to begin.
+    /// The remaining time as an argument, at least 1 ms; `None` if the timer has not started.
     pub fn rest(&self, now_ns: u64) -> Option<String> {
         let left_ms = self.deadline_ns?.saturating_sub(now_ns).div_ceil(1_000_000).max(1);
         Some(match self.in_ms {
@@ -48,7 +46,7 @@ impl BlockingTimeout {
     }
 }
 
-/// A command that waits until then, as another node is to be asked.
+/// Rewrites a command's timeout to the time left until `deadline_ns`.
 pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> OwnedArgs {
     let args = command.as_args();
     let patience = find_command(args).ok().and_then(|spec| BlockingTimeout::of(spec, args));

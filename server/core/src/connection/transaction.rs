@@ -1,4 +1,4 @@
-//! The commands between MULTI and EXEC. What EXEC has to know of them is noted as they come.
+//! The commands queued between MULTI and EXEC, with a running summary for EXEC.
 
 use base::limits::LARGE_WORDS_MIN;
 use base::placement::{ShardSet, add_shard};
@@ -11,14 +11,14 @@ use engine::effect::bytes_of_words;
 use engine::table::alloc_size;
 use smallvec::SmallVec;
 
-/// The work that a command may do, as far as its words tell.
+/// How much work a command may do, judging by its arguments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Extent {
     #[default]
     Small,
-    /// It grows with its words, or with the values of its keys.
+    /// Proportional to the arguments or to the values of the keys.
     OfKeys,
-    /// Its keys do not tell either, or it copies values into the log, which may refuse them.
+    /// Not bounded by the keys, or copies values into the log, which may refuse them.
     Unknown,
 }
 
@@ -49,17 +49,17 @@ impl Extent {
 #[derive(Debug, Default)]
 pub struct Transaction {
     commands: Vec<OwnedArgs>,
-    /// Their rows, each once.
+    /// The distinct command specs.
     pub specs: SmallVec<[&'static CommandSpec; 4]>,
     pub shards: ShardSet,
-    /// Of the commands' words, and the most that those leave in the log.
+    /// Total size of the arguments, and an upper bound on their size in the log.
     pub bytes: usize,
     pub effect_bytes: usize,
-    /// What the commands take, without their places in the list.
+    /// Heap size of the commands, excluding the list itself.
     memory_bytes: usize,
     /// A command could not be queued: EXEC will refuse.
     pub failed: bool,
-    /// One of them asks which nodes have what was written before.
+    /// Includes WAIT or WAITAOF.
     pub waits: bool,
     pub has_script: bool,
     /// The greatest among them.
@@ -100,7 +100,7 @@ impl Transaction {
         (1..self.commands.len()).contains(&commands_max) && self.keeps_order()
     }
 
-    /// Whether a job runs all commands in their places. It runs most of the server's at its end.
+    /// Whether running as a job preserves the order. A job defers most server commands to its end.
     pub fn keeps_order(&self) -> bool {
         use ServerCommand::{Eval, Publish, Select};
         let keeps_place = |spec: &&CommandSpec| {

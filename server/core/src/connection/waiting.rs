@@ -32,7 +32,7 @@ pub enum Waiting {
     Login { command: OwnedArgs, until_ns: u64 },
     /// What its transaction published is heard once everything before is released.
     Publishing(Vec<Publication>),
-    /// Its command, if there is one, waits for something between this node and the primary.
+    /// Its command, if there is one, waits for something between this node and the leader.
     Tunnel { command: Option<OwnedArgs>, until: Until },
     /// Its script or large command goes on over several turns.
     Script,
@@ -134,7 +134,7 @@ impl NodeWait {
     }
 }
 
-/// What cores have said of who has what they were asked about.
+/// The cores' reports of which nodes have the awaited entries.
 #[derive(Debug, Default)]
 pub struct Heard {
     /// Cores that have said anything.

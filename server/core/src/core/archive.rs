@@ -1,8 +1,8 @@
-//! The flows of the archive: polls of all cores, cuts, and the results of steps (ADR 47).
+//! Drives the backup archive: polls all cores, takes cuts, and handles upload results (ADR 47).
 //!
-//! A cut is a gathering of all shards. It sets out only once every core has answered a poll, so a
-//! core in a long turn does not hold up the shards of the others. Where leaders are spread,
-//! `cuts` makes them, and every node writes.
+//! A cut is a consistent point across all shards, taken by gathering them on one core. It starts
+//! only after every core has answered a poll, so a busy core does not hold up the others' shards.
+//! With per-shard leaders, `cuts` takes them instead, and every node writes to the archive.
 
 use archive::archiver::Need;
 use archive::node::CoreView;
@@ -129,7 +129,7 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
     if let Need::Checkpoint(shard) = core.checkpoints.archiving.on_step(&core.context, step) {
         tell(core, core.context.home_of(shard), ArchiveNews::CheckpointWanted(shard));
     }
-    // The last cut stays in the log: by it the next archiver knows that the history is its own.
+    // Keep the last cut in the log, so the next archiver can verify that it has the same history.
     let own = &core.checkpoints.archiving;
     if let Some(cut) =
         own.figures.catalogue.last_cut.as_ref().filter(|cut| cut.indexes != own.archived)
@@ -153,7 +153,7 @@ fn rehearse(core: &mut Core) {
     }
 }
 
-/// The trip of a cut is back. It logs the cut as a transaction over all shards.
+/// With all shards gathered, logs the cut as a transaction over them.
 #[cold]
 pub(crate) fn on_trip(core: &mut Core, gather: Gather) {
     core.checkpoints.archiving.due_ns = 0;

@@ -32,7 +32,7 @@ const NO_ARCHIVE: &str = "no cut: a node runs without --archive";
 const NONE_HEARD: &str = "no cut: see the leader of shard 0. Every node needs the same --archive";
 const TOO_LATE: &str = "no cut: peer timeout";
 
-/// A cut is due.
+/// Starts a cut.
 pub(super) fn begin(core: &mut Core) {
     let Core { context, checkpoints, replication, .. } = core;
     let (own, count) = (&mut checkpoints.archiving, context.shard_count());
@@ -45,7 +45,7 @@ pub(super) fn begin(core: &mut Core) {
             let is_overdue = context.now.mono_ns > own.cutting.made_ns + pause_ns(context);
             leave_cut_out(core, if is_overdue { NONE_HEARD } else { NOT_SERVING });
         }
-        // A mark waits for the next turn of cuts.
+        // A requested mark waits for the next scheduled cut.
         () if !(0..count as u16).all(is_led) => {}
         () => {
             let (id, until_ns) = (context.rng.next_u64(), context.now.mono_ns + CUT_NS_MAX);
@@ -57,7 +57,7 @@ pub(super) fn begin(core: &mut Core) {
     }
 }
 
-/// Behind the entries of a turn.
+/// Advances the cut. Runs after the turn's entries are closed.
 #[cold]
 pub(super) fn drive(core: &mut Core) {
     let (now_ns, cutting) = (core.context.now.mono_ns, &core.checkpoints.archiving.cutting);
@@ -159,7 +159,7 @@ fn hold(core: &mut Core, asker: NodeId, id: u64, most_ms: u8) {
     }
 }
 
-/// A shard is noted at home, between two entries.
+/// Records each shard's index while its owning core holds it, between two entries.
 fn note_shards(core: &mut Core) {
     let Core { store, checkpoints, replication, .. } = core;
     let Some(part) = &mut checkpoints.archiving.cutting.part else { return };
@@ -229,7 +229,7 @@ fn finish(core: &mut Core) {
     asker.into_iter().for_each(|asker| core.tell_asker(asker, Answer::Done));
 }
 
-/// On every node, so that the cuts of an outage of the store outlive their maker.
+/// Keeps a cut on every node, so that it survives its creator during an archive outage.
 fn keep(Core { context, checkpoints, .. }: &mut Core, cut: MadeCut) {
     let own = &mut checkpoints.archiving;
     (own.cutting.made_ns, own.figures.obstacle) = (context.now.mono_ns, None);
@@ -244,7 +244,7 @@ fn pause_ns(context: &Context) -> u64 {
     CUTS_MISSED_MAX * context.config.archive.cut_ms * 1_000_000
 }
 
-/// To the first core of every node.
+/// To the coordinator of every node.
 pub(super) fn tell_nodes(core: &mut Core, message: &CutMessage) {
     let others = core.replication.membership.other_nodes().map(|(node, _)| node);
     for node in others.chain([NodeId(core.context.node.node)]).collect::<Vec<_>>() {

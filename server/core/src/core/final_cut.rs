@@ -1,9 +1,10 @@
-//! An orderly stop archives the last writes, within a time limit (ADR 62).
+//! A graceful shutdown archives the last writes, within a time limit (ADR 62).
 //!
-//! A cut needs a majority. So a stopping node announces itself, and stays until the node that makes
-//! the cuts lets it go. That happens at once if a majority remains. Otherwise all nodes pause
-//! writes, and it happens once a final cut is in the store. A lone server is its own majority.
-//! A leader also makes a final cut if no other node can use the archive.
+//! A cut (a consistent point across all shards) needs a majority. A stopping node therefore
+//! announces itself and waits for permission from the node that takes cuts. It gets that at once if
+//! a majority remains. Otherwise all nodes pause writes until a final cut is archived. A standalone
+//! server is its own majority. A leader also takes a final cut if no other node can use the
+//! archive.
 
 use archive::limits::{FAILED_STEPS_MAX, FINAL_CUT_LEASE_NS, FINAL_CUT_NS_MAX, FINAL_CUT_TICK_NS};
 use replication::fault::{Fault, is_planted};
@@ -32,7 +33,7 @@ pub(crate) fn on_stop(core: &mut Core, at_once: bool) {
     (own.departures.next_tick_ns, own.due_ns) = (context.is_coordinator().then_some(0), 0);
 }
 
-/// On the first core: the stop of this node goes on.
+/// On the coordinator: lets this node's shutdown proceed.
 pub(super) fn end_wait(core: &mut Core) {
     if core.checkpoints.archiving.departures.waits_until_ns.is_some() {
         tell_all(core, &ArchiveNews::MayStop);

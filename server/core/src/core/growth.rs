@@ -1,4 +1,4 @@
-//! The flow by which a lone server becomes a node. [`crate::replica::lead::growth`] has its steps.
+//! Converts a standalone server into a cluster node. See [`crate::replica::lead::growth`].
 
 use base::machine::founding::Prepared;
 use replication::fault::{Fault, is_planted};
@@ -9,7 +9,7 @@ use crate::mesh::growth::GrowthStep;
 use crate::mesh::question::Answer;
 use crate::replica::lead::growth::tell_others;
 
-/// On the first core: the work beside it is done.
+/// On the coordinator: handles the result of the background preparation.
 #[cold]
 pub(super) fn on_prepared(core: &mut Core, prepared: Result<Prepared, String>) {
     let Core { context, replication, .. } = core;
@@ -46,7 +46,7 @@ pub(super) fn end_turn(core: &mut Core) {
     }
 }
 
-/// An empty entry says in the log that all before it are decided. Returns whether there was room.
+/// Appends an empty entry per shard to mark earlier ones as decided. False if that is refused.
 fn append_last_entries(core: &mut Core) -> bool {
     if core.store.refuse_entries().is_some() || core.context.lifecycle.is_draining() {
         return false;

@@ -1,4 +1,4 @@
-//! Flows between replication and clients: the lead comes or goes, and the node stops.
+//! The effects on clients of gaining or losing leadership, and of shutdown.
 
 use base::limits::UNREAD_DRAIN_NS_MAX;
 use base::machine::io::{ConnId, Output};
@@ -17,7 +17,7 @@ use crate::replica::lead::handover::is_settled;
 use crate::replica::shard::Replica;
 
 impl Core {
-    /// Ends the turn of the groups: what they want written goes with the turn's entries.
+    /// Drives the Raft groups, whose records join this turn's log write.
     pub(crate) fn drive_groups(&mut self) {
         if !self.replication.replicas.is_grouped() {
             return;
@@ -60,7 +60,7 @@ impl Core {
             || sought
     }
 
-    /// As `on_coordinator_message`, with what follows for clients.
+    /// Passes a coordinator message to `Replication`, and applies its effects on clients.
     pub(crate) fn on_coordinator_message(&mut self, word: CoordinatorMessage) {
         let ends = match word {
             CoordinatorMessage::Ended { period } => self.replication.leadership.is_in(period),
@@ -75,8 +75,8 @@ impl Core {
         }
     }
 
-    /// Clients do not know what became of their writes, and what they would read may never have
-    /// been: all go. They come back to who leads now. After a hand-over neither is so.
+    /// Ends the leader epoch. Clients are disconnected, since their writes are in doubt and their
+    /// reads may show uncommitted data. After a planned hand-over neither applies.
     pub(super) fn end_period(&mut self, tell: bool) {
         if self.replication.leave_period(&mut self.context, &self.store, tell) {
             self.dismiss_subscribers();
@@ -127,7 +127,7 @@ impl Core {
         self.settle(connection);
     }
 
-    /// What holds at the time that this turn began at.
+    /// Updates the serving state as of the start of this turn.
     pub(crate) fn refresh_serving(&mut self) {
         if self.replication.replicas.is_grouped() {
             let now = self.replication.serving_at(&self.context, self.context.lease_now_ns());
@@ -137,7 +137,6 @@ impl Core {
         }
     }
 
-    /// What clients may do here has changed.
     pub(crate) fn on_serving_changed(&mut self) {
         self.replication.system.wake_by(0);
         if let Some(leaders) = self.replication.note_leader(&self.context) {
@@ -152,8 +151,8 @@ impl Core {
         }
     }
 
-    /// This node follows since it has handed over: what is published from now on is not heard here.
-    /// Who listened comes back, and knows that he may have missed something.
+    /// After a hand-over, disconnects subscribers, since publications now go to the new leader. The
+    /// disconnect shows them that they may have missed messages.
     pub(crate) fn dismiss_subscribers(&mut self) {
         let own = self
             .clients
@@ -168,9 +167,8 @@ impl Core {
         }
     }
 
-    /// This node follows since it has handed over: nothing is in doubt. Its own clients stay: what
-    /// they wait for, they wait for at the new primary from now on; what they watch counts as
-    /// changed.
+    /// After a hand-over, local clients stay connected. Their blocking commands move to the new
+    /// leader, and their watched keys count as changed.
     pub(crate) fn move_waits_of_leader(&mut self) {
         let own = self.clients.connections.iter().filter(|connection| !connection.is_tunnelled());
         let waits = own.filter(|c| c.waiting.is_blocked() || !c.watched.is_empty());
@@ -190,9 +188,8 @@ impl Core {
         }
     }
 
-    /// This node follows since it has handed over, and stops: nothing is in doubt. Clients stay for
-    /// the moment, but those that wait for a key, who must go where it is written, or for nodes,
-    /// and those that watch keys.
+    /// After a hand-over for shutdown, ends the waits of clients that are blocked on keys or in
+    /// WAIT, or that watch keys, since they must go to the new leader. Other clients stay for now.
     pub(super) fn end_waits_of_leader(&mut self) {
         let (mut blocked, mut watching): (Vec<ConnId>, Vec<ConnId>) = Default::default();
         for connection in
@@ -224,7 +221,7 @@ impl Core {
             return super::growth::end_turn(self);
         }
         let drains = self.replication.handover.holds_commands();
-        // Replies of this turn may rest on a lease that is over.
+        // This turn's replies may depend on a lease that has ended.
         let is_drained = drains && self.clients.dirty.is_empty() && self.is_drained();
         self.replication.drive_handover(&mut self.context, is_drained);
         if drains && self.replication.handover.awaits_leader() {
@@ -235,7 +232,7 @@ impl Core {
     /// Everything that was executed here is committed, and its replies are out.
     fn is_drained(&self) -> bool {
         let Core { store, replication, clients, .. } = self;
-        // What is with the kernel is out, be it read or not.
+        // A reply passed to the kernel counts as sent, even if unread.
         let waits = |replies: &crate::connection::replies::Replies| {
             replies.awaits_answer_soon() || replies.has_ready() && !replies.is_sending()
         };
@@ -257,8 +254,7 @@ impl Core {
             || waiting.awaits_shards()
     }
 
-    /// Whoever leaves its replies unread does not keep the server from stopping. Looked at a few
-    /// times a second.
+    /// Disconnects clients whose unread replies would block shutdown. Runs a few times a second.
     pub(crate) fn close_unread_at_stop(&mut self) {
         if !self.context.lifecycle.is_draining() {
             return;
@@ -283,14 +279,15 @@ impl Core {
         }
     }
 
-    /// Before the turn's messages leave: the first core hears whether this one has answered all.
+    /// Reports to the coordinator whether this core still owes replies. Runs before the outbox
+    /// flush.
     pub(crate) fn say_if_quiet(&mut self) {
         if !self.context.lifecycle.is_draining()
             || self.replication.handover.is_all_quiet(&self.context)
         {
             return;
         }
-        // What a checkpoint would wait for is committed too: later nothing would be.
+        // Entries that a checkpoint would wait for must commit now, since Raft stops afterwards.
         let settled = |(shard, replica): (u16, &Replica)| {
             !replica.executes() || is_settled(&self.store, shard, replica)
         };
@@ -300,7 +297,7 @@ impl Core {
         self.replication.handover.report_quiet(&mut self.context, quiet);
     }
 
-    /// Something is under way that clients are to hear of.
+    /// Whether any work in flight will produce a reply.
     fn has_answers(&self) -> bool {
         let Core { context, store, clients, waiting, gatherings, jobs, .. } = self;
         !store.gate.is_idle()
@@ -326,7 +323,7 @@ impl Core {
         if self.replication.handover.is_all_quiet(&self.context)
             && self.replication.withholds_replies(&self.context)
         {
-            // They came in between, and no lease will be had any more: nobody knows what is true.
+            // These late replies need a lease, which can no longer be obtained.
             for conn in std::mem::take(&mut self.clients.dirty) {
                 self.close_connection(conn);
             }
@@ -345,7 +342,7 @@ impl Core {
             return self.store.push_log_operations(&mut self.context);
         }
         if let Some(durable) = self.store.log.as_ref().map(LogWriter::durable) {
-            // A seal that is damaged costs nothing.
+            // Exclude the final seal record, whose loss is harmless.
             self.checkpoints.tell_reach(&self.context, Lsn(durable.0.saturating_sub(1)));
         }
         self.context.lifecycle.stop();
@@ -354,7 +351,7 @@ impl Core {
     }
 }
 
-/// What a client that waits for a key or for nodes is told, as by Redis.
+/// Redis's error for a blocked client when its master becomes a replica.
 const UNBLOCKED: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 

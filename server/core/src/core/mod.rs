@@ -1,17 +1,15 @@
-//! A core: its parts, and the flows of its turn. It has no I/O, clock, thread or chance of its own.
+//! A core: one thread's state and its turn (event loop pass). It has no I/O, clock or randomness.
 //!
-//! A part owns its state and never names [`Core`]. Its methods take the lower parts that they need.
+//! Each part (field of [`Core`]) owns its state and takes lower parts as arguments, never `Core`.
+//! This module has the logic that spans parts. Command processing is in `dispatch`.
 //!
-//! # Layout
-//! - [`turn`]: inputs, messages of other cores, the stages at the end of a turn.
-//! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, stop.
-//! - [`system`]: users and libraries. [`archive`]: cuts and the archiver's steps.
-//!   `cuts`: a cut where leaders are spread. `notices`: clients hear that such a lead has moved.
-//!   `final_cut`: an orderly stop archives the last writes.
-//! - [`seen`]: the view of a simulation. `settings`: CONFIG SET, and cluster settings.
-//! - `growth`: a lone server becomes a node. `spread`: a leader for each shard.
-//!
-//! The flows of commands are in `dispatch`.
+//! - [`turn`]: inputs, cross-core messages, and the stages that end a turn.
+//! - [`storage`]: entries, checkpoints, expiry. [`lead`]: failover, hand-over, shutdown.
+//! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
+//! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
+//!   the last writes at shutdown.
+//! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
+//! - `growth`: a standalone server becomes a cluster node. [`seen`]: inspection for simulators.
 
 pub mod archive;
 mod cuts;
@@ -88,14 +86,14 @@ pub struct CoreStart {
     pub system: Records,
     pub hasher: Hasher64,
     pub log: Option<LogWriter>,
-    /// This node and start, for the names of transactions.
+    /// Identify this node and process start in transaction IDs.
     pub node: LogIdentity,
     pub incarnation: Incarnation,
     /// Checkpoint files by shard.
     pub checkpoints: Vec<Files>,
-    /// How the groups of its shards go on; none where the node has no peers.
+    /// The recovered Raft state of each shard; empty on a standalone server.
     pub groups: Vec<(u16, GroupStart)>,
-    /// Bytes of each shard's entries behind its last checkpoint; empty for none.
+    /// Bytes of each shard's entries after its last checkpoint; empty for none.
     pub logged_bytes: Vec<u64>,
     pub seed: u64,
     pub host: Box<dyn Host>,
@@ -183,12 +181,12 @@ fn links_of(start: &CoreStart) -> Links {
         applied: start.config.applied,
         encrypts: start.config.has_port_for_nodes() && start.host.link_credential() != Ok(None),
     };
-    // Not the numbers that commands get.
+    // The inverted seed keeps these random numbers apart from those of commands.
     let known = start.host.acquaintances();
     Links::new(place, known, start.incarnation, !start.seed)
 }
 
-/// The checkpoints of a core, with what its log has for the next ones.
+/// The initial checkpoint state, with the log volume that counts towards the next checkpoints.
 fn checkpoints_of(start: &mut CoreStart) -> Checkpoints {
     let (files, logged) =
         (std::mem::take(&mut start.checkpoints), std::mem::take(&mut start.logged_bytes));
@@ -202,7 +200,7 @@ fn replicas_of(start: &mut CoreStart) -> Replicas {
     }
     let (node, groups) = (NodeId(start.node.node), std::mem::take(&mut start.groups));
     let counts = (start.shard_count, start.config.cores);
-    // The parts of a start were checked by recovery.
+    // Recovery has validated these inputs.
     Replicas::new(node, counts, groups, start.config.group_tick_ns(), start.seed)
         .expect("a group starts from what recovery made of the logs")
 }

@@ -1,4 +1,4 @@
-//! Notices of leads that have moved, for clients that have said CLIENT MAINT_NOTIFICATIONS ON.
+//! Notifications of moved shard leaders, for clients that sent CLIENT MAINT_NOTIFICATIONS ON.
 //!
 //! A notice is the push `SMIGRATED id [[from to slots] …]`, as Redis Enterprise sends it.
 
@@ -16,7 +16,7 @@ use crate::replica::Replication;
 /// A shard, its former leader, and its new claim.
 type Move = (u16, NodeId, Claim);
 
-/// Before the claims are taken. A failover is no move: clients would wait for the lost node.
+/// Call before the claims are applied. Skips failovers: clients would wait for the failed node.
 pub(super) fn announce_moves(
     context: &Context,
     replication: &Replication,
@@ -62,7 +62,7 @@ fn write_notice(
     let mut reply = Reply::new(begin_push(connection), Protocol::Resp3);
     reply.push(3);
     reply.bulk(b"SMIGRATED");
-    // The same at all nodes: a client acts on it once.
+    // The ID is the same on all nodes, so a client acts on it once.
     reply.integer((claim.term << 16 | u64::from(*shard)) as i64);
     reply.array(entries.len());
     for words in &entries {

@@ -22,20 +22,20 @@ pub struct Seen {
     pub first: Index,
     pub applied: Index,
     pub standing: Standing,
-    /// Its leaders have voided entries so far, as this node has heard.
+    /// How many times this replica has seen entries voided.
     pub voids: u64,
-    /// Of entries that its leader has appended.
+    /// Size of the entries appended as leader and not yet committed.
     pub uncommitted_bytes: usize,
-    /// Of entries in memory.
+    /// Size of the entries kept in memory.
     pub kept_bytes: usize,
 }
 
 /// Planned hand-overs of a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandoverSeen {
-    /// That went well since the start.
+    /// Successful hand-overs since startup.
     pub done: u64,
-    /// One is under way that has ended the lease.
+    /// A transfer is in progress, and the lease was given up.
     pub is_under_way: bool,
 }
 
@@ -54,7 +54,7 @@ impl<'a> Inspection<'a> {
         self.0.context.stats.group_messages_unknown
     }
 
-    /// Whether a lone server holds its commands to become a node.
+    /// Whether a standalone server holds its commands to become a node.
     pub fn is_growing(&self) -> bool {
         self.0.replication.handover.is_growing()
     }
@@ -171,7 +171,7 @@ impl<'a> Inspection<'a> {
         Some((replica.applied, digest_of_database(held, 0)))
     }
 
-    /// The first core has moves under way.
+    /// Whether the balancer, on the coordinator core, is moving this shard.
     pub fn is_moving(self, shard: u16) -> bool {
         self.0.replication.spread.goal_of(shard).is_some()
     }
@@ -180,14 +180,14 @@ impl<'a> Inspection<'a> {
         self.0.checkpoints.archiving.figures.info(self.0.context.now.unix_ms)
     }
 
-    /// How many commands each client has at the primary, and bytes of them: a simulation looks.
+    /// The count and size of each client's commands that are being proxied to the leader.
     pub fn passed_on(self) -> impl Iterator<Item = (usize, usize)> {
         let tunnels =
             self.0.clients.connections.iter().filter_map(|connection| connection.tunnel.as_ref());
         tunnels.map(|tunnel| (tunnel.queue.len(), tunnel.queue.bytes()))
     }
 
-    /// Why it has another turn at once, or when.
+    /// Describes why or when the core wakes next.
     pub fn wakes(self) -> String {
         let (left, times_ns) = (self.0.work_left(), self.0.wake_times_ns());
         format!("left: {left:?}, at {}: {times_ns:?}", self.0.context.now.mono_ns)

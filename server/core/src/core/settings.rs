@@ -1,4 +1,4 @@
-//! Flows of settings: a change by CONFIG or by the cluster reaches the parts of a core (ADR 60).
+//! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
 use base::config::settings::PASSWORD;
 use base::config::shared::{ClusterSettings, RECORD, shown};
@@ -23,7 +23,7 @@ pub(crate) fn change(core: &mut Core, values: &[(String, Vec<u8>)]) {
     configure_parts(core, keepalive_s);
 }
 
-/// A change for the whole cluster. The first core answers once it holds everywhere.
+/// A change for the whole cluster. The coordinator answers once it holds everywhere.
 pub(crate) fn on_order(core: &mut Core, change: &SettingsChange, asker: Asker) -> Answer {
     if asker.core == core.context.id && !change.previewed.is_empty() {
         let keepalive_s = core.context.config.tcp_keepalive_s;
@@ -37,7 +37,7 @@ pub(crate) fn on_order(core: &mut Core, change: &SettingsChange, asker: Asker) -
     Answer::Later
 }
 
-/// The released system records are new.
+/// Applies the cluster settings in newly released system records.
 pub(super) fn on_records(core: &mut Core) {
     let context = &mut core.context;
     let record = context.system.released.get(Section::Settings, RECORD);
@@ -65,7 +65,7 @@ pub(super) fn on_records(core: &mut Core) {
     change(core, &[]);
 }
 
-/// The first core answers the orders that have ended, and passes on the next one.
+/// The coordinator answers the orders that have ended, and passes on the next one.
 pub(super) fn drive(core: &mut Core) {
     core.replication.confirm_orders(&mut core.context);
     while let Some((request, result)) = core.replication.settings.take_settled_order(&core.context)

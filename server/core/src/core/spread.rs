@@ -1,8 +1,8 @@
-//! Flows of a cluster whose leaders are spread: the lead of one shard comes or goes, and what that
-//! means for clients (`docs/adr/0056`).
+//! With per-shard (spread) leaders: the effects on clients of gaining or losing one shard's
+//! leadership (`docs/adr/0056`).
 //!
-//! Invariant: when a shard's lead ends, nothing waits any more for an entry of it that is not
-//! committed. Another leader's entry will have that index.
+//! Invariant: once leadership ends, nothing waits for an uncommitted entry of that shard, since
+//! another leader will reuse its index.
 
 use base::machine::io::ConnId;
 use engine::slot::{shard_of_slot, slot_of};
@@ -20,7 +20,7 @@ use crate::replica::leadership::Mode;
 use crate::store::gate::Waiter;
 use crate::tunnel::redirect::moved_to;
 
-/// Ends the turn of the shards' leads, behind that of their groups.
+/// Advances each shard's leadership, after the Raft groups were driven.
 pub(super) fn drive(core: &mut Core) {
     if core.replication.leadership.mode() == Mode::Single {
         switch(core, Mode::PerShard);
@@ -94,7 +94,7 @@ fn end_shard_channels(core: &mut Core, shard: u16) {
     }
 }
 
-/// What this core has told itself.
+/// Processes the messages that this core sent to itself.
 pub(super) fn take_own_news(core: &mut Core) {
     while core.context.has_own_news() {
         core.context.take_own_news().into_iter().for_each(|it| on_news(core, it));
@@ -130,7 +130,7 @@ fn say_here(core: &mut Core, shard: u16, here: LocalLeadState) {
     }
 }
 
-/// Writes that are not committed may or may not be: their clients are told so.
+/// Ends a shard's leadership. Clients with uncommitted writes get an "outcome unknown" error.
 fn end_lead(core: &mut Core, shard: u16) {
     cuts::decline(core, Reason::LeadEnds);
     let Core { context, store, clients, .. } = core;
@@ -237,7 +237,7 @@ fn on_here(core: &mut Core, shard: u16, here: LocalLeadState) {
     }
 }
 
-/// This core's clients have nothing more to expect of a shard.
+/// Detaches this core's clients from a shard that this node no longer leads.
 fn leave_shard(core: &mut Core, shard: u16) {
     core.replication.spread.schedule_unsubscribe(&core.context, shard);
     let count = core.store.shards.count();
@@ -264,7 +264,7 @@ fn leave_shard(core: &mut Core, shard: u16) {
     }
 }
 
-/// The command that a client waits with is admitted anew.
+/// Sends a client's waiting command through admission again.
 fn ask_again(core: &mut Core, connection: &mut Connection) {
     let command = match &connection.waiting {
         Waiting::Shard { command, .. } | Waiting::Trip { command, .. } => Some(command.clone()),
@@ -277,8 +277,8 @@ fn ask_again(core: &mut Core, connection: &mut Connection) {
     }
 }
 
-/// This core changes between leaders together and spread. Clients that listen are closed: what
-/// they hear is published elsewhere from now on.
+/// Switches between a single leader and per-shard leaders. Subscribers are disconnected, since
+/// their messages are published elsewhere from now on.
 #[cold]
 fn switch(core: &mut Core, mode: Mode) {
     let is_spread = mode == Mode::PerShard;
@@ -334,7 +334,7 @@ pub(super) fn send_publications(Core { context, replication, pubsub, .. }: &mut 
     pubsub.set_links_busy(replication.broadcast_publications(context, messages));
 }
 
-/// Messages of another node are lost. Subscribers learn that from the end of their connection.
+/// Disconnects subscribers, to signal that messages from a peer were lost.
 fn dismiss_deprived(core: &mut Core) {
     let listens = |it: &&Connection| {
         it.subscription_count(Kind::Channel) + it.subscription_count(Kind::Pattern) > 0

@@ -1,4 +1,4 @@
-//! Flows between memory and disk: effects become entries, the disk answers, keys expire.
+//! Turns effects (encoded key changes) into log entries, handles disk completions, expires keys.
 
 use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
 use base::placement::ShardSet;
@@ -31,8 +31,8 @@ impl Core {
         self.replication.note_closed(&mut self.context, &mut self.store);
     }
 
-    /// Ends the entry of one shard before the end of the turn, because the shard leaves this core
-    /// or its entry can take no more. Those it is linked with end with it.
+    /// Closes a shard's entry early, because the shard leaves this core or the entry is full. Other
+    /// entries of the same transaction close with it.
     pub(crate) fn close_entry(&mut self, shard: u16) {
         if !self.store.transactions.is_linked(shard) {
             return self.close_one_entry(shard);
@@ -44,9 +44,8 @@ impl Core {
         }
     }
 
-    /// Ends the entries of these shards that have grown large: an operation is over. What is linked
-    /// to a foreign shard goes on to its trip's end, which comes soon
-    /// (`Store::holds_large_entry`).
+    /// After an operation, closes these shards' entries if they are large. Entries in a transaction
+    /// with a borrowed shard stay open until the gather ends (`Store::holds_large_entry`).
     #[inline(always)]
     pub(crate) fn close_large_entries(&mut self, shards: &[u16]) {
         for &shard in shards {
@@ -119,7 +118,7 @@ impl Core {
         }
     }
 
-    /// Ends the turn of the checkpoints, behind its entries.
+    /// Advances checkpoints, after the turn's entries are closed.
     pub(crate) fn do_checkpoints(&mut self) {
         if self.store.log.is_none() || self.context.lifecycle.failure().is_some() {
             return;
@@ -207,7 +206,7 @@ impl Core {
             }
             LogDone::Rebuilt { shard, through, result } => {
                 replication.replicas.on_rebuilt(context, store, shard, through, result);
-                // Clients that sent READONLY have waited for it.
+                // Wake the READONLY clients that wait for the shard.
                 return waiting.wake_line(shard);
             }
         };
@@ -218,7 +217,7 @@ impl Core {
         self.on_log_outcome(outcome);
     }
 
-    /// The log has answered a write, or the order of a segment.
+    /// Handles the completion of a log write or segment creation.
     fn on_log_outcome(&mut self, outcome: Result<Lsn, impl std::fmt::Display>) {
         let Core { context, store, checkpoints, replication, .. } = self;
         match outcome {
@@ -227,8 +226,8 @@ impl Core {
                 replication.note_group_writes(context, store, durable);
                 replication.release_durable(context, store, durable);
             }
-            // What follows would be a guess: after a failed write or sync nothing is known of the
-            // device, so no reply may leave any more.
+            // After a failed write or sync the device's state is unknown, so no more replies may be
+            // sent.
             Err(failed) => {
                 let message = format!("log of core {}: {failed}; shutting down", context.id);
                 context.lifecycle.fail(message);
@@ -259,7 +258,7 @@ impl Core {
         self.start_gathering();
         self.run_ready();
         self.end_overdue_waits();
-        // Before keys go for the memory of clients.
+        // Evict clients first, so that no keys are evicted to pay for client buffers.
         self.evict_clients();
         let (decides, replicas) =
             (self.replication.decides(&self.context), &self.replication.replicas);
@@ -324,7 +323,7 @@ impl Core {
         }
     }
 
-    /// Deletes keys whose time is over, in our shards. Returns whether more are due.
+    /// Deletes a bounded number of expired keys. Returns whether more are due.
     fn expire_slice(&mut self) -> bool {
         if !self.may_expire() {
             return false;
@@ -343,8 +342,7 @@ impl Core {
         budget == 0
     }
 
-    /// While the log has more to write than it can, expiry waits with the clients; it waits too
-    /// while the log has no room for deletions.
+    /// Expiry pauses under log backpressure, and while the log has no room for deletions.
     pub(super) fn may_expire(&self) -> bool {
         let pressed = self.store.refuse_entries().is_some()
             || self.pubsub.holds_clients
@@ -353,7 +351,7 @@ impl Core {
         decides && self.context.settings.active_expire && !self.context.pause.is_on() && !pressed
     }
 
-    /// The same in one shard that is here. Returns what is left of the budget.
+    /// Expires keys in one shard held by this core. Returns the remaining budget.
     pub(super) fn expire_shard(&mut self, shard: u16, mut budget: usize) -> usize {
         let is_frozen = self.store.is_frozen(shard);
         let held = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
@@ -377,7 +375,7 @@ impl Core {
         budget
     }
 
-    /// A shard is home. One that is never here when a turn ends would keep its ended keys.
+    /// Expires keys in a returned shard, which might be lent out at the end of every turn.
     pub(crate) fn expire_returned(&mut self, shard: u16) {
         if let Some(place) = self.store.away.unexpired.iter().position(|away| *away == shard)
             && self.may_expire()

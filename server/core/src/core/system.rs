@@ -1,4 +1,5 @@
-//! The flows of the system keyspace: from an edit to the copies of all cores and nodes (ADR 42).
+//! Edits the system keyspace (users, functions and settings, stored in shard 0), and propagates it
+//! to all cores and nodes (ADR 42).
 
 use base::config::cluster::NODES_MAX;
 use engine::args::Args;
@@ -47,8 +48,7 @@ pub(crate) fn run_alone(
     core.end_operation(&[SYSTEM_SHARD]);
 }
 
-/// An operation that may edit begins, with the first shard in hand. Its reply waits under the
-/// returned ticket.
+/// Begins an edit, with shard 0 held by this core. Returns the ticket that holds the reply.
 #[cold]
 pub(crate) fn begin_edits(core: &mut Core, connection: &mut Connection) -> u64 {
     open_draft(core);
@@ -73,7 +73,7 @@ pub fn edit(core: &mut Core, section: Section, edits: Vec<Edit>) -> CommandResul
     Ok(())
 }
 
-/// The client goes on once all nodes have what its operation saw or made.
+/// Blocks the client until all nodes have the revision that it read or wrote.
 #[cold]
 pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u64) {
     let system = &mut core.context.system;
@@ -85,7 +85,7 @@ pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u6
     core.waiting.enter(connection, Waiting::Answer);
 }
 
-/// The first core passes on released records and leases. It runs no command.
+/// The coordinator passes on released records and leases. It runs no command.
 #[inline]
 pub(crate) fn drive(core: &mut Core) {
     let Core { context, store, replication, .. } = &*core;
@@ -187,7 +187,7 @@ pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }
     }
 }
 
-/// This core's copy is new. All its clients are in their table.
+/// Applies new system records. No connection may be taken out of the table during this call.
 pub(super) fn on_records(core: &mut Core, is_late: bool) {
     let revision = core.context.system.released.revision();
     tracing::debug!(core = core.context.id, revision, is_late, "system records updated");

@@ -1,5 +1,6 @@
-//! One turn of a core: inputs are run as they come, then the turn is closed: one entry for each
-//! touched shard, one log write for all, then what is released is sent.
+//! A turn is one pass of a core's event loop. Inputs are processed as they arrive. Then each
+//! changed shard gets one entry, all entries go into one log write, and the replies whose entries
+//! are released (durable and decided) are sent.
 
 use base::directory::orders::StorageOperation;
 use base::limits::MESH_WAITING_MAX;
@@ -181,8 +182,8 @@ impl Core {
         self
     }
 
-    /// Closes the clients whose tokens have expired. The clock is read anew, since a command may
-    /// have come while the turn stood still.
+    /// Disconnects clients whose tokens have expired. Rereads the clock, since a command may have
+    /// arrived while the thread was paused.
     #[inline]
     fn close_expired(&mut self) {
         let context = &mut self.context;
@@ -196,7 +197,7 @@ impl Core {
         }
     }
 
-    /// Runs the commands that have waited for room, and a slice of housekeeping.
+    /// Runs commands delayed by backpressure or the turn's budget, and some housekeeping.
     fn run_stage(&mut self) {
         if !self.waiting.resting.is_empty() {
             let shards = std::mem::take(&mut self.waiting.resting);
@@ -249,8 +250,8 @@ impl Core {
         }
     }
 
-    /// Sends to other cores, then to other nodes and to clients: whoever reads a reply may act on
-    /// it at any core.
+    /// Sends to other cores before peers and clients, since a client may act on a reply at any
+    /// core.
     fn send_stage(&mut self) {
         let mut released = std::mem::take(&mut self.store.released_clients);
         released.drain(..).for_each(|conn| self.clients.mark_dirty(conn));
@@ -273,7 +274,8 @@ impl Core {
         self.context.flush_outbox();
     }
 
-    /// A message of another core. Those that want something of shards do not overtake commands.
+    /// Handles a cross-core message. Messages that access shards do not overtake forwarded
+    /// commands.
     pub(crate) fn on_message(&mut self, message: Message) {
         if !self.waiting.forwards.has_run_all() && message.stays_behind_commands() {
             return self.waiting.forwards.behind.push_back(message);
@@ -354,7 +356,7 @@ impl Core {
         self.replication.links.on_read(incoming);
     }
 
-    /// When this core wants its next turn although nothing may happen.
+    /// The next timer deadline, or now if work is left.
     pub(crate) fn next_wake_ns(&self) -> Option<u64> {
         if self.work_left().is_some() {
             return Some(self.context.now.mono_ns);
@@ -412,7 +414,7 @@ impl Core {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();
         let groups = replication.replicas.next_wake_ns();
-        // With a turn before then there is no need to look at every shard.
+        // If a Raft tick comes before the housekeeping, skip the scan of all shards.
         let idle = groups.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
             && store
                 .shards

@@ -70,13 +70,13 @@ impl Core {
         }
     }
 
-    /// The same, once what CLIENT REPLY says of it is known.
+    /// The rest of [`Core::run_command`], after the CLIENT REPLY mode is updated.
     #[inline]
     pub(crate) fn run_words(&mut self, connection: &mut Connection, args: Args<'_>) {
         let spec = match self.check(connection, args) {
             Ok(spec) => spec,
             Err(_) if session::is_inner(connection, args) => {
-                // What is replayed may be on its way to the next primary already.
+                // Replayed commands may already be queued for the next leader.
                 let context = &self.context;
                 if is_planted(Fault::ReplayOvertaken) {
                     return session::obey(context, connection, args);
@@ -166,8 +166,7 @@ impl Core {
         }
     }
 
-    /// A command does not run, nor does the transaction that it was for: its client is told so in
-    /// its turn.
+    /// Rejects a command with an error, in reply order, and fails its transaction.
     pub(crate) fn refuse(
         &mut self,
         connection: &mut Connection,
@@ -181,7 +180,7 @@ impl Core {
         });
     }
 
-    /// A checked command runs, goes to where it runs, or is queued.
+    /// Dispatches a checked command, or queues it inside MULTI.
     #[inline]
     pub(crate) fn admit(
         &mut self,
@@ -252,7 +251,7 @@ impl Core {
         }
     }
 
-    /// A command at a core's own port needs one shard, of another core than this.
+    /// Handles a command on a per-core port whose only shard belongs to another core.
     #[inline(never)]
     fn leave_core_port(
         &mut self,
@@ -276,7 +275,7 @@ impl Core {
     #[cold]
     pub(super) fn run_piece(&mut self, connection: &mut Connection) {
         let period = self.replication.leadership.period().0;
-        // The earlier pieces were for a lead that has ended.
+        // Disconnect if the earlier pieces ran in a different leader epoch.
         connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != period);
         if connection.has_piece()
             && !self.replication.holds_commands()
@@ -322,7 +321,7 @@ impl Core {
             return Err(refused_while_subscribed(spec.full_name));
         }
         if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe())
-            // The lack of a right is told first, by `screen`.
+            // An ACL error takes precedence, and is reported by `screen`.
             && may_run(connection, spec, args, connection.queued_db())
         {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
@@ -338,7 +337,7 @@ impl Core {
         if self.store.holds_all(needed) {
             return Route::Here;
         }
-        // Memory that is read again may take a while: what is in hand elsewhere would wait for it.
+        // A reload from disk is slow, and a gather would hold other shards while waiting for it.
         if self.replication.replicas.is_grouped()
             && needed.iter().all(|shard| self.context.is_home(usize::from(*shard)))
             && let Some(shard) =
@@ -407,8 +406,7 @@ impl Core {
         connection.reply(|reply| reply.simple("QUEUED"));
     }
 
-    /// A command was refused: the transaction that it is part of fails with it, and is over if it
-    /// was EXEC. Returns what is to be said.
+    /// Fails the transaction of a refused command, and ends it on EXEC. Returns the error to send.
     pub(crate) fn fail_transaction(
         &mut self,
         connection: &mut Connection,
@@ -438,7 +436,7 @@ impl Core {
     #[cold]
     pub(crate) fn postpone(&mut self, connection: &mut Connection, args: Args<'_>) {
         if connection.ended {
-            // Nobody waits for what it would do later.
+            // The client has disconnected, so drop the command.
             return connection.closing = true;
         }
         self.waiting.enter(connection, Waiting::Pause { command: OwnedArgs::copy_of(args) });
@@ -461,12 +459,12 @@ fn first_scan((first, end): (u16, u16), spec: &CommandSpec, args: Args<'_>) -> O
 /// Where a command runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// Its shards are all in hand (or it needs none).
+    /// This core holds all needed shards, if any.
     Here,
-    /// Its only shard is at home here, but away with a gathering.
+    /// The only shard belongs to this core, but is lent out or being reloaded.
     Away(u16),
-    /// Its only shard is at home on another core.
+    /// The only shard belongs to another core.
     Core { core: u16, shard: u16 },
-    /// It needs shards of other cores, or several of which some are away.
+    /// Needs other cores' shards, or several of which some are lent out.
     Gather(ShardSet),
 }

@@ -1,7 +1,7 @@
 //! Reads of several shards at a follower see each transaction whole or not at all (ADR 65).
 //!
-//! A follower applies each shard by itself. A trip that has collected unaligned shards visits the
-//! homes of those that are behind, which apply just the missing entries.
+//! A follower applies each shard independently. A trip (cross-core gather) that has collected
+//! inconsistent shards visits the owners of the lagging ones, which apply just the missing entries.
 
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
@@ -19,7 +19,7 @@ use crate::replica::lead::Serving;
 const CATCHING_UP: &str = "LOADING This follower is catching up, and cannot read \
                            several shards consistently yet. READWRITE reads at the leader";
 
-/// Whether these shards, which are in hand, may be read together.
+/// Whether these shards, which are held here, may be read together.
 #[inline]
 pub(super) fn are_aligned(core: &Core, shards: &[u16]) -> bool {
     shards.len() < 2 || !core.replication.leadership.applies_shards_apart() || compare(core, shards)
@@ -62,7 +62,7 @@ pub(super) fn admit(core: &mut Core, conn: ConnId, needed: &[u16]) -> bool {
     false
 }
 
-/// The same for the long job that has sent out this trip.
+/// Like [`admit`], for the long job that started this trip.
 #[cold]
 pub(super) fn admit_job(core: &mut Core, id: u64) -> bool {
     let fetches = |long: &LongJob| matches!(long.hand, Hand::Fetches { trip, .. } if trip == id);

@@ -1,4 +1,4 @@
-//! Who runs an engine command, where its reply goes, and how it has ended.
+//! The caller, reply destination and outcome of an engine command.
 
 use engine::command::call::Block;
 use engine::keyspace::notices::Client;
@@ -9,7 +9,7 @@ use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::mesh::message::ForwardedHead;
 
-/// For whom an engine command runs.
+/// The client state with which an engine command runs.
 #[derive(Clone, Copy)]
 pub struct Caller {
     pub db: u16,
@@ -19,20 +19,19 @@ pub struct Caller {
     pub scope: Option<(u16, u16)>,
     /// Eviction could not make room: a command that may need memory is refused.
     pub lacks_memory: bool,
-    /// It is an operation of its own.
+    /// The command is not part of a transaction or script.
     pub is_alone: bool,
-    /// From so many elements on it ends as [`Outcome::Large`]. 0: never.
+    /// The element count at which a command returns [`Outcome::Large`]. 0: never.
     pub large_elements: usize,
 }
 
-/// What has become of an engine command.
 pub enum Outcome {
     Answered,
-    /// It has found nothing, and waits for this.
+    /// The command found no data and blocks.
     Blocked(Box<Block>),
-    /// It has done nothing, and is to run on a thread.
+    /// The command changed nothing, and must run on a worker thread.
     Large,
-    /// It is answered, but its reply lacks this string. Only an operation of its own ends so.
+    /// Answered, with this string to be spliced into the reply. Requires `Caller::is_alone`.
     Shared(Box<SharedBytes>),
 }
 

@@ -1,4 +1,4 @@
-//! Connections come, send bytes, read replies and go.
+//! Client connection handling: accept, receive, backpressure, send and disconnect.
 
 use base::config::output_limits::ClientClass;
 use base::limits::{
@@ -82,20 +82,20 @@ impl Core {
                 query.consume(self.run_commands(&mut connection, query.as_slice()));
             }
             self.context.measures.end_waited();
-            // What commands of this run left behind comes after the rest of the query.
+            // The commands must not have added input, which restoring the buffer would overwrite.
             debug_assert!(connection.query.is_empty());
             connection.query = query;
         }
         self.settle(connection);
     }
 
-    /// Puts a connection back and does what its state asks for.
+    /// Returns a connection to the table, and schedules its pending commands, replies or close.
     pub(crate) fn settle(&mut self, mut connection: Box<Connection>) {
         let conn = connection.id;
         let has_rest = !connection.query.is_empty() && !connection.closing;
         let more = has_rest && connection.may_run() && !connection.needs_bytes;
         self.steer_receive(&mut connection, more);
-        // A client that has to read first waits for itself.
+        // Time spent waiting for the client to read does not count as queueing.
         connection.queued_ns = (more && !connection.must_read())
             .then(|| connection.queued_ns.unwrap_or(self.context.now.mono_ns));
         if connection.ended {
@@ -119,15 +119,15 @@ impl Core {
         }
     }
 
-    /// Back-pressure on a client's socket. `more`: whole commands of it can run.
+    /// Applies backpressure to a client's socket. `more`: complete commands are ready to run.
     ///
-    /// A client that has to read before its commands go on, or that waits for a key, is received
-    /// from all the same: it may write everything before it reads anything, and its end must be
-    /// heard. `client-query-buffer-limit` bounds that.
+    /// Receiving continues for a client that has unread replies or is blocked: it may write
+    /// everything before reading, and a disconnect must be noticed. `client-query-buffer-limit`
+    /// bounds the buffer.
     fn steer_receive(&mut self, connection: &mut Connection, more: bool) {
         let conn = connection.id;
         let pressed = self.is_pressed(connection) || !connection.may_run();
-        // Whole commands wait for a turn with room: more of them would only take memory.
+        // Complete commands are already queued, so receiving more would only use memory.
         let behind = more && connection.query.len() > WAITING_QUERY_BYTES_MAX;
         let kept_bytes_max = match self.context.auth.is_unauthenticated(connection) {
             true => WAITING_QUERY_BYTES_MAX,
@@ -142,13 +142,13 @@ impl Core {
         } else if connection.receive_paused
             && (!goes_on_by_itself || !pressed || connection.query.is_empty())
         {
-            // Whoever has nothing left to run is not among those that are resumed later.
+            // Resume now: a client with nothing left to run is not resumed later.
             connection.receive_paused = false;
             self.context.outputs.push(Output::ResumeReceive { conn });
         }
     }
 
-    /// A client says no more: once all that it said has run it is closed behind its last reply.
+    /// Handles end of input: runs the remaining commands, and closes after the last reply.
     fn end_session(&mut self, connection: &mut Connection, more: bool) {
         if connection.may_run() && (!more || is_planted(Fault::DropsAtEnd)) {
             match connection.is_tunnel_busy() {
@@ -221,7 +221,7 @@ impl Core {
             used += read;
             match next {
                 Next::More => {}
-                // What was read of it is known to the parser; may it run later or not.
+                // The parser keeps its partial state, whether or not the command may run later.
                 Next::Incomplete => {
                     connection.needs_bytes = true;
                     break;
@@ -246,7 +246,7 @@ impl Core {
             }
         }
         self.clients.ahead = ahead;
-        // A command that still waits has yet to be silent.
+        // CLIENT REPLY SKIP still applies to a command that is waiting.
         if connection.reply_mode == ReplyMode::Skipping && connection.may_run() {
             connection.reply_mode = ReplyMode::On;
         }
@@ -291,7 +291,7 @@ impl Core {
         connection.ended = true;
         match connection.waiting {
             Waiting::Nodes(ref wait) if !wait.is_for_others() => {}
-            // As in Redis, a client that goes away stops waiting; what came before is run whole.
+            // As in Redis, a disconnect ends a wait. Earlier commands still complete.
             Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. } => {
                 self.stop_waiting(&mut connection);
                 connection.closing = true;
@@ -301,8 +301,8 @@ impl Core {
         self.settle(connection);
     }
 
-    /// A client's end has come, and other cores' messages are still to be read in this turn: one
-    /// that waits is gone before a push behind its end could serve it.
+    /// Unblocks a disconnected client before this turn's cross-core messages are processed, so that
+    /// a later push cannot serve it.
     pub(crate) fn stop_waiting_of_ended(&mut self, conn: ConnId) {
         let waits = |connection: &mut Connection| {
             matches!(connection.waiting, Waiting::Key(_) | Waiting::Pause { .. })
@@ -312,7 +312,7 @@ impl Core {
         }
     }
 
-    /// Nobody reads any more: what has come whole is run, as for a client that only says no more.
+    /// After a failed send, complete commands still run, as after a half-close.
     pub(crate) fn on_send_failed(&mut self, conn: ConnId) {
         match self.clients.connections.get_mut(conn) {
             Some(connection) if !connection.is_tunnelled() => {
@@ -357,7 +357,7 @@ impl Core {
         self.context.outputs.push(Output::Close { conn });
     }
 
-    /// Clients that waited for the log or for another core may go on, once neither presses.
+    /// Resumes clients once backpressure from the log and from other cores has ended.
     pub(crate) fn resume_pressed(&mut self) {
         if self.is_core_pressed() || !self.context.backpressure.take_stalled() {
             return;
@@ -373,7 +373,7 @@ impl Core {
         for conn in waiting {
             self.clients.mark_runnable(conn);
         }
-        // Clients of other cores that keys here have something for.
+        // Also wake other cores' clients that are blocked on keys here.
         let own = (0..self.store.shards.count() as u16)
             .filter(|shard| self.context.is_home((*shard).into()));
         let own: ShardSet = own.collect();
@@ -402,7 +402,7 @@ impl Core {
         connection.dirty = false;
         connection.replies.open(|shard| released[usize::from(shard)]);
         if connection.awaits_shards() && !connection.replies.is_ready_plenty() {
-            // More comes in a moment: one send for all.
+            // More replies are imminent, so batch them into one send.
             return;
         }
         if let Some(bytes) = connection.replies.take_ready() {
@@ -430,7 +430,7 @@ impl Core {
         }
     }
 
-    /// Closes the clients that fit; the asking one is closed once it has its reply.
+    /// Disconnects matching clients. The caller's own connection closes after its reply.
     pub(crate) fn kill_clients(
         &mut self,
         filter: &ClientFilter,
@@ -454,8 +454,8 @@ impl Core {
         count
     }
 
-    /// CLIENT KILL. Another node hears that it is the client that is to go, unless something is on
-    /// its way to it: then its connection ends in the middle of that, and so does the client.
+    /// CLIENT KILL. For a proxied client, the follower is asked to disconnect it. If replies are
+    /// pending, the proxy connection is cut instead, which also disconnects the client.
     pub(crate) fn kill_connection(&mut self, conn: ConnId) {
         let told = |c: &Connection| c.is_tunnelled() && c.replies.is_empty();
         match self.clients.connections.take(conn) {
@@ -473,7 +473,7 @@ impl Core {
         }
     }
 
-    /// `timeout`: closes clients that have said nothing for so long.
+    /// Disconnects clients that have been idle for `timeout`.
     pub(crate) fn close_idle_clients(&mut self) {
         if self.context.config.timeout_s == 0 {
             return;
@@ -484,7 +484,7 @@ impl Core {
             .clients
             .connections
             .iter()
-            // Of other nodes' clients that is up to those.
+            // Proxied clients are timed out by their own node.
             .filter(|c| {
                 let is_owed = c.replies.has_held() || c.runnable;
                 let waits = !matches!(c.waiting, Waiting::Nothing) || is_owed || c.is_subscribed();
@@ -515,7 +515,7 @@ impl Core {
         }
     }
 
-    /// Whether somebody has left more unread than he may for long.
+    /// Whether any soft output buffer limit needs periodic checks.
     pub(crate) fn watches_unread(&self) -> bool {
         let soft = |class| self.context.config.output_limits.of(class).soft_bytes > 0;
         soft(ClientClass::Normal)
@@ -523,7 +523,7 @@ impl Core {
                 && (self.pubsub.has_subscribers() || self.pubsub.observes_commands)
     }
 
-    /// Closes a client that leaves too much unread. Returns whether it was closed.
+    /// Disconnects a client over its output buffer limit. Returns whether it did.
     #[inline]
     pub(crate) fn close_if_unread(&mut self, conn: ConnId) -> bool {
         let Some(connection) = self.clients.connections.get_mut(conn) else { return false };

@@ -1,9 +1,9 @@
-//! The one execution of a command whose shards are in hand.
+//! Executes a command whose shards are all held by this core.
 //!
 //! An operation is one command, or all commands of an EXEC. Its steps are
-//! [`Core::begin_operation`], [`Core::execute`] for each command, a fence for the reply, and
-//! [`Core::end_operation`]. [`Core::run_operation`] does all of them; its caller says only where
-//! the reply goes.
+//! [`Core::begin_operation`], [`Core::execute`] for each command, a fence that holds the reply
+//! until its entries are released (durable and decided), and [`Core::end_operation`].
+//! [`Core::run_operation`] does all of them; its caller says only where the reply goes.
 
 use base::limits::{DEFERRED_ENDS_MAX, FORWARDED_BYTES_MAX, LARGE_WORDS_MIN};
 use base::machine::io::ConnId;
@@ -341,8 +341,8 @@ impl Core {
         }
     }
 
-    /// Holds the reply that begins at `start` until everything it tells is released; takes it back
-    /// if the client wants none.
+    /// Holds the reply at `start` until the entries it reflects are released. Discards it if the
+    /// client has turned replies off.
     pub(crate) fn hold_reply(
         &mut self,
         connection: &mut Connection,
@@ -369,8 +369,8 @@ impl Core {
         connection.replies.hold_part(part, &holds);
     }
 
-    /// What the client's reply has to wait for, shard by shard; for one that wants none it is
-    /// noted.
+    /// Calls `hold` for each entry that the reply must wait for. For a client with replies off,
+    /// records the entries in `unreleased` instead.
     #[inline]
     fn for_each_fence(
         &mut self,
@@ -385,7 +385,7 @@ impl Core {
         for &shard in needed {
             let Some((index, open)) = self.store.fence_of(&self.context, shard) else { continue };
             if !self.context.is_home(usize::from(shard)) {
-                // A gathering's foreign shard: its home tells when it is released.
+                // A borrowed shard: its owning core reports the release.
                 self.gatherings.note_foreign(shard, index);
                 continue;
             }
@@ -393,7 +393,7 @@ impl Core {
                 note_unreleased(unreleased, shard, index);
                 continue;
             }
-            // The connection looks at its own fences when it is told.
+            // The connection rechecks its own fences when it is notified.
             let fence = [(shard, index)];
             let fences = if open { &[][..] } else { &fence };
             if self.store.gate.wait(Waiter::Connection(id), fences, open).is_ok() {
@@ -402,9 +402,8 @@ impl Core {
         }
     }
 
-    /// Why EXEC may not run: one of its commands may need memory, or writes, or all together may
-    /// change too much for one entry of the log. Afterwards none of them is asked again: a
-    /// transaction runs whole.
+    /// Why EXEC is refused: no memory, writes are not possible, or the changes may exceed one log
+    /// entry. These checks are not repeated per command, so a transaction runs in full.
     pub(crate) fn refuse_transaction(&mut self, transaction: &Transaction) -> Option<CommandError> {
         let any = |flag| transaction.specs.iter().any(|spec| spec.has(flag));
         if self.memory.account.limit_bytes() != 0 && any(DENYOOM) && !self.make_room() {
@@ -420,8 +419,8 @@ impl Core {
         self.context.config.entry.check_words(transaction.effect_bytes).err()
     }
 
-    /// Why the entry of a command may not be written to the log now. What only deletes is taken for
-    /// longer: it makes room.
+    /// Why the log cannot accept this command now. Deletions are accepted longer, as they free
+    /// space.
     pub(crate) fn refuse_logging(&mut self, spec: &CommandSpec) -> Option<CommandError> {
         let Core { context, store, checkpoints, replication, .. } = self;
         if !spec.has(WRITE | SYSTEM) {
@@ -432,7 +431,7 @@ impl Core {
         let text = match spec.frees {
             Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(refusal),
             Some(Frees::Something) => store.refuse_entries(),
-            // A right can be taken away on a full disk.
+            // Permissions must be revocable on a full disk.
             None if !spec.has(WRITE) => store.refuse_entries(),
             Some(Frees::Nothing) | None => {
                 return Some(replication.membership.refuse_growth(store));
@@ -498,7 +497,8 @@ impl Core {
         }
         self.pubsub.show_command(&self.context, connection, spec, args);
         if connection.replies.unsent_bytes() > REPLY_BYTES_MAX {
-            // Each reply may have been short, or told what a write has taken away.
+            // The replies can exceed the limit together, even if each is short or returns removed
+            // data.
             let CommandError(why) = reply_too_long(connection.replies.unsent_bytes());
             self.context.stats.commands += 1;
             self.context.count_refused(spec, &why);
@@ -543,7 +543,7 @@ impl Core {
         tunnels.unwatch_upstream(context, waiting, connection);
     }
 
-    /// Runs one command of another core's client: its shard is in hand.
+    /// Runs one command of another core's client: its shard is held here.
     pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
         if self.replication.must_refuse(head) {
             if self.replication.leadership.routes_by_slot() || head.period == LeaderEpoch::SPREAD {
@@ -572,7 +572,7 @@ impl Core {
     }
 }
 
-/// A command without a reply rests on this entry.
+/// Records an entry on which a command without a reply depends.
 pub fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
     match unreleased.iter_mut().find(|(noted, _)| *noted == shard) {
         Some((_, last)) => *last = index.max(*last),

@@ -1,7 +1,7 @@
-//! Operations over shards of several cores. The needed shards are collected through
-//! their owners in ascending order, so no two gatherings can wait for each other; the operation
-//! runs on the core of its client, with every shard in hand, exactly as a single-threaded server
-//! would; then the shards go home. Operations that come in meanwhile share the next trip.
+//! Cross-core operations. A gathering, or trip, borrows the needed shards from their homes (owning
+//! cores) in ascending order, which rules out deadlock. The operation runs on the client's core, as
+//! on a single-threaded server, and the shards are returned. Replies wait until the entries are
+//! released (durable and decided). Operations that arrive meanwhile share the next trip.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Core {
         self.context.stats.gathered += 1;
     }
 
-    /// Sets out for the shards of all queued operations, if no trip is under way. Called once a
+    /// Sets out for the shards of all queued operations, if no trip is in progress. Called once a
     /// turn, so that the operations of a turn share it.
     pub(crate) fn start_gathering(&mut self) {
         if self.waiting.for_trip.is_empty() || !self.gatherings.can_start(self.context.now.mono_ns)
@@ -69,15 +69,14 @@ impl Core {
         ));
     }
 
-    /// A gathering is here: takes our shards that it wants, and goes on to the next owner, by way
-    /// of its origin, or home.
+    /// Adds this core's wanted shards to a gathering, and passes it to the next owner or its
+    /// origin.
     pub(crate) fn on_gather(&mut self, gather: Box<Gather>) {
         self.collect(gather, None);
     }
 
-    /// As [`Core::on_gather`] for one that has waited for `turn`, and is first there now. Elsewhere
-    /// it stands behind what waits: a shard that has just come home is here, but may be owed to a
-    /// command that was sent before.
+    /// As [`Core::on_gather`]. `turn` is a shard in whose queue the gathering is now first. For
+    /// other shards it queues: one that has just returned may be owed to an earlier command.
     pub(crate) fn collect(&mut self, mut gather: Box<Gather>, turn: Option<u16>) {
         while let Some(&shard) = gather.wanted.first() {
             let home = self.context.home_of(shard);
@@ -107,8 +106,7 @@ impl Core {
             let is_here = first && self.store.shards.holds(usize::from(shard));
             let holds_higher = || gather.collected.iter().any(|held| held.id() > shard);
             if !is_here && (holds_higher() || self.jobs.is_occupied(&[shard])) {
-                // It must not wait with what others may collect before they come for this, nor
-                // for a long script.
+                // Do not wait for a long script, or while holding shards that others collect first.
                 gather.is_turned_back = true;
                 gather.wanted.clear();
                 break;
@@ -143,15 +141,15 @@ impl Core {
             // Between trips of other cores the shard is at home only for this moment.
             replication.store_settings(context, store);
         }
-        // What was collected here so far belongs to this core's log.
+        // Close the open entry, since its effects belong in this core's log.
         self.close_entry(shard);
         gather.collected.extend(self.send_away(shard));
         gather.wanted.remove(0);
     }
 
-    /// Every shard is in hand: runs all queued operations that need no more than these. One that
-    /// came after the trip had set out runs only if nothing that its client sent before is under
-    /// way: that may wait for the very shards that are here.
+    /// Runs the queued operations that need only the gathered shards. One queued after the trip
+    /// began runs only if its client has no earlier command in flight, which might need these
+    /// shards.
     pub(super) fn run_gathered(&mut self, gather: Gather) {
         if self.gatherings.cut.take_if(|id| *id == gather.id).is_some() {
             return crate::core::archive::on_trip(self, gather);
@@ -204,7 +202,7 @@ impl Core {
         !gather.is_turned_back && self.is_now(gather.period) && counts
     }
 
-    /// From now on an operation runs, until [`Core::send_home`].
+    /// Puts the gathered shards into this core's store, until [`Core::send_home`].
     pub(crate) fn take_in_hand(&mut self, shards: Vec<Box<Shard>>) {
         for shard in shards {
             self.replication.replicas.note_out(shard.id(), false);
@@ -217,16 +215,16 @@ impl Core {
         period == self.replication.leadership.period()
     }
 
-    /// A trip came to nothing: nothing was done with what it has.
+    /// Returns the unchanged shards of an aborted trip.
     fn give_back(&mut self, gather: Gather) {
-        // If a script was in the way, the next trip leaves without those who need its shards.
+        // If a script blocked the trip, retry at once without the operations that need its shards.
         let delay_ns =
             if self.jobs.has_occupations() { 0 } else { self.context.config.group_tick_ns() };
         self.gatherings.not_before_ns = self.context.now.mono_ns + delay_ns;
         gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
     }
 
-    /// A shard goes home as it came.
+    /// Returns an unchanged shard to its owner.
     pub(crate) fn return_unused(&mut self, shard: Box<Shard>) {
         let home = self.context.home_of(shard.id());
         let (shards, origin) = (vec![shard], self.context.id);
@@ -237,8 +235,8 @@ impl Core {
         self.context.outbox.send(home, message);
     }
 
-    /// Gatherings that wait for a shard of this core go back: it may not come in a while, and what
-    /// they have is needed at home.
+    /// Aborts the gatherings queued for a shard that may be unavailable for long, to free the
+    /// shards that they hold.
     pub(crate) fn turn_back_parked(&mut self, shard: u16) {
         for parked in std::mem::take(self.waiting.line(shard)) {
             match parked {
@@ -252,8 +250,8 @@ impl Core {
         }
     }
 
-    /// The period has ended: the clients of what is under way are gone. A trip comes back by
-    /// itself, and is given back.
+    /// Drops all gathering state at the end of a leader epoch, since the clients are disconnected.
+    /// A trip in flight returns its shards when it arrives.
     pub(crate) fn forget_gatherings(&mut self) {
         self.waiting.for_trip.clear();
         self.waiting.for_script.clear();
@@ -273,7 +271,7 @@ impl Core {
         {
             return self.settle(connection);
         }
-        // The trip may be for what it waited with before a CLIENT UNBLOCK.
+        // The trip may be for an earlier command, which CLIENT UNBLOCK has ended.
         let is_in_hand = match &connection.waiting {
             Waiting::Trip { needed, .. } => self.store.holds_all(needed),
             _ => false,
@@ -295,8 +293,8 @@ impl Core {
         self.settle(connection);
     }
 
-    /// Goes on with a client's commands as long as they need only what is in hand. Scripts are not
-    /// forwarded, so each of a pipeline would take a trip of its own.
+    /// Goes on with a client's commands as long as they need only what is held here. Scripts are
+    /// not forwarded, so each of a pipeline would take a trip of its own.
     fn run_pipeline(&mut self, connection: &mut Connection, held: &[u16]) {
         let (mut ahead, mut query) =
             (std::mem::take(&mut self.clients.ahead), std::mem::take(&mut connection.query));
@@ -315,7 +313,7 @@ impl Core {
         (self.clients.ahead, connection.query) = (ahead, query);
     }
 
-    /// Returns whether the command has run. Its reply stands behind one that awaits the homes.
+    /// Returns whether the command ran. Its reply follows one that awaits the owners' release.
     fn run_in_trip(&mut self, connection: &mut Connection, args: Args<'_>, held: &[u16]) -> bool {
         self.serve_keys();
         let needed = match find_command(args) {
@@ -337,8 +335,8 @@ impl Core {
         runs
     }
 
-    /// The reply that comes next stands behind a place that the last home's release opens. Only
-    /// while a trip runs: no one else has foreign shards in hand.
+    /// Holds the next reply until all owning cores have released the trip's entries. Valid only
+    /// during a trip, the only time that this core holds other cores' shards.
     pub(crate) fn await_homes(&mut self, connection: &mut Connection) {
         let ticket = self.context.next_ticket();
         connection.expect_answer(ticket, true);
@@ -388,7 +386,7 @@ impl Core {
         }
     }
 
-    /// Our shards come home with what a gathering did to them.
+    /// Takes back this core's shards, with the effects that a gathering added.
     pub(crate) fn on_home(
         &mut self,
         shards: Vec<Box<Shard>>,
@@ -474,7 +472,7 @@ impl Core {
         }
     }
 
-    /// An own shard leaves or comes home.
+    /// Collects pending notifications when one of this core's shards leaves or returns.
     #[inline]
     fn collect_notices(&mut self, shard: &mut Shard) {
         if !shard.notices.is_empty() {
@@ -482,7 +480,7 @@ impl Core {
         }
     }
 
-    /// Takes an own shard out of hand, for another core.
+    /// Removes one of this core's shards from the store, to lend it out.
     pub(super) fn send_away(&mut self, shard: u16) -> Option<Box<Shard>> {
         let place = usize::from(shard);
         let mut taken = self.store.shards.take(place)?;
@@ -499,7 +497,7 @@ impl Core {
         Some(taken)
     }
 
-    /// A turn begins: what the last one had no room for comes first.
+    /// At the start of a turn, runs the work that exceeded the previous turn's budget.
     pub(crate) fn run_rest(&mut self) {
         for shard in self.context.budget.parked_left.drain(..) {
             self.waiting.wake_line(shard);
@@ -515,8 +513,7 @@ impl Core {
         }
     }
 
-    /// Another core's clients want something of shards of ours: all from the `first` command on, as
-    /// far as the turn has room for it.
+    /// Runs forwarded commands from index `first` on, within the turn's budget.
     pub(crate) fn on_run(&mut self, forwarded: Box<ForwardedCommands>, first: usize) {
         let mut at = first;
         while at < forwarded.heads.len() {

@@ -1,8 +1,8 @@
-//! The flows of large commands (`docs/adr/0053`). Each is a long job, as a long script is. It has
-//! no slices: it runs whole on a thread beside the core. So does a large entry at a follower.
-//! Within a transaction or script it is one step of that job, which halts meanwhile.
+//! Runs large commands on a worker thread (`docs/adr/0053`). Each is a long job, which holds its
+//! shards exclusively across event loop passes. Followers apply large entries the same way. Inside
+//! a transaction or script, the command is one step of that job, which pauses meanwhile.
 //!
-//! Invariant: a command that finds itself large has changed nothing yet.
+//! Invariant: a command that reports itself as large has changed nothing yet.
 
 use base::limits::SCRIPT_SLICE_NS_MAX;
 use base::machine::io::ConnId;
@@ -56,8 +56,8 @@ impl Invocation {
     }
 }
 
-/// Whether a transaction may meet a large command, or the bound of the log. A job can halt at the
-/// one, and be undone at the other.
+/// Whether a transaction may hit a large command or the entry size limit. As a job, it can pause
+/// for the former and roll back for the latter.
 pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> bool {
     let is_unknown = transaction.extent == Extent::Unknown || transaction.db.is_some();
     if is_unknown && transaction.keeps_order() {
@@ -77,7 +77,7 @@ pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> 
     (1..=elements).contains(&context.config.large.command_elements)
 }
 
-/// CLIENT PAUSE. Its reply waits for the large writes under way.
+/// CLIENT PAUSE. Its reply waits for the large writes in progress.
 pub(super) fn pause(core: &mut Core, asker: Asker, until_ns: u64, all: bool) -> Answer {
     core.context.pause.extend(until_ns, all);
     if !core.jobs.has_large_write() {
@@ -116,8 +116,8 @@ pub(super) fn defer(
     core.waiting.enter(connection, Waiting::Script);
 }
 
-/// A woken client loses its place in line if its command leaves the core. That is the lesser harm
-/// only where the command could cost the lead.
+/// The large-command threshold for a woken client. Offloading loses its queue position, which is
+/// acceptable only if running inline could cost the leadership.
 #[inline(never)]
 pub(super) fn woken_bound(core: &Core) -> usize {
     if core.replication.replicas.is_grouped() {
@@ -140,7 +140,7 @@ pub(super) fn defer_woken(
     }
 }
 
-/// A command of another core takes its shard at once: its client's next ones may be under way.
+/// Offloads a forwarded command. Takes the shard at once, since later commands may be in flight.
 #[cold]
 pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
     let mut long = new_job(core, head.conn, head.spec, args, Work::Forwarded { from, head: *head });
@@ -168,7 +168,7 @@ fn new_job(
     LongJob { work, ..core.new_long_job(conn, spec, args, job) }
 }
 
-/// A job has its shards: they leave for the thread.
+/// Sends a job that has its shards to a worker thread.
 pub(super) fn start(core: &mut Core, mut long: LongJob) {
     let (spec, args) = (long.spec, long.command.as_args());
     // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
@@ -235,14 +235,14 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
     long.is_on_thread = true;
 }
 
-/// The thread has ended.
+/// Handles a large command's result from the worker thread.
 pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
     let mut long = take_from_thread(core, command.trip, &mut command.shards);
     if let Some(packed) = command.packed.filter(|_| !core.is_stale(&long)) {
         core.jobs.large_commands += 1;
         return super::migration::resume(core, long, packed);
     }
-    // Without a reply it has to block: others have taken the elements before its trip.
+    // No reply means that the command must block: other clients took the elements first.
     if !long.has_slices() && (core.is_stale(&long) || command.reply.is_empty()) {
         return repeat(core, long);
     }
@@ -283,7 +283,7 @@ fn answer(core: &mut Core, mut long: LongJob, from: u16, head: &ForwardedHead) {
     core.send_home(trip, &held);
 }
 
-/// A job may not go on. Its command comes again, and meets what holds then.
+/// Abandons a job, and requeues its command for a new admission.
 pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
     core.context.uncount(long.spec);
     let args = long.command.as_args();
@@ -297,8 +297,7 @@ pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
     core.undo_long_job(&mut long);
 }
 
-/// If undoing a job is much work, its shards pass from the core's hand to a thread. The job is left
-/// with an empty hand.
+/// Moves an expensive rollback to a worker thread. The job is left without shards.
 pub(super) fn undo_beside(core: &mut Core, long: &mut LongJob) {
     let Hand::Holds { trip, since_ns, .. } = long.hand else { return };
     let (held, least) = (long.held(), core.context.config.large.huge_elements());
@@ -311,7 +310,7 @@ pub(super) fn undo_beside(core: &mut Core, long: &mut LongJob) {
     for shard in held.iter().filter_map(|shard| core.store.shards.take((*shard).into())) {
         shards.put(shard);
     }
-    // The shards are announced anew, so nobody is told BUSY for a script that has ended.
+    // Announce the shards again, so that no client gets BUSY for a script that has ended.
     core.vacate(long);
     let mut undo = new_job(core, long.conn, long.spec, long.command.as_args(), Work::Undo);
     undo.hand = Hand::Holds { trip, held, since_ns, is_announced: false };
@@ -338,7 +337,7 @@ fn take_from_thread(core: &mut Core, trip: u64, shards: &mut Shards) -> LongJob 
     long
 }
 
-/// The shards whose next entry is large leave for threads. They are away, as with a trip.
+/// Lends the shards whose next entry is large to worker threads.
 #[cold]
 pub(super) fn apply_entries(core: &mut Core) {
     for shard in core.replication.replicas.take_large_next() {
@@ -356,7 +355,7 @@ pub(super) fn apply_entries(core: &mut Core) {
     }
 }
 
-/// The thread has ended.
+/// Takes back a shard after a worker thread has applied a large entry.
 pub(super) fn on_applied(core: &mut Core, mut entry: LargeEntry) {
     let Core { context, store, replication, .. } = core;
     replication.replicas.end_large_entry();

@@ -1,15 +1,14 @@
-//! The flows from a client's bytes to a command that runs where its shards are.
+//! Command processing, from a client's bytes to execution on the core that holds the shards.
 //!
-//! # Layout
-//! - [`clients`]: connections send, read and go.
-//! - [`admission`]: a command is checked and routed. [`tunnels`]: the same at a follower.
-//! - [`execution`]: it runs. [`server_commands`]: those that the server runs itself.
-//! - [`gathering`]: its shards are at other cores. [`waiting`]: it has waited, and goes on.
-//! - `spread`: admission where each shard has a leader of its own.
-//! - `users`: changes of users; the second check of a woken command.
+//! - [`clients`]: connection handling.
+//! - [`admission`]: checks and routing. [`tunnels`]: proxying from a follower to the leader.
+//! - [`execution`]: engine commands. [`server_commands`]: commands that the server implements.
+//! - [`gathering`]: cross-core commands. [`waiting`]: resuming blocked clients.
+//! - `spread`: admission with per-shard leaders.
+//! - `users`: ACL changes, and the recheck of a woken command.
 //! - `migration`: MIGRATE, which waits for another server.
-//! - `scripts`, `slice`: jobs with a script, and one slice of such a job.
-//! - `large`: commands and entries that run on a thread beside the core.
+//! - `scripts`, `slice`: jobs with a script, and one time slice of such a job.
+//! - `large`: commands and entries that run on a worker thread.
 
 pub mod admission;
 mod alignment;

@@ -1,8 +1,9 @@
-//! The flows of jobs: scripts, and transactions with a script.
+//! Runs jobs: scripts, and transactions with a script.
 //!
 //! A job runs at its client's core with the shards of its keys, as any operation. If it needs
-//! another shard, it is undone and runs again with all. If it outlasts its slice, it is undone and
-//! runs again as a long job, which has its shards to itself over several turns.
+//! another shard, it is undone and runs again with all. If it outlasts its time slice, it is undone
+//! and runs again as a long job, which has its shards to itself over several turns (event loop
+//! passes) and fetches them by a trip (cross-core gather).
 
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
@@ -67,7 +68,7 @@ impl Core {
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> ShardSet {
-        // An EXEC that only answers an error. Where leaders are spread its shards may never come.
+        // An EXEC that only answers an error. With per-shard leaders its shards may never come.
         if matches!(spec.run, Run::Server(ServerCommand::Exec))
             && connection.transaction.as_ref().is_none_or(|transaction| transaction.failed)
         {
@@ -90,14 +91,14 @@ impl Core {
         }
     }
 
-    /// The first attempt, with whatever is in hand. For EXEC the connection has the transaction.
+    /// A job's first attempt, with the shards held now. For EXEC, `connection` has the transaction.
     pub(super) fn run_job(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        // EXEC has asked for such a command already. Another answer would refuse only a part.
+        // EXEC has already checked memory. A different result now would refuse only a part.
         let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
         let has_room = queued.any(|spec| spec.has(DENYOOM));
         let lacks_memory = !has_room && self.replication.leadership.leads() && !self.make_room();
@@ -160,8 +161,7 @@ impl Core {
         }
     }
 
-    /// A long job asks for the shards that it has touched or needs, and for those of its keys.
-    /// It waits with nothing in hand.
+    /// Requests the shards that a long job has touched, needs or declares. It holds none meanwhile.
     fn want_shards(
         &mut self,
         connection: &Connection,
@@ -256,7 +256,7 @@ impl Core {
         edits.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
     }
 
-    /// The turn of the long jobs: one of them gets a slice.
+    /// Gives one long job a time slice.
     #[cold]
     pub(crate) fn drive_jobs(&mut self) {
         if self.scripts.cache.take_changed() {
@@ -277,7 +277,7 @@ impl Core {
             }
         }
         self.run_ready();
-        // A trip under way knows its clients by their places in the queue.
+        // A trip in progress knows its clients by their places in the queue.
         if self.gatherings.collecting.is_none() {
             self.waiting.set_aside(|needed| self.jobs.is_occupied(needed));
         }
@@ -370,13 +370,13 @@ impl Core {
         self.jobs.jobs.push_back(long);
     }
 
-    /// A slice is over: the job's shards leave the core's hand.
+    /// After a slice, moves the job's shards from the store back into the job.
     fn take_back(&mut self, long: &mut LongJob) {
         let held = long.held().into_iter();
         long.shards.extend(held.filter_map(|shard| self.store.shards.take(shard.into())));
     }
 
-    /// A job gives up the shards that it has, as they came.
+    /// Returns a job's shards unchanged.
     pub(super) fn vacate(&mut self, long: &mut LongJob) {
         if let Hand::Holds { trip, is_announced: true, .. } =
             std::mem::replace(&mut long.hand, Hand::Empty)
@@ -387,7 +387,7 @@ impl Core {
         long.shards.drain(..).for_each(|shard| self.return_unused(shard));
     }
 
-    /// A long job ends as an operation of a trip does.
+    /// Completes a long job in the same way as a gathered operation.
     pub(super) fn end_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
         let is_long = long.ran_ns > SCRIPT_SLICE_NS_MAX;
         self.scripts.learn(&long.job, |habits| habits.is_long = is_long);
@@ -404,7 +404,7 @@ impl Core {
         self.send_home(trip, &held);
     }
 
-    /// The shards of a long job become those of a trip that runs. Returns it, and them.
+    /// Turns a long job's shards into a running trip. Returns the trip's ID and the shards.
     pub(super) fn begin_end_of(&mut self, long: &mut LongJob) -> (u64, ShardSet) {
         let held = long.held();
         for shard in long.shards.iter_mut().filter(|shard| self.context.is_home(shard.id().into()))
@@ -419,7 +419,7 @@ impl Core {
         (self.gatherings.begin_run(), held)
     }
 
-    /// Whether the lead has come or gone since a long job began.
+    /// Whether leadership has changed since a long job began.
     pub(super) fn is_stale(&self, long: &LongJob) -> bool {
         let now = (self.replication.leadership.period(), self.replication.leadership.leads());
         let shards = match &long.hand {
@@ -479,7 +479,7 @@ impl Core {
                 continue;
             }
             let is_stale = self.is_stale(&long);
-            // A large command ends by itself. At a stop it comes again, and runs in place.
+            // A large command always terminates. During shutdown it is retried inline.
             let yields = is_stale || self.context.lifecycle.is_draining() && !long.has_slices();
             if !long.is_script() && yields {
                 large::repeat(self, long);
@@ -531,7 +531,7 @@ impl Core {
         }
     }
 
-    /// False for a client that waits for a key: it goes on waiting.
+    /// Fails a command that waits for shards. False for a client blocked on a key, which stays.
     pub(super) fn refuse_waiting(&mut self, conn: ConnId, why: &'static str) -> bool {
         let Some(mut connection) = self.clients.connections.take(conn) else { return true };
         let waits = matches!(connection.waiting, Waiting::Shard { .. } | Waiting::Trip { .. });

@@ -1,4 +1,4 @@
-//! The commands that the server runs itself, and the questions that they ask of every core.
+//! Commands that the server implements itself, and the requests that they broadcast to all cores.
 
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use base::resp::write_reply;
@@ -125,7 +125,7 @@ impl Core {
         }
     }
 
-    /// SUBSCRIBE, CLIENT TRACKING and their kin, and MONITOR.
+    /// SUBSCRIBE, CLIENT TRACKING and related commands, and MONITOR.
     fn listen(
         &mut self,
         connection: &mut Connection,
@@ -248,7 +248,7 @@ impl Core {
         }
     }
 
-    /// The answer to a question that it took some time to answer.
+    /// Delivers a deferred answer.
     pub(crate) fn tell_asker(&mut self, Asker { core, ticket }: Asker, answer: Answer) {
         if core == self.context.id {
             self.on_told(ticket, answer);
@@ -275,7 +275,7 @@ impl Core {
         self.pubsub.on_answered(&mut self.context, shards, &mut connection, &mut pending);
         let unsent_bytes = connection.replies.unsent_bytes();
         let mut bytes = match unsent_bytes > REPLY_BYTES_MAX {
-            // A transaction asked over and over.
+            // A transaction has repeated the request until the replies exceeded the limit.
             true => write_reply(connection.protocol, |reply| {
                 reply.error(reply_too_long(unsent_bytes).0);
             }),
@@ -358,7 +358,7 @@ impl Core {
         }
     }
 
-    /// Does what every core is told to do.
+    /// Executes a broadcast request that returns no data.
     fn obey(&mut self, order: &Question) {
         let Core { context, replication, pubsub, .. } = self;
         match order {
@@ -541,7 +541,7 @@ impl Core {
             return waiting.enter(connection, Waiting::for_release(args));
         }
         if connection.ended && wanted.nodes > 0 {
-            // It goes away: it waits for nothing that may never come.
+            // The client has disconnected, so do not start a wait that may never end.
             return connection.closing = true;
         }
         let ticket = context.next_ticket();

@@ -1,4 +1,4 @@
-//! One slice of a job: its commands, and those that its scripts call, until it ends or halts.
+//! Runs one time slice of a job (a script or transaction that can be rolled back).
 
 use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
 use base::placement::{ShardSet, add_shard};
@@ -44,7 +44,7 @@ const WIDE_COMMANDS_PER_READING: usize = 8;
 
 /// The reason why a job has not ended.
 pub(super) enum Halt {
-    /// Its time is over, or it is known to take long.
+    /// The time slice is used up, or the job is known to be slow.
     Long,
     /// A command needs these shards. The job may be unable to go on from there.
     Lacks {
@@ -60,7 +60,7 @@ pub(super) struct Slice<'a> {
     pub core: &'a mut Core,
     pub connection: &'a mut Connection,
     pub job: &'a mut Job,
-    /// The shards of a long job. `None`: all that the core has in hand.
+    /// The shards of a long job. `None`: all that this core holds.
     pub held: Option<&'a [u16]>,
     pub timer: Timer,
     /// Left by a call from a script.
@@ -96,7 +96,7 @@ impl Slice<'_> {
             (transaction.commands(), self.core.context.config.large.command_elements);
         let is_long = transaction.is_long(large);
         if is_long && self.held.is_none() {
-            // It pauses at its first command on keys, before there is anything to undo.
+            // Make the job pause at its first keyed command, before there is anything to undo.
             self.held = Some(&[]);
         }
         if transaction.edits_system {
@@ -198,7 +198,7 @@ impl Slice<'_> {
             }
         }
         if was_long && self.held.is_none() {
-            // It pauses at its first command on keys, before there is anything to undo.
+            // Make the job pause at its first keyed command, before there is anything to undo.
             self.held = Some(&[]);
         }
         if self.job.run.is_some() {
@@ -286,7 +286,8 @@ impl Slice<'_> {
             false => self.core.refuse_logging(spec),
         };
         refusal.map_or(Ok(()), |error| Err(Halt::Fails(error)))?;
-        // The rule of transactions. It bounds the undo log too, which grows without effects.
+        // The size limit of transactions. It also bounds the undo log, which can grow without
+        // effects.
         self.job.written_bytes += bytes_of_words(args);
         self.core.context.settings.entry.check_words(self.job.written_bytes).map_err(Halt::Fails)
     }

@@ -1,5 +1,5 @@
-//! Admission where leaders are spread: a command runs if this node serves the shard of its slot,
-//! waits while nobody does, and gets MOVED otherwise (`docs/adr/0056`).
+//! Admission with per-shard (spread) leaders: a command runs if this node serves its slot's shard,
+//! waits while the shard has no leader, and gets MOVED otherwise (`docs/adr/0056`).
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
@@ -64,7 +64,7 @@ pub(super) fn run(
         Serving::AsReplica(leader) => Some(leader),
         Serving::Everything | Serving::Waits => None,
     };
-    // Without that leader a node says what it knows itself.
+    // If shard 0 has no leader, queries are answered from local state.
     let only_asks = || args.len() == 1 || args.is(1, "shards") || args.is(1, "settings");
     let is_order = matches!(spec.run, Run::Server(ServerCommand::Archive))
         && place_of(connection, spec) == Place::Primary;
@@ -89,7 +89,7 @@ pub(super) fn run(
     };
     match verdict {
         Ok(()) if is_node_wide(spec) => {
-            // It is never forwarded: the shards that it means are those that this core knows of.
+            // Never forwarded, since the set of shards depends on this core's view.
             let needed = core.store.shards_needed(spec, args);
             match core.store.holds_all(&needed) {
                 true => core.run_here(connection, spec, args, &needed),
@@ -256,14 +256,13 @@ fn is_any_awaited(core: &Core) -> bool {
     (0..core.store.shards.count() as u16).any(|shard| verdict(core, shard) == Verdict::Wait)
 }
 
-/// Whether these shards are in hand, and may be read and changed.
+/// Whether these shards are held here, and may be read and changed.
 #[inline]
 pub(super) fn serves_all(core: &Core, shards: &[u16]) -> bool {
     core.store.holds_all(shards) && shards.iter().all(|shard| verdict(core, *shard) == Verdict::Run)
 }
 
-/// A trip is back for a client. Unless its command can run with what has come, that is admitted
-/// anew once the trip is over.
+/// Whether a command can run with the gathered shards. If not, it is readmitted afterwards.
 pub(super) fn admit_gathered(core: &mut Core, connection: &mut Connection) -> bool {
     let Waiting::Trip { command, needed } = &connection.waiting else { return true };
     let args = command.as_args();
@@ -278,7 +277,7 @@ pub(super) fn admit_gathered(core: &mut Core, connection: &mut Connection) -> bo
     is_served
 }
 
-/// Shards come home, and one of them has lost its lead: the gathering's clients are in doubt.
+/// Reports a gathering as in doubt if leadership of one of its returning shards was lost.
 pub(super) fn tell_if_lost(
     core: &mut Core,
     shards: &[Box<Shard>],
@@ -292,20 +291,20 @@ pub(super) fn tell_if_lost(
     is_lost
 }
 
-/// Another core's command may not run now.
+/// Queues or redirects a forwarded command that cannot run now.
 #[cold]
 pub(super) fn hold_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
     if core.replication.leadership.routes_by_slot() {
         core.waiting.park(head.shard, Parked::forwarded(from, *head, args));
         return core.waiting.wake_line(head.shard);
     }
-    // Leaders have come together since it was sent.
+    // The cluster has returned to a single leader since the command was sent.
     let leader =
         core.replication.leadership.leader(&core.context).unwrap_or(NodeId(core.context.node.node));
     refuse_forwarded(core, from, (head, args), Some(leader));
 }
 
-/// Answers the commands in an own shard's line that cannot run here. False while they wait.
+/// Rejects a shard's queued commands that cannot run here. False if they must keep waiting.
 pub(super) fn clear_line(core: &mut Core, shard: u16) -> bool {
     let to = match verdict(core, shard) {
         Verdict::Run => return true,
@@ -369,7 +368,7 @@ pub(super) fn refuse_call(
     }
 }
 
-/// It means the shards that this node leads.
+/// Whether a command covers all shards that this node leads.
 fn is_node_wide(spec: &CommandSpec) -> bool {
     spec.has(ALL_SHARDS | SHARD_CURSOR)
 }

@@ -1,4 +1,4 @@
-//! Flows of a follower's clients: their commands at the follower, and at the leader.
+//! Both ends of a tunnel: the connection by which a follower proxies one client to the leader.
 
 use base::machine::io::{ConnId, OsError, Output};
 use engine::args::{Args, OwnedArgs};
@@ -37,7 +37,7 @@ impl Core {
         args: Args<'_>,
     ) {
         if connection.is_tunnelled() {
-            // It is told so once it is looked at; nobody passes on what was passed on.
+            // A proxied command is never proxied again. The sender is notified on close.
             return connection.closing = true;
         }
         let moved = redirect(&self.context, &self.replication, connection, spec, args);
@@ -65,7 +65,7 @@ impl Core {
             && self.jobs.kill_at_follower(&mut self.context);
         let place = match place_of(connection, spec) {
             _ if is_for_own_scripts => Place::Node,
-            // Who is there is asked above all where nobody leads.
+            // Answer locally: the node list matters most when there is no leader.
             Place::Primary if self.is_about_missing_nodes(spec, args) => Place::Node,
             place => place,
         };
@@ -146,8 +146,8 @@ impl Core {
         self.admit(connection, spec, args);
     }
 
-    /// Who listens at the primary sets something here: messages before the reply have the form of
-    /// before, and those behind it the new one. So the reply comes once the primary knows.
+    /// Changes the session of a client subscribed at the leader. Pushes before the reply must use
+    /// the old format and later ones the new, so the reply waits until the leader has the change.
     fn change_in_step(
         &mut self,
         connection: &mut Connection,
@@ -176,7 +176,7 @@ impl Core {
         });
     }
 
-    /// EXEC on a node that follows: what was queued goes to the primary with it.
+    /// EXEC on a follower: sends the queued commands to the leader along with it.
     fn exec_as_replica(
         &mut self,
         connection: &mut Connection,
@@ -200,7 +200,7 @@ impl Core {
         let queued = || transaction.commands().iter().filter_map(specs);
         let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
         let needs_primary = |spec: &CommandSpec| {
-            // Who listens there is told in step with his messages.
+            // A subscriber's session change must be ordered with its pushes from the leader.
             place_of(connection, spec) == Place::Primary
                 || connection.hears_upstream() && spec.changes_session()
         };
@@ -240,7 +240,7 @@ impl Core {
         }
     }
 
-    /// A transaction has run at the primary: what it changed of the session holds here too.
+    /// Applies locally the session changes of a transaction that ran at the leader.
     pub(crate) fn note_session(&mut self, connection: &mut Connection) {
         let Some(tunnel) = &mut connection.tunnel else { return };
         let commands = std::mem::take(&mut tunnel.session_changes);
@@ -255,7 +255,7 @@ impl Core {
         }
     }
 
-    /// Ends the turn of the tunnels, which is over at once where there are none.
+    /// Runs the tunnels' timers and sends at the end of a turn.
     pub(crate) fn drive_tunnels(&mut self) {
         if self.tunnels.is_empty() {
             return;
@@ -297,7 +297,7 @@ impl Core {
         self.settle(connection);
     }
 
-    /// What became of a connect of ours.
+    /// Handles the result of a dial to the leader.
     pub(crate) fn on_tunnel_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
         let Core { context, replication, clients, waiting, tunnels, .. } = self;
         let wanted = tunnels.attempts.remove(&attempt);
@@ -329,7 +329,7 @@ impl Core {
         self.settle_tunnelled(connection);
     }
 
-    /// The handshake with a primary is over, if it is one.
+    /// Handles a completed TLS handshake, if `conn` is a tunnel.
     pub(crate) fn on_upstream_secured(&mut self, conn: ConnId, channel: Channel) {
         let client = self.tunnels.by_upstream.get(&conn);
         let connection = client.and_then(|client| self.clients.connections.get_mut(*client));
@@ -346,7 +346,7 @@ impl Core {
         }
     }
 
-    /// Bytes of a primary, if they are.
+    /// Handles bytes from the leader, if `conn` is a tunnel.
     pub(crate) fn on_upstream_received(&mut self, conn: ConnId, bytes: &[u8]) {
         let Some(client) = self.tunnels.by_upstream.get(&conn).copied() else { return };
         let Some(mut connection) = self.clients.connections.take(client) else { return };
@@ -357,7 +357,7 @@ impl Core {
         self.settle_tunnelled(connection);
     }
 
-    /// The primary closed, or the way to it broke.
+    /// Handles a tunnel that the leader closed, or that broke.
     pub(crate) fn on_upstream_ended(&mut self, conn: ConnId) {
         let Core { context, replication, clients, waiting, tunnels, .. } = self;
         let Some(client) = tunnels.by_upstream.get(&conn).copied() else { return };
@@ -367,7 +367,7 @@ impl Core {
         self.settle_tunnelled(connection);
     }
 
-    /// Somebody who came by the port for nodes speaks for a client, if so.
+    /// On the leader: accepts a proxied client that has arrived on the peer port, if any.
     pub(crate) fn admit_tunnelled(&mut self) {
         let Core { context, replication, clients, .. } = self;
         let Some(arrival) = replication.links.take_arrival() else { return };
@@ -398,8 +398,8 @@ impl Core {
         }
     }
 
-    /// Clients of these nodes are to ask anew, the primary that is then: what this node has not
-    /// answered it has not run. Returns how many there were.
+    /// Dismisses these nodes' proxied clients, so that they retry at the current leader. Unanswered
+    /// commands have not run. Returns the number of clients.
     pub(crate) fn dismiss_tunnelled(&mut self, of: impl Fn(NodeId) -> bool) -> usize {
         let theirs =
             self.clients.connections.iter().filter(|c| c.speaker.is_some_and(&of) && !c.closing);
@@ -407,7 +407,7 @@ impl Core {
         for &conn in &theirs {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             if connection.replies.has_held() {
-                // A question to all cores, of which the answer is on its way.
+                // A request to all cores is still in flight.
                 self.clients.connections.put_back(connection);
                 self.close_connection(conn);
                 continue;
@@ -423,7 +423,7 @@ impl Core {
         theirs.len()
     }
 
-    /// Looks for nodes that have fallen silent.
+    /// On the leader: detects unresponsive followers.
     pub(crate) fn watch_silences(&mut self) {
         if !self.context.is_coordinator() || !self.replication.replicas.is_grouped() {
             return;

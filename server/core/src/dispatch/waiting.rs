@@ -1,8 +1,8 @@
-//! The way out of the waiting room: woken clients go on, and waits end.
+//! Resumes waiting clients, and ends waits.
 //!
 //! A blocked client waits on its own core, registered with the shards of its keys. A push wakes the
-//! first in line. If that is a client of another core, the shard is lent to that core at once:
-//! whoever wants the key next stands behind that client, as on a single thread.
+//! first waiter. If that client is on another core, the shard is lent to that core at once, so
+//! later commands on the key run after it, as on a single thread. A trip is a cross-core gather.
 
 use base::limits::HOUSEKEEPING_PERIOD_NS;
 use base::machine::io::ConnId;
@@ -25,8 +25,7 @@ use crate::core::Core;
 use crate::mesh::message::{Gather, Loan, Message};
 
 impl Core {
-    /// Runs what waited for a shard that came home, until it leaves again, or the turn has no room
-    /// for more: then the next one goes on.
+    /// Runs a returned shard's queue, until the shard leaves again or the turn's budget is spent.
     pub(crate) fn run_parked(&mut self, shard: u16) {
         let place = usize::from(shard);
         if !super::spread::clear_line(self, shard) {
@@ -64,7 +63,7 @@ impl Core {
         }
     }
 
-    /// Runs the command that a client waits with, if its shards are in hand now.
+    /// Runs the command that a client waits with, if its shards are held here now.
     pub(crate) fn run_waiting(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         if matches!(connection.waiting, Waiting::Shard { .. })
@@ -80,8 +79,7 @@ impl Core {
         self.settle(connection);
     }
 
-    /// Empties the way out of the waiting room. Called after each command and each input, and by
-    /// nothing that this may call.
+    /// Runs all woken clients. Called after each command and each input; not reentrant.
     #[inline]
     pub(crate) fn run_ready(&mut self) {
         if self.waiting.has_woken() {
@@ -185,7 +183,7 @@ impl Core {
         }
     }
 
-    /// False if whoever is next cannot be served yet.
+    /// Returns false if the next waiter cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
         if self.replication.leadership.has_left_lead()
             || self.replication.growth.is_at_rest()
@@ -206,7 +204,7 @@ impl Core {
                 // The trip ends first.
                 return false;
             } else if waiter.core == self.context.id {
-                // One that has left stays in line until the shard's commands go on.
+                // A departed client stays queued until the shard's commands resume.
                 let before = self.waiting.blocked_count();
                 if !self.on_wake(waiter.ticket, shard, self.may_lend(shard)) {
                     return false;
@@ -264,7 +262,7 @@ impl Core {
         true
     }
 
-    /// Runs a blocked client's command again: its shards are in hand. Where it finds nothing
+    /// Runs a blocked client's command again: its shards are held here. Where it finds nothing
     /// again, the client keeps its place in line.
     pub(crate) fn retry_blocked(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
@@ -304,7 +302,7 @@ impl Core {
         self.settle(connection);
     }
 
-    /// Ends a wait with a reply: its time is over, what it was for is there, or CLIENT UNBLOCK.
+    /// Ends a wait with a reply: on timeout, on success, or by CLIENT UNBLOCK.
     pub(crate) fn end_waiting(&mut self, conn: ConnId, error: Option<&str>) -> bool {
         let Core { context, store, replication, clients, waiting, .. } = self;
         let Some(mut connection) = clients.connections.take(conn) else { return false };
@@ -341,8 +339,7 @@ impl Core {
         }
     }
 
-    /// Whether a shard may leave for a client of another core. While an operation over several
-    /// cores runs here it goes home first; while the lead is handed over nothing new begins.
+    /// Whether a shard may be lent to another core's client: not during a trip or a hand-over.
     pub(super) fn may_lend(&self, shard: u16) -> bool {
         let handover = &self.replication.handover;
         self.context.is_home(usize::from(shard))
@@ -352,7 +349,7 @@ impl Core {
     }
 
     pub(super) fn lend(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {
-        // What was done here so far belongs to this core's log.
+        // Close the open entry, since its effects belong in this core's log.
         self.close_entry(id);
         let Some(shard) = self.send_away(id) else { return };
         let (key, period) = (key.into(), self.replication.leadership.period());
@@ -360,7 +357,7 @@ impl Core {
         self.context.outbox.send(waiter.core, Message::Lend(loan));
     }
 
-    /// A shard is here for one of our clients.
+    /// Serves a blocked client with a shard lent by another core.
     pub(crate) fn on_loan(&mut self, loan: Loan) {
         let Loan { shard, db, key, waiter, period } = loan;
         if period != self.replication.leadership.period() {
@@ -374,16 +371,15 @@ impl Core {
         if self.waiting.holder_of(waiter.ticket).is_none()
             && let Some(held) = self.store.shards.get_mut(usize::from(id))
         {
-            // It was served, or had left: the next one is in line.
+            // The client was served or has left, so wake the next waiter.
             held.waiters.unregister(db, &key, waiter);
             held.waiters.resume(db, &key);
         }
         self.send_home(trip, &[id]);
     }
 
-    /// A client is next in line for what a key of `shard` holds, and needs shards of other cores
-    /// too, as BLMOVE does: this one goes along while those are collected, so that nobody else has
-    /// the key meanwhile.
+    /// Starts a trip for a woken client that also needs other cores' shards, as BLMOVE does. The
+    /// trip keeps `shard`, so that no other client can take the element meanwhile.
     pub(super) fn take_along(&mut self, conn: ConnId, needed: ShardSet, shard: u16) {
         let is_away = |other: &u16| {
             let other = usize::from(*other);
@@ -407,7 +403,7 @@ impl Core {
         self.on_gather(gather);
     }
 
-    /// It has all that it needs, or has to come again: behind others, with nothing in hand.
+    /// Ends a [`Core::take_along`] trip: runs the command, or returns the shards and requeues it.
     pub(super) fn end_errand(&mut self, conn: ConnId, needed: ShardSet, gather: Gather) {
         if !self.may_run(&gather) {
             let is_over = gather.period != self.replication.leadership.period();
@@ -430,7 +426,7 @@ impl Core {
                 matches!(&connection.waiting, Waiting::Key(blocked) if blocked.retrying)
             });
             if retrying {
-                // Its command is on the way to the shards; should it find nothing, time is up.
+                // A retry is in flight. The timeout applies only if it finds nothing.
                 self.waiting.defer(ticket, self.context.now.mono_ns + HOUSEKEEPING_PERIOD_NS);
                 break;
             }
@@ -438,7 +434,7 @@ impl Core {
         }
     }
 
-    /// A core says which nodes have, besides those that it has named, what a client waits for.
+    /// Handles a core's report of additional nodes that satisfy a WAIT or WAITAOF.
     pub(crate) fn on_holders(&mut self, ticket: u64, nodes: &[NodeId], first: bool) {
         let Some(conn) = self.waiting.holder_of(ticket) else { return };
         let (own, has_log) = (NodeId(self.context.node.node), self.store.log.is_some());

@@ -1,8 +1,8 @@
-//! Commands on a node that follows: here, at the primary, or both; and their replies in one order.
+//! Decides whether a follower runs a command locally, proxies it to the leader, or both, and keeps
+//! the replies in order.
 //!
-//! Invariant: while commands of a client are with the primary (its queue is not empty), none of its
-//! replies is held here: what this node answers at once gets its place in the queue, what takes
-//! longer waits until the queue is empty.
+//! Invariant: while a client's proxy queue is not empty, none of its replies is held locally.
+//! Immediate local replies take a place in the queue; slower commands wait until it is empty.
 
 use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX};
 use engine::args::Args;
@@ -63,12 +63,12 @@ impl Tunnels {
             tunnel.listens.note(spec, args, false);
         }
         if spec.is_subscribe() && !connection.closing {
-            // What is answered here depends on what it listens to.
+            // Later local replies depend on the client's subscriptions.
             waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
         }
     }
 
-    /// A command is for the primary.
+    /// Queues a command for the leader.
     pub(crate) fn pass(
         &mut self,
         context: &mut Context,
@@ -83,7 +83,7 @@ impl Tunnels {
             Box::new(Tunnel { session_stale: true, ..Tunnel::default() })
         });
         if tunnel.ended {
-            // The primary was told that nothing more comes by this connection.
+            // This connection to the leader is already half-closed.
             assert!(tunnel.queue.is_empty(), "the rest waits until all is answered");
             self.close(&tunnel.upstream, &mut context.outputs);
             tunnel.forget_upstream();
@@ -126,7 +126,7 @@ impl Tunnels {
         connection.tunnel.iter_mut().for_each(|tunnel| tunnel.listens.is_caching_given = false);
     }
 
-    /// Watches at the primary end, without a word to the client.
+    /// Ends the client's watches at the leader, and drops the reply.
     pub(crate) fn unwatch_upstream(
         &mut self,
         context: &mut Context,
@@ -149,7 +149,7 @@ impl Tunnels {
     }
 }
 
-/// CLIENT REPLY is up to this node, and what is queued runs at the primary.
+/// Refuses CLIENT REPLY in MULTI: the follower handles it, but the leader runs the transaction.
 pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Connection) {
     if let Some(transaction) = &mut connection.transaction {
         transaction.failed = true;
@@ -159,7 +159,7 @@ pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Conn
     connection.reply(|reply| reply.error(text));
 }
 
-/// Errors for all that a client waits for: no node leads.
+/// Fails all of a client's queued commands, for lack of a leader.
 pub(crate) fn refuse_passed(context: &mut Context, connection: &mut Connection, text: &str) {
     let Some(tunnel) = &mut connection.tunnel else { return };
     let (out, _) = connection.replies.begin();
@@ -179,7 +179,7 @@ pub(crate) fn concerns_tracking(connection: &Connection, spec: &CommandSpec) -> 
     }
 }
 
-/// Which node a client's command is for, where another one leads than the one it is connected to.
+/// Where a follower runs a client's command.
 pub(crate) fn place_of(connection: &Connection, spec: &CommandSpec) -> Place {
     // Between WATCH and EXEC what is read must be as new as what is watched.
     let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());

@@ -1,5 +1,5 @@
-//! The line of clients that wait to connect to the leader. After a failover all want to at once.
-//! Each connection costs both nodes a handshake, and the leader has few places for unfinished ones.
+//! Limits concurrent handshakes (greetings) with the leader. After a failover all proxied clients
+//! reconnect at once, but handshakes are costly and the leader allows few pending ones.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use crate::connection::tunnel::{Tunnel, Upstream};
 #[derive(Default)]
 pub struct Greetings {
     leader: Option<NodeId>,
-    /// Clients that connect to that leader, did until this turn, or will in the next.
+    /// Clients that hold a handshake slot.
     begun: Vec<ConnId>,
     line: VecDeque<ConnId>,
     /// When a connection was last seen to be made.
@@ -22,7 +22,7 @@ pub struct Greetings {
 }
 
 impl Greetings {
-    /// Whether a client may connect now. Otherwise it stands in line.
+    /// Whether a client may connect now. Otherwise it is queued.
     pub(super) fn admits(&mut self, client: ConnId, tunnel: &mut Tunnel, leader: NodeId) -> bool {
         // Connects to a leader that is gone may take seconds to fail.
         if self.leader.replace(leader) != Some(leader) {
@@ -40,7 +40,7 @@ impl Greetings {
         has_room
     }
 
-    /// A line that moves is no lack of a leader: the time in it does not count.
+    /// Time in a queue that is advancing does not count towards the no-leader timeout.
     pub(super) fn excuse_wait(&self, tunnel: &mut Tunnel) {
         if tunnel.is_in_line {
             tunnel.waits_since_ns = tunnel.waits_since_ns.map(|at_ns| at_ns.max(self.opened_ns));

@@ -1,16 +1,15 @@
-//! Any node takes any client: what needs the primary is passed on to it (`docs/adr/0015`).
+//! Tunnels: a follower proxies to the leader the commands that need it (`docs/adr/0015`).
 //!
-//! A client of a node that follows has, once it needs it, a connection of its own from its core to
-//! the primary's port for nodes, which begins with hellos as links do and is an ordinary client's
-//! connection there from then on. What a client sets (HELLO, SELECT, MULTI) is kept here and told
-//! to the primary with the next command; its commands are kept until they are answered.
+//! Each such client gets its own connection to the leader's peer port, on demand. After the peer
+//! handshake, the leader treats it as an ordinary client. Session state (HELLO, SELECT, MULTI) is
+//! kept here and sent with the next command. Commands are kept until they are answered.
 //!
-//! - [`follower`]: commands are passed on. [`session`]: what the client has set goes along.
-//! - [`upstream`]: the connection with the leader. [`silence`]: followers that hang.
-//! - [`redirect`]: cluster clients are sent to the leader instead.
-//! - `greetings`: few clients connect at once.
+//! - [`follower`]: proxying commands. [`session`]: transferring session state.
+//! - [`upstream`]: the connection to the leader. [`silence`]: hung followers.
+//! - [`redirect`]: cluster clients are redirected instead.
+//! - `greetings`: limits concurrent handshakes.
 //!
-//! One client's state is in `connection::tunnel`, the flows are in `dispatch::tunnels`.
+//! Per-client state is in `connection::tunnel`, and event handling in `dispatch::tunnels`.
 
 pub mod follower;
 mod greetings;
@@ -27,18 +26,18 @@ use replication::group::NodeId;
 /// The tunnels of a core.
 #[derive(Default)]
 pub struct Tunnels {
-    /// Clients that have one.
+    /// Clients that have a tunnel.
     pub(crate) clients: BTreeSet<ConnId>,
-    /// By the connection with the primary: whose it is.
+    /// Maps each connection to the leader to its client.
     pub(crate) by_upstream: HashMap<ConnId, ConnId>,
     pub(crate) attempts: HashMap<u64, (ConnId, NodeId)>,
     last_attempt: u64,
-    /// Clients whose tunnels have something to do, and those that have much to read.
+    /// Clients whose tunnels have pending work, and those paused because of unread replies.
     pub(crate) dirty: Vec<ConnId>,
     pub(crate) paused: Vec<ConnId>,
-    /// When something is due although nothing happens.
+    /// The next timer deadline.
     pub(crate) wake_ns: Option<u64>,
-    /// A node that stops waits so long for what is under way.
+    /// The shutdown deadline for commands in flight.
     drained_by_ns: Option<u64>,
     greetings: greetings::Greetings,
     pub(crate) silences: silence::Silences,

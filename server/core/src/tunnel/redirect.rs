@@ -31,7 +31,7 @@ pub(crate) fn redirect(
     if !context.config.discovery.cluster_enabled || replication.membership.takes_no_part() {
         return None;
     }
-    // What has begun by way of this node ends that way.
+    // A WATCH or replay that began through this node must finish through it.
     let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
     let is_for_leader =
         place_of(connection, spec) == Place::Primary || connection.expects_leader && spec.is_read();
@@ -82,7 +82,7 @@ pub(crate) fn refuse_unscoped(
 
 pub const SHARD_DOWN: &str = "CLUSTERDOWN The cluster is down";
 
-/// The error that sends a client to the leader of a slot, where leaders are spread.
+/// The error that sends a client to the leader of a slot, with per-shard leaders.
 pub(crate) fn moved_to(
     context: &Context,
     replication: &Replication,

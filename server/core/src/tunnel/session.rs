@@ -1,4 +1,4 @@
-//! A client's session, as a follower tells it to the leader and as the leader takes it.
+//! Internal commands that transfer a proxied client's session state from follower to leader.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,7 @@ pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
     write_command(out, words.into_iter());
 }
 
-/// What a client has set, as it holds for what it says next.
+/// Encodes the session state for the client's next command.
 pub fn session_of(connection: &Connection) -> Vec<u8> {
     let mut out = Vec::new();
     let db = connection.db.to_string();
@@ -33,7 +33,7 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
         (false, true) => b"t",
         (true, true) => b"et",
     };
-    // In front, where older programs pass over it.
+    // The scope comes first, where older versions ignore it.
     let scope = connection.scope.map_or(String::new(), |(first, end)| format!("{first}:{end}:"));
     let classes = match connection.listening.classes {
         Classes(0) => String::new(),
@@ -60,12 +60,12 @@ pub fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
     write_command(out, [END, mode].into_iter());
 }
 
-/// Whether this is such a command, of whom it may be. It is no client's.
+/// Whether this is an internal command from a follower or a replay. Clients cannot send these.
 pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
     args.at(0).first() == Some(&0) && (connection.is_tunnelled() || connection.replays_own())
 }
 
-/// Does what such a command says.
+/// Executes an internal command.
 pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
     let done = match (args.at(0), args.len()) {
         (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, context.now),
@@ -95,7 +95,7 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
     };
     connection.commands_total -= 1;
     if done.is_none() {
-        // Another version's, perhaps: what it means is not known. Or its user is deleted.
+        // The command is unknown, perhaps from another version, or its user was deleted.
         connection.closing = true;
     }
 }

@@ -1,30 +1,29 @@
-//! Nodes that hang. The system of one goes on confirming what is sent to it, so connections with
-//! it stand although nobody reads them. Its clients would wait for keys here, and take elements
-//! that they may never get. Once it has been silent for a while they are let go of. When it goes on
-//! it hears so, and asks for them anew.
+//! Detects hung followers. Their kernel still acknowledges TCP data, so their proxied clients would
+//! stay blocked here and pop elements that they may never receive. After a timeout those clients
+//! are dismissed. If the follower recovers, it resends their commands.
 //!
-//! The first core hears from every node that runs, and tells the others.
+//! The coordinator core gets traffic from every live node, and notifies the other cores.
 
 use std::collections::BTreeMap;
 
 use base::limits::TUNNEL_SILENCE_NS_MAX;
 use replication::group::NodeId;
 
-/// When other nodes were heard, as long as this one leads.
+/// Peer activity, tracked while this node leads.
 #[derive(Default)]
 pub struct Silences {
     nodes: BTreeMap<NodeId, Heard>,
 }
 
 struct Heard {
-    /// When it was heard last, or this node began to listen.
+    /// The peer's last traffic, or when tracking began.
     at_ns: u64,
-    /// Its clients were let go of since.
+    /// The peer's clients have been dismissed since then.
     let_go: bool,
 }
 
 impl Silences {
-    /// Notes when a node was heard last. Returns whether its clients are to be let go of now.
+    /// Records a peer's last traffic. Returns whether to dismiss its clients now.
     pub(crate) fn note(&mut self, node: NodeId, heard_ns: Option<u64>, now_ns: u64) -> bool {
         let heard = self.nodes.entry(node).or_insert(Heard { at_ns: now_ns, let_go: false });
         if let Some(at_ns) = heard_ns.filter(|at_ns| *at_ns > heard.at_ns) {

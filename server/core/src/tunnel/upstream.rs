@@ -1,9 +1,9 @@
-//! A client's connection with the primary: made when it is needed, used, lost, made anew elsewhere.
+//! A proxied client's connection to the leader: connecting, sending, failure and reconnecting.
 //!
-//! Commands are sent once the primary has said its hello. If it is lost from then on without a word
-//! they may have run or not: the client is closed, unless all that was under way only reads. Reads
-//! are answered with an error then: who lost a leader by what he asked must not lose the next. A
-//! primary that hands over says that the rest was not run; the next one gets it.
+//! Commands are sent after the leader's hello. If the connection then breaks, their outcome is
+//! unknown and the client is disconnected, unless only reads were in flight. Those get an error and
+//! no retry, since a command that crashed one leader must not crash the next. A leader that hands
+//! over reports that the rest did not run, and the rest is resent to its successor.
 
 use base::limits::{
     TUNNEL_DRAIN_NS_MAX, TUNNEL_FAREWELL_NS_MAX, TUNNEL_PRIMARY_NS_MAX, TUNNEL_SEND_BYTES_MAX,
@@ -38,7 +38,7 @@ const PRIMARY_LOST: &str = "CLUSTERDOWN The primary was lost while this command 
                             is not run again by itself";
 
 impl Tunnels {
-    /// Does what a tunnel needs now.
+    /// Advances a tunnel's state machine.
     pub(crate) fn tend(
         &mut self,
         context: &mut Context,
@@ -55,7 +55,7 @@ impl Tunnels {
         tunnel.marked = false;
         let waits = leader.is_none() || tunnel.failures > 0;
         if connection.ended && waits && tunnel.queue.will_wait_for_key() {
-            // Its client is gone, or says no more, and has waited: that ends, as at the primary.
+            // A blocked client has disconnected or half-closed. End the wait, as the leader would.
             return self.close_behind(context, waiting, connection);
         }
         tunnel.queue.begin_wait(context.now.mono_ns);
@@ -73,7 +73,7 @@ impl Tunnels {
         let now_ns = context.now.mono_ns;
         match tunnel.upstream {
             Upstream::None if replication.holds_new_tunnels(context) => {}
-            // What was not begun when this node is to stop is not begun.
+            // No new connection is opened during shutdown.
             Upstream::None if !tunnel.queue.is_empty() && !context.lifecycle.is_draining() => {
                 let Some((leader, address)) =
                     leader.and_then(|node| Some((node, replication.links.address_of(node)?)))
@@ -102,7 +102,7 @@ impl Tunnels {
         }
     }
 
-    /// Commands wait for a primary, but not for ever.
+    /// Enforces the timeout for finding a leader.
     fn await_primary(
         &mut self,
         context: &mut Context,
@@ -122,12 +122,12 @@ impl Tunnels {
         }
         tunnel.waits_since_ns = None;
         refuse_passed(context, connection, NO_PRIMARY);
-        // Whoever has not said its hello by now is tried again.
+        // Abandon a handshake that is still pending, so that it can be retried.
         self.leave_upstream(context, waiting, connection, true);
     }
 
-    /// Another node leads than the one that this client talks to. False once its commands are given
-    /// up, and perhaps the client.
+    /// Waits for a former leader's last replies. Returns false once the commands, and perhaps the
+    /// client, are given up.
     fn await_farewell(
         &mut self,
         context: &mut Context,
@@ -149,7 +149,7 @@ impl Tunnels {
         connection.tunnel.is_some()
     }
 
-    /// This node leads: what the client has to say it says here, once the one before has answered.
+    /// This node now leads: runs the client's commands locally, after the old leader has answered.
     fn retire_tunnel(
         &mut self,
         context: &mut Context,
@@ -248,7 +248,7 @@ impl Tunnels {
         while !bytes.is_empty() && self.read_one(context, waiting, connection, &mut bytes) {}
     }
 
-    /// Reads what belongs together. False if nothing more is to be read.
+    /// Processes one unit of the leader's output. Returns false to stop reading.
     fn read_one(
         &mut self,
         context: &mut Context,
@@ -263,7 +263,7 @@ impl Tunnels {
         let (out, _) = connection.replies.begin();
         match what {
             What::Part | What::Reply { .. } if !tunnel.queue.on_piece(piece, out) => {
-                // Nothing was asked: it says why it takes nobody.
+                // An unsolicited reply is the leader's reason for refusing the connection.
                 out.extend_from_slice(piece);
                 self.close_behind(context, waiting, connection);
                 return false;
@@ -280,7 +280,7 @@ impl Tunnels {
                 out.append(&mut std::mem::take(&mut tunnel.message));
                 out.extend_from_slice(piece);
                 if !connection.subscribed_upstream {
-                    // One of several confirmations, perhaps: they are not given twice.
+                    // This may be one of several confirmations, which a retry must not duplicate.
                     tunnel.queue.note_begun();
                 }
             }
@@ -314,7 +314,7 @@ impl Tunnels {
         true
     }
 
-    /// The client gets what is there, and is closed.
+    /// Disconnects the client after its buffered replies are sent.
     fn close_behind(
         &mut self,
         context: &mut Context,
@@ -326,7 +326,7 @@ impl Tunnels {
         connection.closing = true;
     }
 
-    /// A client that does not read is not read for.
+    /// Backpressure: stops reading from the leader while the client has too many unread replies.
     pub(crate) fn pause_upstream(&mut self, context: &mut Context, connection: &mut Connection) {
         if connection.replies.unsent_bytes() <= UNSENT_REPLY_BYTES_MAX {
             return;
@@ -352,7 +352,7 @@ impl Tunnels {
         }
     }
 
-    /// The connection with a primary ends. `told`: what is not answered was not run there.
+    /// Closes the connection to the leader. `told`: unanswered commands are known not to have run.
     pub(crate) fn leave_upstream(
         &mut self,
         context: &mut Context,
@@ -390,7 +390,7 @@ impl Tunnels {
         tunnel.put_off(context.now.mono_ns);
     }
 
-    /// RESET: what a client listens to at the primary ends, and nothing of it is under way there.
+    /// RESET: ends the client's subscriptions at the leader. No command may be in flight.
     pub(crate) fn unsubscribe_upstream(
         &mut self,
         context: &mut Context,
@@ -401,14 +401,13 @@ impl Tunnels {
         }
     }
 
-    /// A client needs the primary no more.
     pub(crate) fn end_tunnel(&mut self, context: &mut Context, connection: &mut Connection) {
         let Some(tunnel) = connection.tunnel.take() else { return };
         self.clients.remove(&connection.id);
         self.close(&tunnel.upstream, &mut context.outputs);
     }
 
-    /// A node that stops waits a little for what the primary has to answer to its clients.
+    /// Whether shutdown should still wait, briefly, for replies from the leader.
     pub(crate) fn awaits_upstream(&mut self, context: &Context, clients: &Clients) -> bool {
         let now_ns = context.now.mono_ns;
         let until_ns = *self.drained_by_ns.get_or_insert(now_ns + TUNNEL_DRAIN_NS_MAX);
@@ -424,9 +423,8 @@ impl Tunnels {
     }
 }
 
-/// A client says no more, and its commands may wait at the primary, for a key or the end of a
-/// pause: that hears of it behind them. What the client said beside them goes there later, by
-/// another connection, unless it rests on this one.
+/// Passes a client's half-close on to the leader after its commands, which may be blocked or paused
+/// there. Remaining commands use a new connection later, unless they depend on this one.
 pub(crate) fn end_upstream(context: &mut Context, connection: &mut Connection) {
     let Waiting::Tunnel { command, .. } = &connection.waiting else { return };
     let more = command.is_some() || !connection.query.is_empty();
@@ -461,7 +459,7 @@ fn send_upstream(context: &mut Context, tunnel: &mut Tunnel, conn: ConnId, comma
     }
 }
 
-/// Whether the client has not to be looked at for this any more.
+/// Resumes reading from the leader if possible. Returns whether the client is no longer paused.
 pub(crate) fn resume_upstream(
     context: &mut Context,
     clients: &mut Clients,

@@ -1,8 +1,8 @@
-//! Large strings in replies. They are sent from the block in which their key has them. The body of
-//! a long reply is treated as such a string.
+//! Zero-copy replies: a large string is sent directly from its key's allocation. The body of a long
+//! reply is treated the same way.
 //!
-//! Invariant: only a line end follows such a string in its reply, and that reply ends its stretch.
-//! So it belongs in front of the stretch's last line end.
+//! Invariant: only CRLF follows such a string in its reply, and that reply ends its stretch (run of
+//! held replies). So the string is spliced in before the stretch's last CRLF.
 
 use engine::shared::{SharedBytes, Spliced};
 
@@ -19,17 +19,17 @@ pub fn take_long_body(reply: &mut Vec<u8>, bytes_min: usize) -> Option<SharedByt
     Some(std::mem::replace(reply, end).into())
 }
 
-/// The strings of a connection that have not left.
+/// A connection's unsent large strings.
 #[derive(Debug, Default)]
 pub(super) struct Strings {
-    /// With their positions in what is ready.
+    /// With their offsets in the ready buffer.
     ready: Vec<(usize, SharedBytes)>,
     /// With the numbers of their stretches.
     held: Vec<(u64, SharedBytes)>,
 }
 
 impl Replies {
-    /// The reply that was written and held last lacks this string.
+    /// Attaches a string to the most recent reply.
     pub fn share_last(&mut self, bytes: SharedBytes) {
         self.shared_bytes += bytes.len();
         let strings = self.strings.get_or_insert_default();
@@ -42,7 +42,7 @@ impl Replies {
         }
     }
 
-    /// The answer that comes next under this ticket lacks this string.
+    /// Attaches a string to the upcoming answer with this ticket.
     pub fn share_answer(&mut self, ticket: u64, bytes: SharedBytes) {
         let place = self.search_order().find(|place| self.held[*place].awaits(ticket));
         if let Some(place) = place.filter(|place| !self.held[*place].silent) {
@@ -66,7 +66,7 @@ impl Replies {
         Some(spliced)
     }
 
-    /// Puts the strings that are ready into the buffer that was.
+    /// Splices the ready strings into `buffer`, the former ready buffer.
     pub(super) fn splice(&mut self, buffer: Vec<u8>) -> Spliced {
         let mut spliced = Spliced::from(buffer);
         for (at, bytes) in self.strings.iter_mut().flat_map(|strings| strings.ready.drain(..)) {
@@ -87,7 +87,7 @@ impl Strings {
         }
     }
 
-    /// A stretch has been put in under this number.
+    /// Renumbers the strings after a stretch was inserted.
     pub(super) fn on_inserted(&mut self, stretch: u64) {
         self.held.iter_mut().for_each(|(number, _)| *number += u64::from(*number >= stretch));
     }

@@ -75,7 +75,7 @@ fn a_part_with_answers_is_held_as_one() {
 fn so_much_is_asked_of_other_cores_as_their_answers_let_expect() {
     let mut replies = Replies::default();
     let mut ticket = 0;
-    // As many as may be under way; each is answered with so many bytes.
+    // Forwards as many commands as allowed, and answers each with `answer_bytes`.
     let mut round = |replies: &mut Replies, answer_bytes: usize| {
         let first = ticket + 1;
         while !replies.is_owed_plenty() && ticket + 1 - first < 100 {

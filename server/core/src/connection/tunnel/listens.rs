@@ -21,7 +21,7 @@ impl Listens {
         self.tracks || self.monitors || self.is_target
     }
 
-    /// A command is passed on. One of a transaction may not run, so it switches nothing off.
+    /// Records a proxied command. A queued one may never run, so it switches nothing off.
     pub fn note(&mut self, spec: &CommandSpec, args: Args<'_>, is_queued: bool) {
         self.is_caching_given &= spec.keeps_caching();
         match spec.full_name {

@@ -1,5 +1,5 @@
-//! One client's way to the leader: its [`queue`] of commands, the [`scanner`] of replies, and the
-//! [`words`] between the nodes. [`listens`]: its tracking and MONITOR.
+//! A follower's state for proxying one client to the leader: the command [`queue`], the reply
+//! [`scanner`], the internal protocol ([`words`]), and tracking and MONITOR state ([`listens`]).
 
 pub mod listens;
 pub mod queue;
@@ -17,37 +17,35 @@ use replication::link::hello::Hello;
 use replication::link::proof::{Caller, Step};
 use scanner::Scanner;
 
-/// A client's way to the primary.
 #[derive(Debug, Default)]
 pub struct Tunnel {
     pub queue: Queue,
     pub(crate) upstream: Upstream,
     pub(crate) scanner: Scanner,
     pub(crate) listens: Listens,
-    /// A message of which the rest is still to come: the client gets it whole, or what this node
-    /// says itself could stand in its middle.
+    /// An incomplete push, buffered so that no local reply lands in the middle of it.
     pub(crate) message: Vec<u8>,
     /// That message is a resolved command, and not for the client.
     pub(crate) is_resolving: bool,
-    /// What the primary knows, or will, that the client has set; it may have changed since.
+    /// The session state last queued for the leader, and whether it may have changed since.
     pub(crate) session: Vec<u8>,
     pub(crate) session_stale: bool,
     /// Commands of an answered EXEC that change the session here too.
     pub(crate) session_changes: Vec<OwnedArgs>,
     /// To be sent before commands.
     pub(crate) preface: Vec<u8>,
-    /// The primary's hello, as far as it has come.
+    /// The leader's hello, as far as it has come.
     pub(crate) welcome: Vec<u8>,
     pub(crate) sending: bool,
-    /// The primary was told that the client says no more.
+    /// The connection to the leader is half-closed.
     pub(crate) ended: bool,
     /// Nothing is received: the client has to read first.
     pub(crate) paused: bool,
     pub(crate) failures: u32,
     pub(crate) retry_ns: u64,
-    /// Since when commands wait for a primary.
+    /// Since when commands wait for a leader.
     pub(crate) waits_since_ns: Option<u64>,
-    /// Since when another node leads than the one that has commands.
+    /// Since when the connected node has no longer been the leader.
     pub(crate) strays_since_ns: Option<u64>,
     pub(crate) marked: bool,
     /// It waits for its turn to connect.
@@ -75,7 +73,7 @@ pub(crate) enum Upstream {
     Connecting {
         attempt: u64,
     },
-    /// Who is there has not said so.
+    /// Connected, awaiting the leader's hello.
     Greeting {
         conn: ConnId,
         node: NodeId,
@@ -107,14 +105,14 @@ impl Upstream {
 pub enum Until {
     /// Everything that was passed on is answered.
     Empty,
-    /// Less is under way.
+    /// Less is in progress.
     Room,
     /// Replies of this node have left.
     Local,
 }
 
 impl Tunnel {
-    /// Reads what a primary says before it answers. Whether that is there whole.
+    /// Reads the leader's handshake. Returns whether it is complete.
     pub(crate) fn read_welcome(&mut self, bytes: &[u8]) -> Result<bool, LinkError> {
         let Upstream::Greeting { own, caller, .. } = &mut self.upstream else { return Ok(true) };
         self.welcome.extend_from_slice(bytes);
@@ -145,7 +143,7 @@ impl Tunnel {
         self.strays_since_ns = None;
     }
 
-    /// The primary was told that nothing more comes, and has answered everything.
+    /// The leader was told that nothing more comes, and has answered everything.
     pub(crate) fn has_done_all(&self) -> bool {
         self.ended && self.queue.is_empty()
     }

@@ -1,8 +1,8 @@
-//! The commands of a client that the leader has not answered, in order. Each is kept until it is
-//! answered: a primary that hands over says that the rest was not run, and the next one gets it.
+//! A proxied client's unanswered commands, in order. They are kept so that they can be resent to
+//! the next leader after a hand-over.
 //!
-//! Invariant: what stands first is not answered here alone (`instead` without a text); that is
-//! said at once.
+//! Invariant: the first item is never a purely local reply (`instead` without command text), since
+//! that is sent at once.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ pub enum Kind {
     Plain,
     Watch,
     Unwatch,
-    /// SUBSCRIBE or its kin.
+    /// SUBSCRIBE or related commands.
     Subscribe,
     /// MULTI, what was queued, and EXEC: replies to all but the last are not the client's.
     Exec,
@@ -34,12 +34,12 @@ pub struct Passed {
     pub silent: bool,
     /// It changes nothing: may be run twice.
     pub harmless: bool,
-    /// It reads data, perhaps more than a primary bears.
+    /// A read, which might overload the leader.
     pub reads: bool,
     pub blocking: bool,
-    /// The primary has said that this read waits there, so it is no suspect if that one is lost.
+    /// The leader has said that this read waits there, so it is no suspect if that one is lost.
     pub is_blocked: bool,
-    /// For how long, if that is bounded.
+    /// The blocking timeout, if any.
     pub patience: Option<Box<BlockingTimeout>>,
     /// Replies before the one that is the client's.
     pub hidden: usize,
@@ -61,9 +61,9 @@ pub struct Queue {
     used: usize,
     sent: usize,
     passed: VecDeque<Passed>,
-    /// What the client had set at the first of them.
+    /// The session state at the first queued command.
     session: Vec<u8>,
-    /// Keys are watched at the primary: at the first of them, and behind the last.
+    /// Keys are watched at the leader: at the first of them, and behind the last.
     watching: bool,
     watches: bool,
     /// The client has a part of the first one's reply.
@@ -96,7 +96,7 @@ impl Queue {
         self.watches
     }
 
-    /// Whether what comes behind the last command needs the same connection with the primary.
+    /// Whether what comes behind the last command needs the same connection with the leader.
     pub fn binds_connection(&self) -> bool {
         self.watches || self.passed.iter().any(|passed| passed.kind == Kind::Subscribe)
     }
@@ -105,13 +105,13 @@ impl Queue {
         self.passed.iter().any(|passed| passed.blocking)
     }
 
-    /// The next command waits for a key, and no primary has heard of it.
+    /// The next command waits for a key, and no leader has heard of it.
     pub fn will_wait_for_key(&self) -> bool {
         let waits = |passed: &Passed| passed.blocking && !passed.harmless;
         !self.is_under_way() && self.passed.front().is_some_and(waits)
     }
 
-    /// Something of what is here was sent to the primary.
+    /// Something of what is here was sent to the leader.
     pub fn is_under_way(&self) -> bool {
         self.sent > self.used
     }
@@ -120,7 +120,7 @@ impl Queue {
         self.sent == self.text.len()
     }
 
-    /// The primary may have begun with the first one, which waits from then on.
+    /// The leader may have begun with the first one, which waits from then on.
     pub fn begin_wait(&mut self, now_ns: u64) {
         let asked = self.is_asked();
         let first = self.passed.front_mut().filter(|_| asked);
@@ -129,8 +129,7 @@ impl Queue {
         }
     }
 
-    /// The next primary gets the first one, which may have waited elsewhere: it has what is left of
-    /// its time.
+    /// Before a resend, reduces the first command's timeout to the time remaining.
     pub fn shorten_wait(&mut self, now_ns: u64) {
         let Some(first) = self.passed.front_mut().filter(|_| self.sent == self.used) else {
             return;
@@ -145,7 +144,7 @@ impl Queue {
         self.text.splice(start + word.start..start + word.end, shorter);
     }
 
-    /// The first one waits at the primary. The next primary is to get this command in its place.
+    /// The first one waits at the leader. The next leader is to get this command in its place.
     pub fn replace_first(&mut self, command: Vec<u8>) {
         let asked = self.is_asked();
         let Some(first) = self.passed.front_mut().filter(|first| asked && first.hidden == 0) else {
@@ -190,7 +189,7 @@ impl Queue {
         self.passed.push_back(passed);
     }
 
-    /// What was answered here has its place behind what is under way.
+    /// Queues a local reply after the commands in flight.
     pub fn push_said(&mut self, bytes: Vec<u8>) {
         if bytes.is_empty() {
             return;
@@ -199,7 +198,7 @@ impl Queue {
         self.passed.push_back(Passed { instead: Some(bytes.into()), ..Passed::default() });
     }
 
-    /// The next bytes for the primary, not more than so many.
+    /// The next bytes for the leader, not more than so many.
     pub fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
         let end = self.text.len().min(self.sent.saturating_add(bytes_max));
         let bytes = self.text[self.sent..end].to_vec();
@@ -274,7 +273,7 @@ impl Queue {
         }
     }
 
-    /// The primary is lost, and one of the reads that it had may be why: none of them is run again.
+    /// The leader is lost, and one of the reads that it had may be why: none of them is run again.
     /// Each is answered with an error, in its turn.
     pub fn give_up_reads(&mut self, error: &str) {
         let (text, sent) = (std::mem::take(&mut self.text), self.sent);
@@ -312,9 +311,8 @@ impl Queue {
         self.sent = 0;
     }
 
-    /// The primary that had some of it is one no more, and has not run what is not answered, or it
-    /// may be run again: all of it is for the next. Returns whether keys were watched there that
-    /// an EXEC still to come rests on; one that is here already answers as if they had changed.
+    /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.
+    /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
     pub fn rewind(&mut self) -> bool {
         self.sent = self.used;
         self.passed.iter_mut().for_each(|passed| passed.hidden_left = passed.hidden);
@@ -335,7 +333,7 @@ impl Queue {
         }
     }
 
-    /// Instead of a transaction the primary gets UNWATCH, and the client a null.
+    /// Instead of a transaction the leader gets UNWATCH, and the client a null.
     fn give_up_exec(&mut self, place: usize) {
         let before: usize = self.passed.iter().take(place).map(|passed| passed.bytes).sum();
         let passed = &mut self.passed[place];
@@ -355,12 +353,12 @@ impl Queue {
         (passed.hidden, passed.hidden_left) = (0, 0);
     }
 
-    /// What a new primary has to be told before anything else.
+    /// What a new leader has to be told before anything else.
     pub fn session(&self) -> &[u8] {
         &self.session
     }
 
-    /// Nobody is there to do any of it: an error for each.
+    /// Answers every queued command with an error.
     pub fn refuse_all(&mut self, error: &str, out: &mut Vec<u8>) {
         for passed in &self.passed {
             match &passed.instead {
@@ -372,7 +370,7 @@ impl Queue {
         *self = Queue::default();
     }
 
-    /// As this node's own input, for when it is the primary.
+    /// Encodes the queue as local input, for when this node becomes the leader.
     pub fn unroll(&self) -> Vec<u8> {
         let mut out = self.session.clone();
         let mut start = self.used;

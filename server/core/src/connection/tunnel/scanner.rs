@@ -1,4 +1,4 @@
-//! The ends of a leader's replies, found without a look at what they say. Bytes come in any pieces.
+//! Finds reply boundaries in the leader's RESP stream, incrementally and without decoding values.
 
 use memchr::memchr;
 
@@ -13,7 +13,7 @@ pub enum What {
     Reply { array: bool },
     /// An out-of-band message, or a part of one: no command's reply.
     Push,
-    /// A word of the primary itself, of which more is to come, or all of it: its letter.
+    /// A word of the leader itself, of which more is to come, or all of it: its letter.
     Inner(Option<u8>),
     /// No reply begins like this.
     Broken,

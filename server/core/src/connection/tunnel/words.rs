@@ -37,7 +37,7 @@ use std::ops::Range;
 use engine::args::Args;
 use engine::number::parse_i64;
 
-/// What a primary says last.
+/// What a leader says last.
 pub const GO_ON: &[u8] = b"\0B\n";
 pub const CLOSE: &[u8] = b"\0C\n";
 pub const GO_ON_LETTER: u8 = b'B';

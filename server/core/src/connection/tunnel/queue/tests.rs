@@ -190,7 +190,7 @@ fn without_a_primary_each_gets_its_error() {
     assert!(queue.is_empty() && queue.bytes() == 0);
 }
 
-/// A long transaction does not go out at once: the primary answers its first commands meanwhile.
+/// A long transaction does not go out at once: the leader answers its first commands meanwhile.
 #[test]
 fn a_transaction_is_answered_while_it_is_sent() {
     let mut queue = Queue::default();
