@@ -190,7 +190,7 @@ fn list_piece(context: &Context, clients: &Clients, listing: &mut Listing, count
 /// One line of CLIENT LIST, with Redis's field names. `runs`: it is the client that asks.
 pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> String {
     let seconds = |since_ns: u64| context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
-    // What is under way is not counted yet.
+    // What is in progress is not counted yet.
     let under_way = u64::from(runs || !matches!(c.waiting, Waiting::Nothing));
     let mut line = Line(Vec::with_capacity(LINE_BYTES));
     line.number("id=", c.client_id).address(" addr=", c.peer).address(" laddr=", c.local);

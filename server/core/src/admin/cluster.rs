@@ -1,5 +1,5 @@
 //! CLUSTER: the nodes as one shard of Redis Cluster, whose master has all slots. With
-//! `cluster-endpoint core` each core of the leader is a master. Where leaders are spread every node
+//! `cluster-endpoint core` each core of the leader is a master. With per-shard leaders every node
 //! is one, and no replicas are listed.
 //!
 //! Clients fail on a slot without an owner, on an empty host, and on an address with two roles. No

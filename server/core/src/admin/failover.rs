@@ -1,5 +1,6 @@
-//! FAILOVER: the lead goes to another node, planned. As in Redis it is only begun here; INFO says
-//! how far it is (`master_failover_state`) and how the last one went (`quoring_last_failover`).
+//! FAILOVER: the leadership goes to another node, planned. As in Redis it is only begun here; INFO
+//! says how far it is (`master_failover_state`) and how the last one went
+//! (`quoring_last_failover`).
 
 use engine::args::Args;
 use engine::error::{CommandError, NOT_AN_INTEGER, SYNTAX};

@@ -1,4 +1,4 @@
-//! HELLO: who a client is, and which protocol it speaks.
+//! HELLO: authentication, client name and protocol version.
 
 use engine::args::Args;
 use engine::number::parse_i64;

@@ -1,5 +1,4 @@
-//! NODES: who is in the cluster, and changes of that. What is asked for is only begun here; NODES
-//! says how far it is.
+//! NODES: lists the members, starts membership changes, and shows their progress.
 
 use std::net::SocketAddr;
 
@@ -125,7 +124,7 @@ pub(crate) fn describe_nodes(
     text
 }
 
-/// The first core answers NODES SPLIT.
+/// The coordinator answers NODES SPLIT.
 pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answer {
     if !context.is_coordinator() {
         return Answer::Done;
@@ -139,7 +138,7 @@ pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answ
     Answer::Text(format!("shards={} split={state}\r\n", context.shard_count()))
 }
 
-/// Only the first core can tell silence.
+/// Only the coordinator can tell silence.
 fn is_heard(replication: &Replication, groups: &GroupsSeen, node: NodeId) -> bool {
     replication.links.is_linked(node) && !groups.silent.contains(&node.0)
 }
@@ -168,7 +167,7 @@ fn describe_lack(context: &Context, replication: &Replication, groups: &GroupsSe
     format!("no leader: {reached} of {} voters reached, {needed} needed\r\n", voters.len())
 }
 
-/// The first core has the word, the others have none.
+/// Only the coordinator core executes the order.
 pub(crate) fn answer_members(
     context: &Context,
     store: &mut Store,

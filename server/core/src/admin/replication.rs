@@ -48,7 +48,7 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
             let way = seen.ways.entry(node.0).or_default();
             *way = replica.group.catch_up_way(node).max(*way);
         }
-        // Where leaders are spread a node lags only in what it has of the shards that are led here,
+        // With per-shard leaders a node lags only in what it has of the shards that are led here,
         // and is a voter if it votes in the first.
         let all = replication.roster().nodes.iter().map(|known| known.node).filter(|_| is_spread);
         for node in all.clone().filter(|node| !replica.executes() || !members.contains(*node)) {
@@ -175,7 +175,7 @@ fn info_history(context: &Context) -> String {
     )
 }
 
-/// REPLICAOF host port | NO ONE. Nobody follows a Redis; who leads is what it is asked to be.
+/// REPLICAOF host port | NO ONE. Only NO ONE on a leader succeeds, as a no-op.
 pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, args: Args<'_>) {
     let leads = !replication.replicas.is_grouped() || replication.leadership.leads();
     if leads && args.is(1, "no") && args.is(2, "one") {

@@ -1,4 +1,4 @@
-//! The check of a client's rights, on each way that its commands take.
+//! ACL checks for direct commands, EXEC and script calls.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use crate::store::Store;
 const NO_DIRECTORY: &str =
     "ERR there is no data directory to save to: the server runs with --durability none";
 
-/// BGSAVE [SCHEDULE], and BGREWRITEAOF, which wants the log to be shorter. What is under way is
+/// BGSAVE [SCHEDULE], and BGREWRITEAOF, which wants the log to be shorter. What is in progress is
 /// not begun again; what follows it is.
 pub(crate) fn bgsave(
     store: &Store,

@@ -90,7 +90,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Tells this core's subscribers on the Sentinel port that the lead has moved.
+/// Tells this core's subscribers on the Sentinel port that the leadership has moved.
 pub(crate) fn publish_switch(
     context: &Context,
     replication: &Replication,

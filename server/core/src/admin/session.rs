@@ -1,4 +1,4 @@
-//! Commands of one connection: PING, SELECT and their kin.
+//! Commands of one connection: PING, SELECT and related commands.
 
 use engine::args::Args;
 use engine::command::parse;

@@ -1,5 +1,5 @@
-//! NODES SHARDS and NODES BALANCE PLAN: where the shards are, and where they are to go. The first
-//! core answers.
+//! NODES SHARDS and NODES BALANCE PLAN: where the shards are, and where they are to go. The
+//! coordinator answers.
 
 use engine::reply::Reply;
 use engine::slot::first_slot_of;

@@ -105,7 +105,7 @@ pub(crate) fn on_unwatch(store: &mut Store, waiting: &mut WaitingRoom, keys: Vec
     }
 }
 
-/// Whether every watched key is as it was; the watches end. Their shards are in hand.
+/// Whether every watched key is as it was; the watches end. Their shards are held here.
 pub(crate) fn watched_keys_hold(
     context: &Context,
     store: &mut Store,

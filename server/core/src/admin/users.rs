@@ -1,4 +1,4 @@
-//! Users on their way into the system keyspace, and from there to the clients (ADR 44).
+//! Stores ACL users in the system keyspace, and applies changes to connected clients (ADR 44).
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
 
-/// The first core of a leader stores the users of its configuration that have no record yet.
+/// The coordinator of a leader stores the users of its configuration that have no record yet.
 pub(crate) fn store_configured(
     context: &mut Context,
     store: &mut Store,

@@ -1,6 +1,5 @@
-//! The schedule of the archive: cuts, and the archiver's steps beside the first core (ADR 47).
-//!
-//! The other cores only keep their logs for it. `core/archive.rs` has the flows.
+//! Schedules the archive's cuts (consistent points across all shards) and background steps, on the
+//! coordinator core (ADR 47). Other cores only retain their logs. See `core/archive.rs`.
 
 use std::collections::VecDeque;
 
@@ -42,7 +41,7 @@ pub struct Archiving {
     pub poll: Option<Poll>,
     pub marks: VecDeque<(String, Asker)>,
     pub wants_base: bool,
-    /// Where leaders are spread: the cut under way, and those since the last step.
+    /// With per-shard leaders: the cut in progress, and those since the last step.
     pub cutting: Cutting,
     pub cuts: WaitingCuts,
     pub departures: Departures,
@@ -55,17 +54,17 @@ pub struct Archiving {
     leader: Option<(NodeId, u64)>,
     /// A leader's objection holds until then.
     foreign_until_ns: u64,
-    /// The step under way is of an earlier location.
+    /// The step in progress is of an earlier location.
     is_step_obsolete: bool,
     /// Consecutive steps without access, and those that have found no archive.
     failed_steps: u64,
     empty_steps: u64,
-    /// The archiver between its steps, and the lead of its last one.
+    /// The archiver between its steps, and the leadership of its last one.
     idle: Option<Box<ArchiveStep>>,
     lead: Option<LeaderEpoch>,
     is_stepping: bool,
     next_step_ns: u64,
-    /// Where leaders are spread the steps of a base write no log objects of their own.
+    /// With per-shard leaders the steps of a base write no log objects of their own.
     next_object_ns: u64,
     need: Need,
     rehearsed_ns: u64,
@@ -103,7 +102,7 @@ impl Archiving {
     }
 
     /// Whether this node lacks access to the archive or its key, or finds another one or none
-    /// there. Only the first core knows.
+    /// there. Only the coordinator knows.
     pub fn is_unusable(&self) -> bool {
         self.failed_steps >= FAILED_STEPS_MAX || self.empty_steps > ARCHIVE_WATCH_STEPS
     }
@@ -309,7 +308,7 @@ impl Archiving {
         context.outputs.push(Output::Log(StorageOperation::Archive(Box::new(step))));
     }
 
-    /// Returns the need of the base under way.
+    /// Returns the need of the base in progress.
     pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
         (self.is_stepping, self.due_ns) = (false, 0);
         if std::mem::take(&mut self.is_step_obsolete) {
@@ -340,7 +339,7 @@ impl Archiving {
         context.config.archive.rehearse_every_ms.is_some_and(|every_ms| passed_ms >= every_ms)
     }
 
-    /// False if one is under way, or has failed at once.
+    /// False if one is in progress, or has failed at once.
     pub fn start_rehearsal(&mut self, context: &mut Context, lacks: impl Fn(u16) -> bool) -> bool {
         if let Some(error) = self.figures.error.clone().filter(|_| !self.figures.rehearses) {
             self.on_rehearsed(context, Err(error));

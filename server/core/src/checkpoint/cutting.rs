@@ -1,4 +1,4 @@
-//! The state of a cut where leaders are spread. `core/cuts.rs` has the flow.
+//! State of an archive cut (a consistent point) with per-shard leaders. See `core/cuts.rs`.
 
 use replication::group::NodeId;
 
@@ -8,7 +8,7 @@ use crate::mesh::cuts::Note;
 pub struct Cutting {
     /// This core's part in the newest cut that it has heard of.
     pub part: Option<Part>,
-    /// On the first core of the first shard's leader.
+    /// On the coordinator of the first shard's leader.
     pub attempt: Option<Attempt>,
     /// Attempts in a row in which a core was late.
     pub late_count: u32,

@@ -12,7 +12,7 @@ pub struct Departures {
     pub waits_until_ns: Option<u64>,
     /// The node's stop waits no longer.
     pub may_stop: bool,
-    /// The rest is of the first core. Stopping nodes, this one too, and when each last said so.
+    /// The rest is of the coordinator. Stopping nodes, this one too, and when each last said so.
     pub nodes: BTreeMap<NodeId, (Departure, u64)>,
     pub final_cut: Option<FinalCut>,
     pub next_tick_ns: Option<u64>,

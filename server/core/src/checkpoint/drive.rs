@@ -1,4 +1,4 @@
-//! The turn of the checkpoints: one begins, advances by a slice, ends or is removed.
+//! Starts, advances, completes and removes checkpoints, one slice per event loop pass.
 
 use base::directory::catalogue::Files;
 use base::directory::orders::StorageOperation;
@@ -20,7 +20,7 @@ use crate::metrics::stats::CheckpointStats;
 use crate::store::Store;
 
 impl Checkpoints {
-    /// Goes on with the checkpoint under way, or begins one. Returns a finished one of a group.
+    /// Goes on with the checkpoint in progress, or begins one. Returns a finished one of a group.
     pub(crate) fn drive_checkpoints(
         &mut self,
         context: &mut Context,
@@ -39,7 +39,7 @@ impl Checkpoints {
         self.advance_checkpoint(context, store, groups)
     }
 
-    /// Every core says once that its log holds what its start had to say.
+    /// Announces, once, that this core's startup records are durable.
     fn note_own_start(&mut self, context: &mut Context, store: &Store) {
         let Some(log) = &store.log else { return };
         if self.own_started || log.durable() < store.start_lsn {
@@ -58,7 +58,7 @@ impl Checkpoints {
         self.may_release = true;
     }
 
-    /// Every core's log has what its start had to say, of shards that were elsewhere before too.
+    /// Whether all cores' startup records are durable, including those of reassigned shards.
     pub(crate) fn all_started(&self) -> bool {
         self.starting == 0
     }
@@ -95,7 +95,7 @@ impl Checkpoints {
         }
         let began = self.begin_checkpoint_of(context, store, shard, groups.group);
         if !began {
-            // Nothing tells when it can.
+            // No event signals readiness, so poll.
             self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;
         }
         began
@@ -117,7 +117,7 @@ impl Checkpoints {
             return false;
         }
         if !held.effects.is_empty() {
-            // Who waited for a release has gone on behind the turn's entries.
+            // A resumed client has written since this turn's entries were closed.
             return false;
         }
         let index = Index(held.open_index() - 1);
@@ -136,7 +136,7 @@ impl Checkpoints {
         debug_assert_eq!(began_at, index.0);
         self.due.retain(|due| *due != shard);
         self.begun += 1;
-        // No two cores of a start give the same.
+        // Unique across the cores of this process.
         let number = self.begun * context.config.cores as u64 + u64::from(context.id);
         let stamp = self.incarnation.0 << 32 | number;
         let (at, now_ns) = ((term, index), context.now.mono_ns);
@@ -374,7 +374,7 @@ impl Checkpoints {
         self.asked.is_empty() && self.round.is_none()
     }
 
-    /// When the checkpoint under way wants a turn although nothing may happen.
+    /// When the checkpoint in progress wants a turn although nothing may happen.
     pub(crate) fn checkpoint_wake_ns(
         &self,
         context: &Context,

@@ -1,9 +1,8 @@
-//! Checkpoints of a core's shards: when one is due, one shard at a time, a slice a turn; and the
-//! log's segments that are not needed once they are there. Lives on the core; no I/O of its own.
+//! Schedules checkpoints of a core's shards, one shard at a time and incrementally, and determines
+//! which log segments they make obsolete. No I/O of its own.
 //!
-//! - [`round`]: one checkpoint under way. [`drive`]: their turn.
-//!   [`pinned`]: what keeps the log long. [`space`]: what the volume bears. [`presence`]: whether
-//!   the log's files are still there. [`archiving`]: the schedule of the archive.
+//! - [`round`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
+//!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 
 pub mod archiving;
 pub mod cutting;
@@ -45,20 +44,20 @@ pub struct Checkpoints {
     asked: VecDeque<u16>,
     /// One of those failed.
     asked_failed: bool,
-    /// The round under way began before its shard was asked for, and the shard has changed between:
-    /// another one is to follow.
+    /// The round in progress began before its shard was asked for, and the shard has changed
+    /// between: another one is to follow.
     asked_since: bool,
-    /// Changes of the shard that the round under way has, and bytes of entries.
+    /// Changes of the shard that the round in progress has, and bytes of entries.
     changes_taken: u64,
     logged_taken_bytes: u64,
-    /// Who is told when those are done.
+    /// Requests to answer when the `asked` checkpoints complete.
     waiting: Vec<Asker>,
     /// Shards whose log has grown enough, or whose last checkpoint failed.
     due: VecDeque<u16>,
     /// A file that is not needed any more is being removed.
     removing: bool,
-    /// Cores on whose disk is not yet what their start had to say: until there is none, a shard's
-    /// log may still hold what another start would have to cut.
+    /// Cores whose startup records are not durable yet. Until there are none, a shard's log may
+    /// hold entries that another restart would truncate.
     starting: usize,
     own_started: bool,
     incarnation: Incarnation,
@@ -175,13 +174,13 @@ impl Checkpoints {
         self.files[usize::from(shard)].newest() > index
     }
 
-    /// Whether one of a shard is under way that counts: it is as of what is released.
+    /// Whether one of a shard is in progress that counts: it is as of what is released.
     pub(crate) fn will_have(&self, shard: ShardId, released: Index) -> bool {
         let of_shard = |round: &&Round| round.shard() == shard.0 && round.index() <= released;
         self.round.as_ref().filter(of_shard).is_some()
     }
 
-    /// Whether an operation on a file of checkpoints may be under way.
+    /// Whether an operation on a file of checkpoints may be in progress.
     pub fn uses_directory(&self) -> bool {
         self.round.is_some() || self.removing
     }
@@ -198,7 +197,7 @@ impl Checkpoints {
         self.files_mut(shard).add(index, bytes);
     }
 
-    /// The shard whose checkpoint is under way, or next.
+    /// The shard whose checkpoint is in progress, or next.
     pub fn current_shard(&self) -> Option<u16> {
         self.round.as_ref().map(Round::shard).or_else(|| self.next_shard())
     }

@@ -1,10 +1,9 @@
-//! The log lets go of a segment once two checkpoints of every shard with entries in it have these.
-//! A shard that is hardly written to would keep all that comes behind its last entry, and where
-//! few entries share a write, the log takes many times what they hold. So a checkpoint is due too
-//! once much was written to the log since the one before, to whichever shards.
+//! Keeps idle shards from blocking log truncation. A segment is freed once two checkpoints of every
+//! shard in it cover its entries. A rarely written shard would pin all later segments, and small
+//! writes take many times their size. So overall log growth also triggers checkpoints.
 //!
-//! A shard's older checkpoint never has its last entry: one that nobody writes to gets an entry
-//! that changes nothing, so that a second checkpoint can stand behind its last change.
+//! A shard's older checkpoint never has its last entry, so an idle shard gets an empty entry, which
+//! allows a second checkpoint after its last change.
 
 use base::limits::{LOG_LOOKS, LOG_PER_CHECKPOINT};
 
@@ -35,7 +34,7 @@ impl Checkpoints {
         store: &mut Store,
         decides: impl Fn(u16) -> bool,
     ) {
-        // What the last turn had no place for, as the lead was lost, is not this one's to do.
+        // What the last turn had no place for, as the leadership was lost, is not this one's to do.
         self.growth.advancing.clear();
         let Some(log) = &store.log else { return };
         let written_bytes = log.written_bytes();
@@ -63,7 +62,7 @@ impl Checkpoints {
                 self.advance(store, shard);
             }
         }
-        // Who gets an entry has a checkpoint due the next time.
+        // A shard that gets an empty entry is due for a checkpoint at the next check.
         if self.growth.advancing.is_empty() {
             self.growth.look_at_bytes = long_bytes + whole_bytes / LOG_LOOKS;
         }

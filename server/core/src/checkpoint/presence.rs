@@ -1,5 +1,5 @@
-//! The log's files while the server runs: writes go on into one that somebody has removed or put
-//! elsewhere, and no start would find them. Lives on each core.
+//! Detects log files that are deleted or moved while open. Writes to them would still succeed, but
+//! recovery would not find them. Each core checks its own log.
 
 use base::config::Durability;
 use base::directory::segment_path;
@@ -11,9 +11,8 @@ use crate::context::Context;
 use crate::store::Store;
 
 impl Checkpoints {
-    /// At most once a second, before a write and while there are some, or none is taken: whether
-    /// the segment being written is where it was. What is in memory goes into checkpoints where it
-    /// is not.
+    /// Checks that the current segment still exists, at most once a second, while writes occur or
+    /// are refused. If it is gone, memory is saved to checkpoints.
     #[inline]
     pub(crate) fn look_for_log(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
         if context.now.mono_ns >= self.presence.next_look_ns {
@@ -29,9 +28,8 @@ impl Checkpoints {
         }
     }
 
-    /// Says outside the log how far it goes: with the first write of a start, and at its end. What
-    /// a server that is killed has written since is missed only where another record names it, or
-    /// the next segment.
+    /// Records the log's end outside the log, at the first write and at shutdown. After a crash,
+    /// lost later records are detected only if another record or the next segment refers to them.
     pub(crate) fn tell_reach(&mut self, context: &Context, durable: Lsn) {
         self.presence.reach_told = true;
         // Otherwise a power cut may take what was written.

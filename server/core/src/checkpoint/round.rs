@@ -1,5 +1,5 @@
-//! One checkpoint under way: blocks from the walk of the shard to the writer of its file, no more a
-//! turn than a core's other work allows, no more a second than the operator does.
+//! One checkpoint in progress: passes blocks from the shard scan to the file writer, within a
+//! budget per event loop pass and the configured rate limit.
 
 use base::limits::{CHECKPOINT_SLICE_BYTES, CHECKPOINT_SLICES_PER_SECOND_MIN};
 use engine::checkpoint::{Contents, Progress};

@@ -1,15 +1,14 @@
 //! The volume of the data directory, shared by the logs and checkpoints of all cores: how long a
 //! log may get, and what is kept free for the next checkpoints. Lives on each core.
 //!
-//! A core knows what it has itself and what the volume has left, and takes the other cores for its
-//! like: keys are spread evenly over them. Where they are not, space is short somewhat sooner or
-//! later.
+//! A core knows its own usage and the free space, and assumes that other cores use the same: keys
+//! are spread evenly over them. Where they are not, space is short somewhat sooner or later.
 //!
 //! While space is short:
 //! - The shards that keep the log long get checkpoints at once.
 //! - The newest checkpoint of each shard is read whole. Then it is the only one that is kept.
-//! - New segments are made of those that were let go.
-//! - Clients wait a moment for what that frees. Then what may grow is refused.
+//! - New segments are recycled from freed ones.
+//! - Clients wait a moment for space. Then writes that add data are refused.
 
 use base::limits::{
     LOG_LOOKS, LOG_PARTS, SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST, SEGMENT_RETRY_NS,
@@ -24,10 +23,10 @@ use super::Checkpoints;
 use crate::context::Context;
 use crate::store::Store;
 
-/// Of how writes are refused the log tells once that lasts, and no more often.
+/// Refused writes are logged after this long, and at most this often.
 const TOLD_NS_MIN: u64 = 1_000_000_000;
 
-/// What a core makes of the volume.
+/// A core's view of disk space.
 #[derive(Default)]
 pub struct Space {
     /// There is too little for the next checkpoints beside what is there.
@@ -65,7 +64,7 @@ pub struct Holdings {
     pub data_bytes: u64,
     /// What the next checkpoint takes, at most.
     pub next_bytes: u64,
-    /// What there is of one under way.
+    /// What there is of one in progress.
     pub written_bytes: u64,
 }
 
@@ -274,7 +273,7 @@ impl Checkpoints {
         true
     }
 
-    /// What may grow cannot be taken, and soon it can: clients wait for it instead of an error.
+    /// Whether writes should wait, rather than fail, because space is about to be freed.
     pub(crate) fn waits_for_space(&self, context: &Context, store: &Store) -> bool {
         let Some(Lack::Space) = store.log.as_ref().and_then(LogWriter::full_for) else {
             return false;

@@ -16,7 +16,7 @@ use crate::mesh::message::Message;
 use crate::store::Store;
 
 impl WaitingRoom {
-    /// A blocking command found nothing: its client waits. The shards of its keys are in hand.
+    /// A blocking command found nothing: its client waits. The shards of its keys are held here.
     pub(crate) fn begin_waiting(
         &mut self,
         context: &mut Context,

@@ -1,4 +1,4 @@
-//! Commands of other cores that wait here for a turn with room.
+//! Commands forwarded by other cores that exceeded the budget of an event loop pass.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! CLIENT LIST of a crowd, made over several turns.
+//! CLIENT LIST for many clients, built over several event loop passes.
 //!
 //! Invariant: a client that stays connected meanwhile has exactly one line.
 

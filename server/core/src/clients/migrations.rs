@@ -1,4 +1,4 @@
-//! The MIGRATE commands that are under way on a core, and its idle connections to their targets.
+//! The MIGRATE commands that are in progress on a core, and its idle connections to their targets.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,8 +23,8 @@ pub struct Migrations {
 }
 
 pub struct Migration {
-    /// The client's count of commands, and the period of the lead. If either moves on, the command
-    /// has gone to another leader.
+    /// The client's count of commands, and the period of the leadership. If either moves on, the
+    /// command has gone to another leader.
     pub begun_at: (u64, LeaderEpoch),
     /// In the order of their RESTORE commands.
     pub keys: Vec<SentKey>,

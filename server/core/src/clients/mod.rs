@@ -2,7 +2,7 @@
 //!
 //! - [`table`]: their connections. [`ahead`]: a pipeline, read ahead. [`unread`]: output limits.
 //! - [`waiting_room`]: those that cannot go on. [`blocking`]: those of them that wait for keys.
-//! - [`migrations`]: those that wait for another server. [`listings`]: CLIENT LIST under way.
+//! - [`migrations`]: those that wait for another server. [`listings`]: CLIENT LIST in progress.
 
 pub mod ahead;
 pub mod blocking;
@@ -162,7 +162,7 @@ impl Clients {
         }
     }
 
-    /// The client reads. Links and connections to the primary are not looked at for that.
+    /// The client reads. Links and connections to the leader are not looked at for that.
     pub(crate) fn on_sent_part(&mut self, context: &Context, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.taken_ns = context.now.mono_ns;

@@ -20,9 +20,9 @@ pub struct Connections {
     bytes: usize,
     /// The same for the answers of unknown size that they await of other cores.
     unsized_answers: usize,
-    /// Closed ones that sent other cores commands, and how many have not been answered. Those are
-    /// run, so that what is done of a pipeline is always its beginning; and so long their client
-    /// counts as one: whoever comes, asks for much and goes, over and over, gets no further.
+    /// Closed connections and their unanswered forwarded commands. Those still run, so a pipeline
+    /// always executes as a prefix. The client counts towards `maxclients` meanwhile, so
+    /// reconnecting cannot pile up work.
     departed: HashMap<ConnId, usize>,
     /// What the log said of those that were closed for what they did.
     pub told_of: LineRate<(SocketAddr, &'static str)>,

@@ -1,8 +1,8 @@
-//! The waiting room: every client whose command cannot go on, by reason and deadline.
+//! All waiting clients, by reason and deadline. A line is the queue for a lent-out shard.
 //!
-//! A change of state only wakes: it puts a client, a line or a shard's keys into the way out. The
-//! loop that runs commands empties that after each command and each input. So no change of state
-//! runs a command, and a woken client runs before the next command of any other.
+//! A state change never runs a command. It only adds a client, a line or a shard's keys to the
+//! ready queue, which is drained after each command and each input. So a woken client runs before
+//! any other client's next command.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -79,7 +79,7 @@ pub struct WaitingRoom {
     by_shard: Vec<VecDeque<Parked>>,
     /// Shards with keys whose next client cannot be served until the running trip is over.
     deferred_keys: ShardSet,
-    /// The way out. Shards with keys that serve blocked clients come first.
+    /// The ready queue. Shards with keys that serve blocked clients come first.
     woken_keys: VecDeque<u16>,
     woken: VecDeque<Woken>,
 }
@@ -226,7 +226,7 @@ impl WaitingRoom {
         self.woken.extend(self.paused.drain(..).map(Woken::Client));
     }
 
-    /// The lead of some shard has changed, or time has passed.
+    /// The leadership of some shard has changed, or time has passed.
     pub fn wake_for_leads(&mut self) {
         // One that was woken otherwise, and waits again, stands there twice.
         self.for_leads.sort_unstable_by_key(|conn| (conn.index, conn.generation));

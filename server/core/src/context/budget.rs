@@ -1,5 +1,4 @@
-//! The work that this turn may still do, and what the last one had to leave to it. Lives on its
-//! core.
+//! A core's work budget for one turn (event loop pass), and work left from the previous turn.
 
 use base::limits::{
     ANSWERED_BYTES_PER_TURN_MAX, COMMANDS_PER_CLOCK_READING, COMMANDS_PER_TURN_MAX,

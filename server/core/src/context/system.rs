@@ -8,7 +8,7 @@ use crate::mesh::system::Currency;
 
 #[derive(Default)]
 pub struct SystemCopy {
-    /// Replaced by a message of the first core.
+    /// Replaced by a message of the coordinator.
     pub released: Records,
     /// The first shard's own records, during an operation that may change them.
     pub draft: Option<Records>,

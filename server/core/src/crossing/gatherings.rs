@@ -1,4 +1,4 @@
-//! The trips that this core has sent out for shards.
+//! This core's gatherings, or trips: requests that borrow shards for a cross-core command.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -24,7 +24,7 @@ pub struct Gatherings {
     /// have not answered.
     pub(crate) unreleased: HashMap<u64, Unreleased>,
     pub(crate) last_id: u64,
-    /// An operation runs here with shards of other cores in hand.
+    /// An operation runs here with shards of other cores held here.
     pub(crate) running: bool,
     /// The last one was turned back: no other sets out before this time.
     pub(crate) not_before_ns: u64,
@@ -42,7 +42,7 @@ impl Gatherings {
         *last = (*last).max(index);
     }
 
-    /// An operation begins to run with shards of other cores in hand. Returns the trip's number.
+    /// An operation begins to run with shards of other cores held here. Returns the trip's number.
     pub fn begin_run(&mut self) -> u64 {
         self.running = true;
         self.last_id += 1;
@@ -77,7 +77,7 @@ impl Gatherings {
         self.collecting.is_none() && now_ns >= self.not_before_ns
     }
 
-    /// Nothing is under way.
+    /// Nothing is in progress.
     pub fn is_idle(&self) -> bool {
         self.errands.is_empty()
             && self.cut.is_none()
@@ -86,7 +86,7 @@ impl Gatherings {
     }
 }
 
-/// The trip under way.
+/// The trip in progress.
 pub(crate) struct Trip {
     pub(crate) needed: ShardSet,
     /// So many of the queued operations were there when it set out.

@@ -1,4 +1,4 @@
-//! Questions that this core's clients have asked of all cores.
+//! Pending requests that this core has broadcast to all cores for its clients.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! The state of work under way between cores: [`forwards`], [`gatherings`], [`inquiries`].
+//! State of cross-core work: [`gatherings`] borrow shards, [`inquiries`] query all cores.
 
 pub mod gatherings;
 pub mod inquiries;

@@ -1,7 +1,7 @@
 //! This core's share of the memory that all cores share (`maxmemory`), and what it knows of the
 //! others. Plain numbers; lives on its core. See `docs/adr/0007`.
 //!
-//! Where leaders are spread a node cannot evict from the shards that it follows. So `maxmemory` is
+//! With per-shard leaders a node cannot evict from the shards that it follows. So `maxmemory` is
 //! cut into equal parts, one for each shard of the node that holds most. The shards that a node
 //! leads share their parts, and only they count. A shard may have a loan beyond its part.
 
@@ -15,12 +15,12 @@ pub struct Account {
     limit_bytes: u64,
     /// The part of it that the counted shards and clients may take.
     room_bytes: u64,
-    /// 0 while leaders are together.
+    /// 0 with a single leader.
     part_count: u16,
     /// Shards that this core leads, and that the others do.
     led: (u16, u16),
     /// By shard: the size up to which it counts as less than its part, and the bytes that do not
-    /// count for that reason. Empty while leaders are together.
+    /// count for that reason. Empty with a single leader.
     loans: Vec<(u64, u64)>,
     /// Followed shards, and their part of the clients.
     uncounted_bytes: u64,

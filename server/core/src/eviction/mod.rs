@@ -1,8 +1,8 @@
-//! `maxmemory`: what every core uses is kept known, keys go when all together use too much, and
-//! writes are refused when none can. See `docs/adr/0007`.
+//! Enforces `maxmemory`: tracks every core's usage, evicts keys when the total is too high, and
+//! refuses writes when nothing can be evicted. See `docs/adr/0007`.
 //!
-//! A core evicts from its own shards alone, and only those that are here: before a command that
-//! may need memory, and between turns. What goes is in the log as a deletion.
+//! A core evicts only from its own shards that are not lent out: before a command that may need
+//! memory, and between event loop passes. Evictions are logged as deletions.
 
 pub mod account;
 

@@ -100,7 +100,7 @@ pub enum Work {
     },
 }
 
-/// A long job gets all its shards at once, so it never waits with one in hand.
+/// A long job gets all its shards at once, so it never waits with one held here.
 pub enum Hand {
     Empty,
     Wants(ShardSet),

@@ -32,7 +32,7 @@ use crate::mesh::scripts::{Occupation, RunningFunction};
 pub struct LongJobs {
     /// The first that can run has the next slice.
     pub jobs: VecDeque<LongJob>,
-    /// Trips under way for them, also for those that are gone.
+    /// Trips in progress for them, also for those that are gone.
     trips: Vec<u64>,
     occupations: Vec<Occupation>,
     /// No trip sets out for them earlier: those who have waited go first.

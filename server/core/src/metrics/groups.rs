@@ -20,11 +20,12 @@ pub struct GroupsSeen {
     /// By node: how it gets what it lacks, and what it got so, as this node leads.
     pub(crate) ways: BTreeMap<u64, CatchUpWay>,
     pub(crate) caught: BTreeMap<u64, Caught>,
-    /// Nodes that have said nothing for too long, as the first core sees it: they talk to that one.
+    /// Nodes that have said nothing for too long, as the coordinator sees it: they talk to that
+    /// one.
     pub(crate) silent: BTreeSet<u64>,
     /// A line each.
     pub(crate) shards: BTreeMap<u16, String>,
-    /// How far a planned hand-over is, and how the last one went, as the first core sees it.
+    /// How far a planned hand-over is, and how the last one went, as the coordinator sees it.
     pub(crate) failover: Option<(&'static str, &'static str)>,
     /// The version of the cluster that all of them have.
     pub(crate) version: Option<Version>,

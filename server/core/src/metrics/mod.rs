@@ -1,4 +1,4 @@
-//! The figures of a core. They decide nothing.
+//! A core's statistics. They never affect behaviour.
 //!
 //! - [`stats`], [`rates`], [`calls`], [`errors`], [`turns`], [`groups`]: counters. [`snapshot`]:
 //!   all at one moment.

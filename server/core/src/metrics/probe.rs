@@ -1,4 +1,4 @@
-//! The questions of the metrics port to a core. Plain data, and the way back.
+//! Requests from the metrics endpoint to a core, and their responses.
 
 use super::snapshot::Snapshot;
 

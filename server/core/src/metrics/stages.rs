@@ -23,7 +23,7 @@ pub enum BatchNews {
         number: u64,
         is_awaited: bool,
     },
-    /// This node leads no more: none of those under way is released here.
+    /// This node leads no more: none of those in progress is released here.
     AllDropped,
 }
 
@@ -108,7 +108,7 @@ pub struct TurnEnd {
     pub durable: Lsn,
 }
 
-/// A batch under way.
+/// A batch in progress.
 struct Pending {
     number: u64,
     lsn: Lsn,

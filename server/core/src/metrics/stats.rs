@@ -32,7 +32,7 @@ pub struct CoreStats {
     pub gathered: u64,
     /// Messages of other nodes for shards that have no group here.
     pub group_messages_unknown: u64,
-    /// Clients' commands that were passed on to the primary.
+    /// Clients' commands that were passed on to the leader.
     pub tunnelled_commands: u64,
     /// Deleted elements that were freed beside the commands.
     pub freed: u64,
@@ -42,7 +42,7 @@ pub struct CoreStats {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckpointStats {
     pub in_progress: u64,
-    /// Of those under way: keys written or announced, of the keys that there were.
+    /// Of those in progress: keys written or announced, of the keys that there were.
     pub keys_taken: u64,
     pub keys_total: u64,
     /// Seconds since 1970 when the last one was there.

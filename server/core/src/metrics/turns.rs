@@ -1,5 +1,5 @@
-//! The durations of this core's turns, for INFO: a histogram of fixed size, filled once a turn with
-//! one clock reading. Lives on its core; never allocates.
+//! The durations of this core's turns (event loop passes), for INFO: a histogram of fixed size,
+//! filled once a turn with one clock reading. Lives on its core; never allocates.
 //!
 //! A turn can take long because the core did much, or because the machine ran something else
 //! meanwhile. The thread's CPU time tells the two apart, but reading it is a system call. So it is

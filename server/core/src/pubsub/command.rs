@@ -1,4 +1,4 @@
-//! PUBSUB: who listens to what, on all cores. Each core knows.
+//! The PUBSUB command, answered from this core's copy of the node's subscriptions.
 
 use engine::args::Args;
 use engine::command::table::unknown_or_arity;

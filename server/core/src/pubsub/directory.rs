@@ -1,6 +1,6 @@
-//! The subscriptions on this node, as one of its cores knows it.
+//! One core's index of all subscriptions on this node.
 //!
-//! Invariant: what nobody listens to is not in it.
+//! Invariant: every name in it has a subscriber.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Publishing where leaders are spread. Subscribers stay at their node, as in Redis Cluster.
-//! PUBLISH goes to all nodes, and a shard channel belongs to the leader of its slot.
+//! Publishing with per-shard leaders. Subscribers stay at their node, as in Redis Cluster. PUBLISH
+//! goes to all nodes, and a shard channel belongs to the leader of its slot.
 //!
 //! A message between nodes has any number of publications: the lengths of the channel and of the
 //! payload (u32 each, little-endian), then both. One without any says that the sender has dropped

@@ -17,7 +17,7 @@ impl Pubsub {
         if self.has_subscribers() { self.classes } else { Classes::default() }
     }
 
-    /// The lead is gone: what is not released may never have happened.
+    /// The leadership is gone: what is not released may never have happened.
     pub(crate) fn forget_unreleased(&mut self) {
         self.unreleased = Unreleased::default();
     }

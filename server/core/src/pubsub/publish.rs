@@ -1,5 +1,5 @@
-//! PUBLISH and SPUBLISH. A message is heard once everything that its client said before is
-//! released: whoever hears it finds what it is about, and nothing that could still be lost is told.
+//! PUBLISH and SPUBLISH. A message is delivered only after its client's earlier writes are released
+//! (durable and decided), so subscribers can read them and they cannot be lost.
 
 use std::sync::Arc;
 

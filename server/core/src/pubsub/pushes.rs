@@ -1,6 +1,6 @@
 //! Messages for single clients: invalidations and the lines of MONITOR.
 //!
-//! Invariant: a push stands behind the replies to all commands that its client has begun. So an
+//! Invariant: a push follows the replies to all commands that its client has begun. So an
 //! invalidation never overtakes the value that it is about.
 
 use engine::keyspace::notices::Client;

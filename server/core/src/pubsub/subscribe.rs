@@ -1,5 +1,5 @@
-//! SUBSCRIBE, UNSUBSCRIBE and their kin. A client's subscriptions lie on its core; the other cores
-//! know how many each core has.
+//! SUBSCRIBE, UNSUBSCRIBE and related commands. A client's subscriptions lie on its core; the other
+//! cores know how many each core has.
 
 use base::limits::DEFERRED_ENDS_MAX;
 use base::machine::io::ConnId;

@@ -49,7 +49,7 @@ use system::SystemLeases;
 
 use crate::links::Links;
 
-/// The part of a core that deals with other nodes. A lone server's has no replicas.
+/// The part of a core that deals with other nodes. A standalone server's has no replicas.
 pub struct Replication {
     pub leadership: Leadership,
     pub replicas: Replicas,

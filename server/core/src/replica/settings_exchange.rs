@@ -14,7 +14,7 @@ use crate::mesh::system::SettingsChange;
 
 #[derive(Default)]
 pub struct SettingsExchange {
-    /// Orders of this node's clients. The first one is under way.
+    /// Orders of this node's clients. The first one is in progress.
     pub(super) requests: VecDeque<Request>,
     pub(super) next_report_ns: u64,
     /// The last order that the leader has confirmed.

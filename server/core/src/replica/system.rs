@@ -1,4 +1,4 @@
-//! Followers' leases on their copies of the system keyspace (ADR 42). They live on the first core.
+//! Followers' leases on their copies of the system keyspace (ADR 42). They live on the coordinator.
 //!
 //! A follower reports its revision. The leader answers with a lease, or with its own records: a
 //! follower needs neither its disk nor the first shard's keys to know the users.
@@ -114,7 +114,7 @@ impl Replication {
         (!tells_state && self.lacks_lease(context)).then_some(refusal)
     }
 
-    /// Whether the first core may change the system keyspace without a client's command.
+    /// Whether the coordinator may change the system keyspace without a client's command.
     pub(crate) fn may_edit_system(&self, context: &Context, store: &Store) -> bool {
         self.decides(context) && !self.leadership.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
     }

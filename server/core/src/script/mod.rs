@@ -66,7 +66,7 @@ impl Scripts {
         }
     }
 
-    /// The script of an EVAL or its kin if it is cached, or the function of an FCALL.
+    /// The script of an EVAL or related commands if it is cached, or the function of an FCALL.
     pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, Habits)> {
         match calls_function(spec) {
             true => self.libraries.get(args.at(1)).map(|known| (known.flags, known.habits)),

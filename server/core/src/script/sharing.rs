@@ -37,7 +37,7 @@ struct Peer {
     /// The position when this start was first seen. It gets all scripts up to here.
     first_seen: u64,
     received: u64,
-    /// The position of the message under way, and the time to repeat it.
+    /// The position of the message in progress, and the time to repeat it.
     sent: Option<(u64, u64)>,
 }
 

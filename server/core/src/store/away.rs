@@ -1,12 +1,11 @@
-//! Shards of this core that are away with an operation of another core: what INFO tells of them
-//! meanwhile, and what is made up for once they are home.
+//! State of shards lent to another core: cached INFO statistics, and work due on their return.
 
 use base::placement::ShardSet;
 use engine::keyspace::Shard;
 use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
 
-/// What is told of a shard.
+/// A shard's statistics for INFO.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
     pub stats: ShardStats,
@@ -37,8 +36,8 @@ impl Figures {
 pub struct Away {
     /// By shard, as it was when it left last.
     pub(crate) figures: Vec<Figures>,
-    /// Those that were away when ended keys were looked for.
+    /// Shards that missed an expiry pass.
     pub(crate) unexpired: Vec<u16>,
-    /// Those that a change of members has waited for since they left.
+    /// Lent shards that a membership change is waiting for.
     pub(crate) recalled: ShardSet,
 }

@@ -1,4 +1,4 @@
-//! The open entries of the shards, and the fences of replies that rest on them.
+//! The shards' open log entries, and fences: the entries that a reply must wait for.
 
 use std::sync::Arc;
 
@@ -64,8 +64,7 @@ impl Store {
             .any(|shard| self.is_large_entry(context, *shard))
     }
 
-    /// An operation over several shards has run: what it wrote stands or falls with what it wrote
-    /// elsewhere, and with what is not released yet that it read.
+    /// Makes a multi-shard operation's writes atomic with each other and with its unreleased reads.
     pub(crate) fn link(&mut self, needed: &[u16]) {
         if self.log.is_none() || self.shards.are_spread() || is_planted(Fault::LinkForgotten) {
             return;
@@ -112,7 +111,7 @@ impl Store {
         self.transactions.linked.iter().any(|shard| !context.is_home(usize::from(*shard)))
     }
 
-    /// Whether replies wait until the log has what they tell.
+    /// Whether replies wait until their entries are durable.
     pub(crate) fn waits_for_log(&self, context: &Context) -> bool {
         self.log.is_some()
             && context.config.durability == Durability::Sync

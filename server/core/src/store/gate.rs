@@ -1,4 +1,4 @@
-//! The commit gate of a core: which entries a log write carries, and who waits for them.
+//! The commit gate: holds replies until their entries are released (durable and decided).
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use replication::ids::Lsn;
 use crate::mesh::message::{AnswerRef, Answers};
 use crate::metrics::stages::BatchNews;
 
-/// Who is told when entries are released.
+/// A recipient to notify when entries are released.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Waiter {
     /// A connection of this core with held replies.
@@ -20,7 +20,7 @@ pub enum Waiter {
     Gathering { core: u16, id: u64 },
 }
 
-/// A core; where leaders are spread, with the shard that its answers rest on.
+/// A core; with per-shard leaders, with the shard that its answers rest on.
 pub type Destination = (u16, u16);
 
 /// The entries closed in one turn, and who waits for them.
@@ -33,7 +33,7 @@ struct Batch {
     /// Entries of earlier batches that its waiters wait for too.
     fences: Vec<(u16, u64)>,
     waiters: Vec<Waiter>,
-    /// What other cores' connections are told, one batch a [`Destination`].
+    /// Replies for other cores' connections, batched by [`Destination`].
     answers: Vec<(Destination, Box<Answers>)>,
     /// Its waiters were told before it was durable.
     told: bool,
@@ -41,7 +41,7 @@ struct Batch {
 
 #[derive(Debug, Default)]
 pub struct Gate {
-    /// Closed batches whose write is under way, oldest first.
+    /// Closed batches whose write is in progress, oldest first.
     closed: VecDeque<Batch>,
     /// Durable ones, of which something waits for a transaction's other parts.
     durable: VecDeque<Batch>,
@@ -53,9 +53,8 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Waits until these entries are released: for what is being collected now or, where nothing
-    /// is, with the last write under way. An error if nothing is: then there is nothing to wait
-    /// for.
+    /// Adds a waiter to the open batch or, if that is empty, to the last batch in flight. Returns
+    /// the waiter as an error if there is nothing to wait for.
     pub fn wait(
         &mut self,
         waiter: Waiter,
@@ -70,8 +69,8 @@ impl Gate {
         Ok(())
     }
 
-    /// As [`Gate::wait`] for the answer to a command of another core's connection. False if
-    /// nothing is under way: then it may leave at once.
+    /// As [`Gate::wait`] for the answer to a command of another core's connection. False if nothing
+    /// is in progress: then it may leave at once.
     pub fn wait_with_answer(
         &mut self,
         core: Destination,
@@ -93,8 +92,7 @@ impl Gate {
         true
     }
 
-    /// What is being collected or, where nothing is, what the last write under way carries, or
-    /// what was written last.
+    /// The open batch if it has content, otherwise the newest unreleased batch.
     fn last_batch(&mut self, open_has_effects: bool) -> Option<&mut Batch> {
         if open_has_effects || !self.open.entries.is_empty() {
             Some(&mut self.open)
@@ -172,8 +170,8 @@ impl Gate {
         *self = Gate { news: std::mem::take(&mut self.news), ..Gate::default() };
     }
 
-    /// A shard's entries behind `released` may never be committed. Returns the answers and the
-    /// gatherings that may rest on them. Connections know their own fences.
+    /// A shard's entries after `released` may never be committed. Returns the answers and the
+    /// gatherings that may depend on them. Connections know their own fences.
     pub fn forget_shard(&mut self, shard: u16, released: u64) -> Vec<Waiter> {
         let is_lost = |entry: &(u16, u64)| entry.0 == shard && entry.1 > released;
         let mut in_doubt = Vec::new();

@@ -49,7 +49,7 @@ impl Store {
         needed
     }
 
-    /// Where leaders are spread: those that this node leads.
+    /// With per-shard leaders: those that this node leads.
     pub(crate) fn all_shards(&self) -> ShardSet {
         (0..self.shards.count() as u16).filter(|it| !self.shards.is_hidden((*it).into())).collect()
     }
@@ -101,7 +101,7 @@ impl Store {
         signalled
     }
 
-    /// The shard of a key if it is in hand, and the key's value.
+    /// The shard of a key if it is held here, and the key's value.
     fn look_at(
         &self,
         context: &Context,
@@ -112,7 +112,7 @@ impl Store {
         Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
     }
 
-    /// What a waiting client runs with the shards that are in hand: of several keys, any of which
+    /// What a waiting client runs with the shards that are held here: of several keys, any of which
     /// it waits for, those that are here. `None` if it needs more than is here.
     pub(super) fn command_in_hand(&self, blocked: &BlockedCommand) -> Option<OwnedArgs> {
         let ServedBy::AnyKey { count_at } = blocked.served_by else { return None };
@@ -146,8 +146,8 @@ impl Store {
             .then(|| self.command_in_hand(blocked).unwrap_or_else(|| blocked.command.clone()))
     }
 
-    /// Whether a blocked command can do with the shards in hand. A pop takes from the first of its
-    /// keys that has something, so no key before that one may be elsewhere.
+    /// Whether a blocked command can do with the shards held here. A pop takes from the first of
+    /// its keys that has something, so no key before that one may be elsewhere.
     pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
         let serves = |at: &usize| {
             let (_, value) = self.look_at(context, db, blocked.command.as_args().at(*at))?;

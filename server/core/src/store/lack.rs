@@ -27,7 +27,7 @@ pub(crate) fn refusal(lack: Lack) -> &'static str {
 }
 
 impl Store {
-    /// What clients hear, and the log.
+    /// The error text for clients and the server log.
     pub(crate) fn say_lack(&self, lack: Lack) -> &'static str {
         let outgrown = self.log.as_ref().is_some_and(LogWriter::refuses_growth);
         if outgrown && lack == Lack::Space { OUTGROWN } else { refusal(lack) }
@@ -57,7 +57,7 @@ pub(crate) fn tell_lack(context: &Context, lack: Option<Lack>) {
              the current one fills. Raise the limit (ulimit -n) or lower maxclients; retrying \
              every second"
         ),
-        // Told by who looks for it.
+        // Logged by the check that detects it.
         Some(Lack::File) => {}
         None => tracing::info!(core, "allocated the next log segment"),
     }

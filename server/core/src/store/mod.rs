@@ -1,9 +1,9 @@
-//! The shards in hand, and the way of their effects to the log and to release.
+//! The shards held by this core, and the path of their changes into the log.
 //!
-//! Invariant: no reply shows what is not released.
+//! Invariant: a reply shows only released entries, which no crash or failover can undo.
 //!
-//! - [`keys`]: the shards of a command. [`away`]: own shards at other cores.
-//! - [`entries`]: open entries and fences. [`transaction`]: entries that belong together.
+//! - [`keys`]: the shards of a command. [`away`]: shards lent to other cores.
+//! - [`entries`]: open entries and fences. [`transaction`]: entries that commit atomically.
 //! - [`gate`]: the waiters of each log write. [`lack`]: a log that cannot grow.
 
 pub mod away;
@@ -28,13 +28,13 @@ use crate::context::Context;
 use crate::mesh::spread::LocalLeadState;
 
 pub struct Store {
-    /// The shards in hand: own ones that are not away, and those of a trip.
+    /// This core's shards that are not lent out, and any that it has borrowed.
     pub shards: Shards,
     /// Highest released index of each own shard. Kept here too, as the shard may be away when its
     /// log write ends.
     pub released: Vec<u64>,
     pub away: Away,
-    /// By shard: nothing may change it now. Empty while leaders are together.
+    /// By shard: nothing may change it now. Empty with a single leader.
     pub frozen: Vec<bool>,
     /// The newest export without a client. It is kept for shards that were away at the time.
     abandoned_export: Option<i64>,
@@ -115,7 +115,7 @@ impl Store {
         self.frozen.get(usize::from(shard)) == Some(&true)
     }
 
-    /// Ended keys of this shard are looked for when it is home.
+    /// Schedules an expiry pass for when this shard returns.
     pub(super) fn note_unexpired(&mut self, shard: u16) {
         if !self.away.unexpired.contains(&shard) {
             self.away.unexpired.push(shard);

@@ -15,7 +15,7 @@ use replication::release::Transaction;
 pub struct Transactions {
     /// By shard of this core: the transaction of a gathering that its open entry is a part of.
     open: Vec<Option<Arc<Transaction>>>,
-    /// Shards in hand whose open entries will be one transaction.
+    /// Shards held here whose open entries will be one transaction.
     pub(crate) linked: ShardSet,
     node: u64,
     incarnation: Incarnation,
@@ -48,7 +48,7 @@ impl Transactions {
         self.open[usize::from(shard)].take()
     }
 
-    /// What is being collected is collected for nothing.
+    /// Discards the open transactions.
     pub fn forget_open(&mut self) {
         self.open.fill(None);
         self.linked.clear();

@@ -64,6 +64,6 @@ fn write_sample(lines: &mut String, name: &str, labels: &Labels<'_>, value: impl
     };
     let pairs: Vec<String> = labels.iter().map(pair).collect();
     let labels = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
-    // A text takes everything.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(lines, "quoring_{name}{labels} {value}");
 }

@@ -151,7 +151,7 @@ impl Replication {
         context.backpressure.note_stalled();
     }
 
-    /// Ends a turn in which commands are held. The first core returns the outcome in the end.
+    /// Ends a turn in which commands are held. The coordinator returns the outcome in the end.
     pub(crate) fn drive_growth(
         &mut self,
         context: &mut Context,

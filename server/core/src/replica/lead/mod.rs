@@ -232,7 +232,7 @@ pub struct Stopping {
 /// One core's state while a standalone server becomes a cluster node.
 #[derive(Default)]
 pub struct Growth {
-    /// On the first core: the client of NODES GROW, and what is to be stored.
+    /// On the coordinator: the client of NODES GROW, and what is to be stored.
     pub(super) asker: Option<Asker>,
     founding: Option<Founding>,
     /// Contents of this core's next idle report.

@@ -90,8 +90,8 @@ impl Replication {
         }
     }
 
-    /// Whether this node decides what expires and what is evicted. Where leaders are spread it
-    /// does so in the shards that are not frozen.
+    /// Whether this node decides what expires and what is evicted. With per-shard leaders it does
+    /// so in the shards that are not frozen.
     pub(crate) fn decides(&self, context: &Context) -> bool {
         let serves = self.leadership.serving() == Serving::Everything
             || self.leadership.mode() == Mode::PerShard;

@@ -26,13 +26,13 @@ use crate::replica::replicas::Replicas;
 use crate::store::Store;
 
 impl Replication {
-    /// On the first core: whether this node cannot honour a setting of the cluster.
+    /// On the coordinator: whether this node cannot honour a setting of the cluster.
     pub fn set_unfit_for_setting(&mut self, context: &Context, is_unfit: bool) {
         let since_ns = &mut self.membership.fitness.setting_since_ns;
         *since_ns = is_unfit.then(|| since_ns.unwrap_or(context.now.mono_ns));
     }
 
-    /// On the first core: whether this node is cut off from the leader of the first shard.
+    /// On the coordinator: whether this node is cut off from the leader of the first shard.
     pub fn set_isolated(&mut self, is_isolated: bool) {
         self.membership.fitness.is_isolated = is_isolated;
     }
@@ -68,7 +68,7 @@ impl Replication {
         }
     }
 
-    /// Once a tick on the first core.
+    /// Once a tick on the coordinator.
     pub(crate) fn drive_fitness(&mut self, context: &mut Context) {
         let (now_ns, own) = (context.now.mono_ns, NodeId(context.node.node));
         let is_due = now_ns >= self.membership.fitness.next_gossip_ns;
@@ -139,7 +139,7 @@ impl Membership {
         self.unfitness(node).filter(|it| Some(*it) > best && !is_planted(Fault::FullKeepsLead))
     }
 
-    /// How long a hand-over waits for the writes under way. They need this node's disk.
+    /// How long a hand-over waits for the writes in progress. They need this node's disk.
     pub(crate) fn drain_ns_max(&self, context: &Context, usual_ns: u64) -> u64 {
         match self.unfitness(NodeId(context.node.node)) {
             Some(Unfit::SlowDisk) => SLOW_DRAIN_NS_MAX,

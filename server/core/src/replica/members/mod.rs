@@ -58,7 +58,7 @@ pub struct Membership {
     heard: Roster,
     found: BTreeMap<NodeId, Found>,
     entrances: Entrances,
-    /// On the first core.
+    /// On the coordinator.
     outlook: Outlook,
     /// During an election, the leader before it.
     last_leader: Option<NodeId>,
@@ -78,7 +78,7 @@ pub struct Membership {
     pub(super) split: Splitting,
 }
 
-/// A split of the shards; on the first core.
+/// A split of the shards; on the coordinator.
 #[derive(Default)]
 pub struct Splitting {
     /// The roster revision that requested the split.
@@ -124,7 +124,7 @@ pub struct Found {
     reached: bool,
 }
 
-/// A core's knowledge of its own log. The first core also knows its node, and the others.
+/// A core's knowledge of its own log. The coordinator also knows its node, and the others.
 #[derive(Default)]
 pub struct Fitness {
     meter: slow_disk::LatencyMeter,

@@ -271,7 +271,7 @@ impl Replication {
         self.membership.next_gossip_ns = now_ns + GOSSIP_NS;
         self.tell_moves(context, store);
         let mut message = Vec::new();
-        // A move enters the roster only with a leader and no removal under way. Both may need the
+        // A move enters the roster only with a leader and no removal in progress. Both may need the
         // link that another node cannot make without the new address.
         let mut roster = self.roster().clone();
         for known in roster.nodes.iter_mut().filter(|known| self.links.is_linked(known.node)) {

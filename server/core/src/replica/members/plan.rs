@@ -353,8 +353,8 @@ pub(super) fn without(members: &Members, node: NodeId) -> Members {
     rest
 }
 
-/// Whether the only voter began as a lone server. Two voters would be weaker than this one, so the
-/// second node waits for the third.
+/// Whether the only voter began as a standalone server. Two voters would be weaker than this one,
+/// so the second node waits for the third.
 pub(super) fn is_growing(context: &Context, members: &Members) -> bool {
     context.config.has_grown() && members.voters.len() == 1
 }

@@ -59,7 +59,7 @@ impl LatencyMeter {
     }
 }
 
-/// Each verdict lasts twice as long as the one before, in case the lead itself slows a disk.
+/// Each verdict lasts twice as long as the one before, in case the leadership itself slows a disk.
 #[derive(Default)]
 pub struct Slowness {
     periods: u32,

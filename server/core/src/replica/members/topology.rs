@@ -50,9 +50,9 @@ pub struct Topology {
     pub own: Endpoint,
     /// During an election, the leader before it.
     pub leader: Option<Endpoint>,
-    /// By shard, where leaders are spread: its last known leader.
+    /// By shard, with per-shard leaders: its last known leader.
     pub shard_leaders: Option<Vec<Option<NodeId>>>,
-    /// No election is under way.
+    /// No election is in progress.
     pub is_led: bool,
     pub has_majority: bool,
     /// Slots whose commands get CLUSTERDOWN.
@@ -169,7 +169,7 @@ impl Replication {
         }
     }
 
-    /// Returns the former leader and the new one, if the lead has moved since the last call.
+    /// Returns the former leader and the new one, if the leadership has moved since the last call.
     pub(crate) fn note_leader(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
         let new = self
             .leadership

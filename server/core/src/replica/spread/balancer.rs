@@ -115,7 +115,7 @@ impl Balancer {
         self.replicas
     }
 
-    /// Counts a move under way as done.
+    /// Counts a move in progress as done.
     pub fn assume(&mut self, goal: &Goal) {
         let find = |id: &NodeId| self.nodes.iter().position(|node| node.id == *id);
         let voters = goal.voters.iter().filter_map(find).collect();

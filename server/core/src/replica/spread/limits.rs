@@ -40,10 +40,10 @@ pub const BALANCE_PERIOD_NS: u64 = 200_000_000;
 /// A move without a copy is given up after so long.
 pub const LEAD_MOVE_NS_MAX: u64 = 10_000_000_000;
 
-/// Moves under way in the cluster. Each costs a pass over all shards to plan.
+/// Moves in progress in the cluster. Each costs a pass over all shards to plan.
 pub const MOVES_MAX: usize = 32;
 
-/// Copies under way to one node, and from one. A core receives one checkpoint at a time.
+/// Copies in progress to one node, and from one. A core receives one checkpoint at a time.
 pub const COPIES_PER_NODE_MAX: usize = 2;
 
 /// How long a cut (a consistent point for the archive) may hold replies: two cross-zone hops and a

@@ -51,7 +51,7 @@ pub struct Spread {
     /// Peers that missed pub/sub messages from this core and have not been notified.
     have_missed: BTreeSet<NodeId>,
 
-    // On the first core.
+    // On the coordinator.
     /// The newest report of each shard.
     known: Vec<Option<Report>>,
     statuses: BTreeMap<NodeId, Status>,
@@ -65,7 +65,7 @@ pub struct Spread {
     logged_down: usize,
 }
 
-/// The lead of one shard, as any core knows it.
+/// The leadership of one shard, as any core knows it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardLead {
     pub here: LocalLeadState,

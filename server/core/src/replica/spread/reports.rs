@@ -117,7 +117,7 @@ impl Replication {
         context.stats.group_messages_unknown += u64::from(is_read.is_none() && kind != PUBLISHED);
     }
 
-    /// On the first core: the nodes that stop, or lack space.
+    /// On the coordinator: the nodes that stop, or lack space.
     pub(crate) fn shunned(&self, context: &Context) -> BTreeSet<NodeId> {
         let stops = |node| self.spread.statuses.get(&node).is_some_and(|it| it.is_stopping);
         let is_full = |node| self.membership.unfitness(node) == Some(Unfit::DiskFull);
