@@ -49,7 +49,7 @@ const ON_REQUEST: &[&str] = &["stages", "commandstats", "latencystats"];
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
 
-/// Fields that monitoring reads, of what there is none of here.
+/// Constant fields for Redis features that do not exist here, which monitoring tools expect.
 const OF_NOTHING: &str = "\
     expire_cycle_cpu_milliseconds:0\r\ndump_payload_sanitizations:0\r\n\
     io_threaded_reads_processed:0\r\nio_threaded_writes_processed:0\r\n\

@@ -148,7 +148,7 @@ pub fn short_time(seconds: i64) -> String {
         3_600..86_400 => (seconds / 3_600, 'h'),
         _ => (seconds / 86_400, 'd'),
     };
-    // A String takes whatever is written to it.
+    // Writing to a `String` cannot fail.
     let _ = write!(text, "{value}{unit}");
     text
 }

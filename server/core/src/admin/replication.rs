@@ -264,7 +264,7 @@ fn info_shard(shard: u16, replica: &Replica) -> String {
     )
 }
 
-/// How a node gets what it lacks, and what it got so since this one started.
+/// A follower's catch-up method, and its totals since this node started.
 fn info_catch_up(groups: &GroupsSeen, node: NodeId) -> String {
     let way = match groups.ways.get(&node.0).copied().unwrap_or_default() {
         CatchUpWay::None => "none",

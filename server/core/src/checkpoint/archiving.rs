@@ -218,7 +218,7 @@ impl Archiving {
         self.due_ns = self.departures.wake_ns().min(context.now.mono_ns + short_pause_ns(context));
     }
 
-    /// Data that rests gets a cut a minute.
+    /// Whether to take a cut. Unchanged data gets one a minute.
     pub fn wants_cut(&mut self, changes: Option<u64>) -> bool {
         self.idle_cuts += 1;
         let has_changed = changes.is_none() || changes != self.changes;

@@ -29,7 +29,7 @@ impl Checkpoints {
     ) -> Option<(u16, Base)> {
         self.note_own_start(context, store);
         if self.space.is_short && self.round.is_none() {
-            // The next one needs the place of those that may go.
+            // Free obsolete checkpoints first, to make room for the next.
             self.remove_old_checkpoint(context, groups);
         }
         if self.round.is_none() && !self.begin_checkpoint(context, store, groups) {
@@ -228,7 +228,7 @@ impl Checkpoints {
                 self.make_due(shard);
                 let is_no_fault = [MEMBERS_CHANGED, MEMORY_GONE].contains(&why.what);
                 if is_no_fault && !self.stopping {
-                    // Nothing has failed, and whoever has asked for it goes on waiting.
+                    // Not a failure, so requesters keep waiting.
                     self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;
                     let core = context.id;
                     return tracing::info!(core, shard, "restarting a checkpoint: {why}");
@@ -346,7 +346,7 @@ impl Checkpoints {
         let log_bytes = store.log.as_ref().map_or(0, LogWriter::segments_bytes);
 
         let stats = self.stats;
-        // Whoever asked for one looks here until it is done.
+        // Count requested checkpoints too, since clients poll this field.
         let asked = u64::from(!self.asked.is_empty());
         let in_progress = stats.in_progress.max(asked);
 
@@ -397,7 +397,7 @@ impl Checkpoints {
     }
 }
 
-/// Why a checkpoint is given up that was right.
+/// The reason for abandoning a checkpoint without a failure.
 const MEMBERS_CHANGED: &str = "the membership changed";
 
 /// The state of replication, as far as checkpoints depend on it.

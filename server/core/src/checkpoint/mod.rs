@@ -42,7 +42,7 @@ pub struct Checkpoints {
     presence: Presence,
     /// Shards whose checkpoint was asked for.
     asked: VecDeque<u16>,
-    /// One of those failed.
+    /// A requested checkpoint failed.
     asked_failed: bool,
     /// The round in progress began before its shard was asked for, and the shard has changed
     /// between: another one is to follow.
@@ -117,7 +117,7 @@ impl Checkpoints {
     /// `least_bytes`, and than the last one had.
     #[inline]
     pub fn note_logged(&mut self, shard: u16, bytes: usize, least_bytes: u64) {
-        // One without effects is there too.
+        // Empty entries count too.
         self.logged_bytes[usize::from(shard)] += bytes.max(1) as u64;
         self.look_at_logged(shard, least_bytes);
     }
@@ -174,7 +174,7 @@ impl Checkpoints {
         self.files[usize::from(shard)].newest() > index
     }
 
-    /// Whether one of a shard is in progress that counts: it is as of what is released.
+    /// Whether a checkpoint of the shard is in progress at a released index.
     pub(crate) fn will_have(&self, shard: ShardId, released: Index) -> bool {
         let of_shard = |round: &&Round| round.shard() == shard.0 && round.index() <= released;
         self.round.as_ref().filter(of_shard).is_some()
@@ -210,7 +210,7 @@ pub struct Growth {
     found_bytes: u64,
     /// By shard: how long the log was when its last checkpoint began.
     begun_at_bytes: Vec<u64>,
-    /// It is looked at again once the log is so long.
+    /// The log size at which to check again.
     look_at_bytes: u64,
     /// Shards that get an entry in this turn although nothing has changed.
     advancing: Vec<u16>,

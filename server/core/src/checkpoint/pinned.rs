@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::store::Store;
 
 impl Checkpoints {
-    /// How much of a shard's entries brings the next checkpoint.
+    /// The log volume of a shard that triggers its next checkpoint.
     pub(super) fn wanted_bytes(&self, shard: u16, least_bytes: u64) -> u64 {
         let wanted = least_bytes.max(self.files[usize::from(shard)].newest_bytes());
         self.space.limit_wanted(wanted)
@@ -34,7 +34,7 @@ impl Checkpoints {
         store: &mut Store,
         decides: impl Fn(u16) -> bool,
     ) {
-        // What the last turn had no place for, as the leadership was lost, is not this one's to do.
+        // Drop requests left over from a turn in which leadership was lost.
         self.growth.advancing.clear();
         let Some(log) = &store.log else { return };
         let written_bytes = log.written_bytes();
@@ -68,8 +68,7 @@ impl Checkpoints {
         }
     }
 
-    /// A shard that rests gets an entry, where this node decides about such things. If something
-    /// changes in this turn, it has one anyway.
+    /// Gives an idle shard an empty entry. A change in this turn would create one anyway.
     fn advance(&mut self, store: &mut Store, shard: u16) {
         let rests = store.shards.get(usize::from(shard)).is_some_and(|held| held.open_index() > 1);
         if rests && store.refuse_entries().is_none() {

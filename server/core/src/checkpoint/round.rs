@@ -134,7 +134,7 @@ impl Round {
         let most = (rate / CHECKPOINT_SLICES_PER_SECOND_MIN).max(slice);
         let more = u128::from(rate) * u128::from(passed_ns) / 1_000_000_000;
         let sum = u128::from(self.allowance_bytes) + more;
-        // What clients' changes do of the work is work all the same: the walk does the rest.
+        // Work forced by client writes counts against the rate limit too.
         let paid = sum.min(u128::from(self.owed_bytes));
         self.owed_bytes -= paid as u64;
         self.allowance_bytes = (sum - paid).min(u128::from(most)) as u64;

@@ -34,17 +34,17 @@ pub struct Space {
     /// How much of a shard's entries brings a checkpoint at most, and how much of the log may be
     /// kept for other nodes. Unknown before the first look.
     wanted_bytes_max: Option<u64>,
-    /// A checkpoint that is read, to be the only one.
+    /// A checkpoint being verified, so that its predecessor can be deleted.
     reading: Option<(ShardId, Index)>,
     /// When a checkpoint failed for want of space, if the last one did.
     pub(super) lacked_ns: Option<u64>,
     /// The volume is looked at again once this core has written so much.
     look_at_bytes: u64,
-    /// Since when what may grow cannot be taken.
+    /// Since when writes that add data cannot be accepted.
     full_since_ns: Option<u64>,
     /// Clients wait for space: that ends with time too.
     pub(crate) holds_clients: bool,
-    /// What the log said last of that, and when.
+    /// Whether the server log last reported refused writes, and when.
     told: bool,
     told_ns: u64,
 }
@@ -88,8 +88,8 @@ impl Holdings {
         available_bytes.saturating_add(self.written_bytes) < needed
     }
 
-    /// Whether the data and the next checkpoint would not fit once all that may go has gone: with
-    /// more data nothing would ever free the log, deletions neither.
+    /// Whether the data and the next checkpoint would not fit even after all cleanup. With more
+    /// data, not even deletions could ever free the log.
     pub fn is_outgrown(&self, available_bytes: u64) -> bool {
         let (room, segments) = (self.room_bytes(available_bytes), SEGMENTS_LEAST + 1);
         let kept = self.cores * self.log_bytes.min(segments * self.segment_bytes);
@@ -248,7 +248,7 @@ impl Checkpoints {
         }
     }
 
-    /// A checkpoint was read for that; false if it was for something else.
+    /// Handles the result of `read_newest`. Returns false for any other verification.
     pub(crate) fn on_newest_read(
         &mut self,
         context: &mut Context,

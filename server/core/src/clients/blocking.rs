@@ -28,7 +28,7 @@ impl WaitingRoom {
         let Ok(spec) = find_command(command.as_args()) else { return };
 
         if connection.ended && !is_planted(Fault::WaitsAfterEnd) {
-            // Its client said no more while the command was on its way: there is nobody to serve.
+            // The client disconnected while the command was in flight.
             return connection.closing = true;
         }
         let resolved = block.resolved.filter(|_| !is_planted(Fault::LastIdUnresolved));

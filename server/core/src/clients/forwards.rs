@@ -12,7 +12,7 @@ pub struct Forwards {
 
     /// The commands that the last turn had no room for, and the first of them.
     pub rest: Option<(Box<ForwardedCommands>, usize)>,
-    /// What came behind them and may not overtake them.
+    /// Later messages that must not overtake `rest`.
     pub behind: VecDeque<Message>,
 }
 

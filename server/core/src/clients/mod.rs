@@ -55,7 +55,7 @@ impl Clients {
         }
     }
 
-    /// A client is closed for what it does.
+    /// Logs that a client was disconnected, and why.
     pub(crate) fn tell_of_closed(
         &mut self,
         context: &Context,
@@ -127,8 +127,7 @@ impl Clients {
             context.stats.connections_refused += 1;
             connection.closing = true;
         }
-        // A server that stops closes without a word, as one that does not listen any more: to say
-        // that there are too many clients would send an operator the wrong way.
+        // A stopping server closes silently, since a "max clients" error would mislead operators.
         if full && !context.lifecycle.is_draining() {
             let (out, _) = connection.replies.begin();
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
@@ -169,8 +168,8 @@ impl Clients {
         }
     }
 
-    /// Takes the connections that this turn sends to. A crowd that one command has served leaves
-    /// over several turns, and whoever comes meanwhile does not wait for all of it.
+    /// Takes the connections to send to in this turn. A large fan-out is spread over several turns,
+    /// and new replies do not wait for all of it.
     #[inline]
     pub(crate) fn take_dirty(&mut self) -> Vec<ConnId> {
         let backlog = std::mem::take(&mut self.backlog).min(self.dirty.len());

@@ -14,7 +14,7 @@ use crate::connection::Connection;
 pub struct Connections {
     places: Vec<Option<Box<Connection>>>,
     count: usize,
-    /// Of them those that speak for clients of other nodes.
+    /// The number of clients proxied by other nodes.
     tunnelled: usize,
     /// Sum of what the connections took when they were last noted.
     bytes: usize,
@@ -24,7 +24,7 @@ pub struct Connections {
     /// always executes as a prefix. The client counts towards `maxclients` meanwhile, so
     /// reconnecting cannot pile up work.
     departed: HashMap<ConnId, usize>,
-    /// What the log said of those that were closed for what they did.
+    /// Rate limit for logging forced disconnects.
     pub told_of: LineRate<(SocketAddr, &'static str)>,
 }
 
@@ -40,7 +40,6 @@ impl Connections {
         self.count - self.tunnelled + self.departed.len()
     }
 
-    /// Open connections that speak for clients of other nodes.
     pub fn tunnelled(&self) -> usize {
         self.tunnelled
     }
@@ -49,7 +48,7 @@ impl Connections {
         self.count == 0
     }
 
-    /// What all of them take, as it was when each was last used.
+    /// Total memory of all connections, as last measured.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -30,7 +30,7 @@ pub enum Waiting {
     Pause { command: OwnedArgs },
     /// Its login waits, after failures from its address, or for the check of its token.
     Login { command: OwnedArgs, until_ns: u64 },
-    /// What its transaction published is heard once everything before is released.
+    /// The transaction's publications wait until all earlier writes are released.
     Publishing(Vec<Publication>),
     /// Its command, if there is one, waits for something between this node and the leader.
     Tunnel { command: Option<OwnedArgs>, until: Until },
@@ -103,7 +103,7 @@ pub struct BlockedCommand {
     pub retrying: bool,
 }
 
-/// What a client asks for.
+/// The arguments of WAIT or WAITAOF.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
     /// WAITAOF, which waits for this node's log too.
@@ -139,7 +139,7 @@ impl NodeWait {
 pub struct Heard {
     /// Cores that have said anything.
     pub(crate) cores: usize,
-    /// On how many cores each node has all.
+    /// Per node: how many cores report it as caught up.
     nodes: Vec<(NodeId, usize)>,
 }
 

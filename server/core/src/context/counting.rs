@@ -35,7 +35,7 @@ impl Context {
     ) -> Option<SlowCommand> {
         let ns = self.host.monotonic_ns().saturating_sub(timing.began_ns);
         self.measures.add_time(spec, timing.sample, ns);
-        // One that takes long counts for those that would have run meanwhile.
+        // Charge a slow command as the number of commands that would fit in its time.
         let meanwhile = (ns / COMMAND_NS) as usize;
         self.budget.spend_time(meanwhile);
         let unix_s = self.now.unix_us / 1_000_000;

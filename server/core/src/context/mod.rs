@@ -206,7 +206,7 @@ impl Context {
         }
     }
 
-    /// The same where nobody waits for it.
+    /// Broadcasts to the other cores without waiting for answers.
     pub(crate) fn tell_others_of(&mut self, news: &Question) {
         let ticket = self.next_ticket();
         self.ask_others(ticket, news);

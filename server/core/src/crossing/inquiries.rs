@@ -112,8 +112,7 @@ pub enum MemoryView {
 }
 
 impl Inquiries {
-    /// Says something to a client, whatever it has asked of replies, once every other core has
-    /// heard what there is to hear, if anything.
+    /// Sends output to a client, regardless of CLIENT REPLY, after all cores have processed `news`.
     pub(crate) fn say_once_told(
         &mut self,
         context: &mut Context,

@@ -29,7 +29,7 @@ pub struct Account {
     shards_sum: (u64, u64),
     client_bytes: u64,
     can_evict: bool,
-    /// What the others know; `None` until they have been told once.
+    /// The last report sent to the other cores.
     told: Option<MemoryReport>,
     others: Vec<MemoryReport>,
     others_bytes: u64,

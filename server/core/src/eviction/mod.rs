@@ -22,7 +22,7 @@ pub struct Memory {
     evictor: Evictor,
     /// Keys that may still go in this turn.
     left: usize,
-    /// Too much has to go first: clients' commands wait.
+    /// Commands are paused until eviction catches up.
     pub pressed: bool,
 }
 
@@ -157,8 +157,8 @@ impl Memory {
         let left = self.account.own_excess_bytes();
         let was_pressed = self.pressed;
         self.pressed = evicted > 0 && left > debt_max;
-        // One that is away says so when it comes home; so does the end of a pause, or of a full
-        // disk. Clients that were held up go on in a turn of their own.
+        // A returning shard, the end of a pause or free disk space restarts eviction by itself.
+        // Paused clients need another turn to resume.
         let goes_on = left > 0
             && may_evict(context, store)
             && evictable_shards(context, store).any(|s| store.shards.holds(s.into()));

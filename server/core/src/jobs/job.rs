@@ -100,7 +100,7 @@ pub enum Work {
     },
 }
 
-/// A long job gets all its shards at once, so it never waits with one held here.
+/// A long job's hold on its shards. It gets all at once, so it never waits while holding any.
 pub enum Hand {
     Empty,
     Wants(ShardSet),

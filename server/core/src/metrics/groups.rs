@@ -17,11 +17,10 @@ pub struct GroupsSeen {
     pub(crate) matched: BTreeMap<u64, u64>,
     /// By node: in how many it votes.
     pub(crate) votes: BTreeMap<u64, usize>,
-    /// By node: how it gets what it lacks, and what it got so, as this node leads.
+    /// Per follower: the catch-up method and totals.
     pub(crate) ways: BTreeMap<u64, CatchUpWay>,
     pub(crate) caught: BTreeMap<u64, Caught>,
-    /// Nodes that have said nothing for too long, as the coordinator sees it: they talk to that
-    /// one.
+    /// Unresponsive peers, according to the coordinator.
     pub(crate) silent: BTreeSet<u64>,
     /// A line each.
     pub(crate) shards: BTreeMap<u16, String>,
@@ -70,7 +69,7 @@ impl GroupsSeen {
     }
 }
 
-/// What went to a node.
+/// Catch-up data sent to a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caught {
     pub log_bytes: u64,

@@ -91,7 +91,7 @@ impl Pubsub {
         own.set_caching(own.is_caching_given && own.tracking().is_some());
     }
 
-    /// A client goes, or is as new.
+    /// Clears a client's state on disconnect or RESET.
     pub(crate) fn forget_client(
         &mut self,
         context: &mut Context,

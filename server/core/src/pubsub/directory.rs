@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::channels::Channels;
 use crate::connection::subscriptions::{Kind, Name};
 
-/// Who comes or goes.
+/// The subscriber to add or remove.
 #[derive(Clone, Copy, Debug)]
 pub enum Who {
     /// A client of this core, and the number of the last message before it came.

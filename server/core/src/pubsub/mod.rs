@@ -52,7 +52,7 @@ use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::mesh::news::News;
 
-/// A core's part of it.
+/// One core's pub/sub state.
 #[derive(Default)]
 pub struct Pubsub {
     /// Each node has its own subscribers, since there is no single leader to proxy them to.
@@ -63,7 +63,7 @@ pub struct Pubsub {
     round: Round,
     /// The subscriptions of clients that have gone, as far as the directory still has them.
     departed: Vec<(ConnId, Box<Subscriptions>)>,
-    /// Counts what came, so that nobody is given what came before he subscribed.
+    /// Message sequence number, so that no client gets a message from before it subscribed.
     last_number: u64,
     /// Bytes that were published here and are not delivered on every core.
     undelivered_bytes: usize,

@@ -58,7 +58,7 @@ impl Pubsub {
         (change.map(Question::Subscriptions), text)
     }
 
-    /// A client goes, or is as new.
+    /// Ends all subscriptions, on disconnect or RESET.
     pub(crate) fn unsubscribe_all(&mut self, context: &mut Context, connection: &mut Connection) {
         if let Some(mut own) = connection.subscriptions.take().filter(|_| !connection.is_sentinel) {
             self.forget_names(context, (connection.id, &mut own), usize::MAX);

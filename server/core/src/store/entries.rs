@@ -39,7 +39,7 @@ impl Store {
         (index > 0).then_some((index, index == open_index))
     }
 
-    /// Notes what was changed although there is no reply to be fenced: keys whose time was over.
+    /// Records changes that have no reply to fence, such as expired keys.
     pub(crate) fn touch_changed(&mut self, context: &Context, needed: &[u16]) {
         for &shard in needed {
             let held = self.shards.get(usize::from(shard));
@@ -125,7 +125,7 @@ impl Store {
         });
     }
 
-    /// Tells those whose entries are released: other cores by a message, clients by a list.
+    /// Notifies the waiters of released entries: other cores by message, clients through a list.
     pub(crate) fn notify_waiters(&mut self, context: &mut Context) {
         for waiter in self.told.drain(..) {
             match waiter {

@@ -151,8 +151,7 @@ impl Gate {
         }
     }
 
-    /// Tells everyone who waits for what is closed, durable or not: `release` is told of each
-    /// entry first.
+    /// Notifies the waiters of all closed batches, durable or not, after `release` for each entry.
     pub fn tell_all(&mut self, tell: &mut Vec<Waiter>, mut release: impl FnMut(u16, u64)) {
         for batch in self.durable.iter_mut().chain(&mut self.closed) {
             if std::mem::replace(&mut batch.told, true) {
@@ -164,7 +163,7 @@ impl Gate {
         }
     }
 
-    /// Drops everything: nobody who waits is there any more.
+    /// Drops all batches, after their waiters have been disconnected.
     pub fn forget_all(&mut self) {
         self.news.push(BatchNews::AllDropped);
         *self = Gate { news: std::mem::take(&mut self.news), ..Gate::default() };

@@ -39,7 +39,7 @@ pub struct Tunnel {
     pub(crate) sending: bool,
     /// The connection to the leader is half-closed.
     pub(crate) ended: bool,
-    /// Nothing is received: the client has to read first.
+    /// Receiving is paused until the client reads its replies.
     pub(crate) paused: bool,
     pub(crate) failures: u32,
     pub(crate) retry_ns: u64,
@@ -60,7 +60,6 @@ impl Tunnel {
         self.queue.replace_first(std::mem::take(&mut self.message));
     }
 
-    /// What it holds in memory.
     pub fn memory_bytes(&self) -> usize {
         self.queue.memory_bytes() + self.message.capacity()
     }
@@ -105,7 +104,7 @@ impl Upstream {
 pub enum Until {
     /// Everything that was passed on is answered.
     Empty,
-    /// Less is in progress.
+    /// The queue has room again.
     Room,
     /// Replies of this node have left.
     Local,
@@ -143,7 +142,7 @@ impl Tunnel {
         self.strays_since_ns = None;
     }
 
-    /// The leader was told that nothing more comes, and has answered everything.
+    /// Whether the connection is half-closed and every command is answered.
     pub(crate) fn has_done_all(&self) -> bool {
         self.ended && self.queue.is_empty()
     }
@@ -152,7 +151,7 @@ impl Tunnel {
         self.failures = 0;
     }
 
-    /// The next try comes later, each time longer.
+    /// Schedules the next attempt, with exponential backoff.
     pub(crate) fn put_off(&mut self, now_ns: u64) {
         self.retry_ns = match self.failures {
             0 => now_ns,
@@ -163,7 +162,7 @@ impl Tunnel {
         self.failures += 1;
     }
 
-    /// Whom this client talks to.
+    /// The connected leader.
     pub fn node(&self) -> Option<NodeId> {
         match self.upstream {
             Upstream::Open { node, .. } => Some(node),

@@ -37,17 +37,17 @@ pub struct Passed {
     /// A read, which might overload the leader.
     pub reads: bool,
     pub blocking: bool,
-    /// The leader has said that this read waits there, so it is no suspect if that one is lost.
+    /// The leader reported this read as blocked, so it cannot have caused a leader failure.
     pub is_blocked: bool,
     /// The blocking timeout, if any.
     pub patience: Option<Box<BlockingTimeout>>,
     /// Replies before the one that is the client's.
     pub hidden: usize,
-    /// For what is made here of its connection.
+    /// The protocol for locally generated replies.
     pub protocol: Protocol,
     /// What a transaction changes of the session, once it has run.
     pub after: Vec<OwnedArgs>,
-    /// What is said in place of its reply.
+    /// A local reply that replaces the leader's.
     pub(crate) instead: Option<Box<[u8]>>,
     pub(crate) bytes: usize,
     pub(crate) session_bytes: usize,
@@ -63,10 +63,10 @@ pub struct Queue {
     passed: VecDeque<Passed>,
     /// The session state at the first queued command.
     session: Vec<u8>,
-    /// Keys are watched at the leader: at the first of them, and behind the last.
+    /// Whether keys are watched at the leader before the first command, and after the last.
     watching: bool,
     watches: bool,
-    /// The client has a part of the first one's reply.
+    /// Part of the first command's reply has gone to the client.
     begun: bool,
 }
 
@@ -96,7 +96,7 @@ impl Queue {
         self.watches
     }
 
-    /// Whether what comes behind the last command needs the same connection with the leader.
+    /// Whether later commands need the same connection to the leader.
     pub fn binds_connection(&self) -> bool {
         self.watches || self.passed.iter().any(|passed| passed.kind == Kind::Subscribe)
     }
@@ -120,7 +120,7 @@ impl Queue {
         self.sent == self.text.len()
     }
 
-    /// The leader may have begun with the first one, which waits from then on.
+    /// Starts the first command's timeout, once it has been sent.
     pub fn begin_wait(&mut self, now_ns: u64) {
         let asked = self.is_asked();
         let first = self.passed.front_mut().filter(|_| asked);
@@ -144,7 +144,7 @@ impl Queue {
         self.text.splice(start + word.start..start + word.end, shorter);
     }
 
-    /// The first one waits at the leader. The next leader is to get this command in its place.
+    /// Replaces the first command, now blocked at the leader, with the form to use on a resend.
     pub fn replace_first(&mut self, command: Vec<u8>) {
         let asked = self.is_asked();
         let Some(first) = self.passed.front_mut().filter(|first| asked && first.hidden == 0) else {
@@ -157,7 +157,7 @@ impl Queue {
         self.text.splice(old, command);
     }
 
-    /// Whether all that was sent may be run again, or may not have been.
+    /// Whether all commands in flight are safe to repeat.
     pub fn may_repeat(&self) -> bool {
         let mut end = self.used;
         let sent = self.passed.iter().take_while(|passed| {
@@ -168,7 +168,7 @@ impl Queue {
         !self.begun && sent.into_iter().all(|passed| passed.harmless)
     }
 
-    /// A command comes last. `session`: what the client has set, if that has changed.
+    /// Appends a command. `session`: the session state, if it has changed.
     pub fn push(
         &mut self,
         mut passed: Passed,
@@ -228,7 +228,7 @@ impl Queue {
         })
     }
 
-    /// The client was told something of what the first one does.
+    /// Records that the client has seen output of the first command.
     pub fn note_begun(&mut self) {
         self.begun = true;
     }
@@ -273,8 +273,8 @@ impl Queue {
         }
     }
 
-    /// The leader is lost, and one of the reads that it had may be why: none of them is run again.
-    /// Each is answered with an error, in its turn.
+    /// After losing the leader, fails the reads in flight, in order, since one may have caused
+    /// that.
     pub fn give_up_reads(&mut self, error: &str) {
         let (text, sent) = (std::mem::take(&mut self.text), self.sent);
         let mut start = std::mem::take(&mut self.used);
@@ -353,7 +353,7 @@ impl Queue {
         (passed.hidden, passed.hidden_left) = (0, 0);
     }
 
-    /// What a new leader has to be told before anything else.
+    /// The session state to send first to a new leader.
     pub fn session(&self) -> &[u8] {
         &self.session
     }

@@ -13,7 +13,7 @@ pub enum What {
     Reply { array: bool },
     /// An out-of-band message, or a part of one: no command's reply.
     Push,
-    /// A word of the leader itself, of which more is to come, or all of it: its letter.
+    /// An internal message of the leader, with its type letter once complete.
     Inner(Option<u8>),
     /// No reply begins like this.
     Broken,
@@ -24,19 +24,19 @@ enum State {
     /// At the first byte of a value.
     #[default]
     Kind,
-    /// In the number behind it, which says how much more there is.
+    /// In the length that follows the type byte.
     Number {
         kind: u8,
         value: u64,
         none: bool,
     },
-    /// In a line that says nothing of that.
+    /// In a line without a length.
     Line,
     /// In bytes, so many more with their line end.
     Bytes {
         left: u64,
     },
-    /// Behind the zero.
+    /// After the NUL that starts an internal message.
     Letter,
     LetterEnd {
         letter: u8,
@@ -63,7 +63,7 @@ impl Scanner {
         self.state == State::Kind && self.left == 0
     }
 
-    /// Looks at bytes, of which there are some. Returns how many belong together.
+    /// Scans non-empty input. Returns the length and kind of its first unit.
     pub fn scan(&mut self, bytes: &[u8]) -> (usize, What) {
         let mut at = 0;
         while at < bytes.len() {

@@ -37,13 +37,13 @@ use std::ops::Range;
 use engine::args::Args;
 use engine::number::parse_i64;
 
-/// What a leader says last.
+/// The leader's final messages.
 pub const GO_ON: &[u8] = b"\0B\n";
 pub const CLOSE: &[u8] = b"\0C\n";
 pub const GO_ON_LETTER: u8 = b'B';
 pub const CLOSE_LETTER: u8 = b'C';
 
-/// What it says of subscriptions.
+/// The leader's pub/sub markers.
 pub const PUSH: &[u8] = b"\0P\n";
 pub const SUBSCRIBED: &[u8] = b"\0S\n";
 pub const UNSUBSCRIBED: &[u8] = b"\0U\n";
