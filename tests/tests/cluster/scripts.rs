@@ -170,7 +170,7 @@ fn stall_of_a_script_with_a_large_heap_causes_no_election() -> anyhow::Result<()
     let hoard = "local t = {} for n = 1, 400 do t[n] = string.rep('x', 65536) .. n end
         redis.log(redis.LOG_WARNING, 'hoarded') while #t > 0 do end";
     client.send(&["EVAL", hoard, "0"])?;
-    leader.await_line("hoarded", Duration::from_secs(60))?;
+    leader.await_line("hoarded", Duration::from_secs(60)).unwrap();
     // A leader that loses its term disconnects both clients.
     for command in ["SET before 1", "DEBUG SLEEP 3", "SET after 1", "SCRIPT KILL"] {
         assert_eq!(other.run(command)?, Value::ok(), "{command}");

@@ -229,7 +229,7 @@ impl Replicas {
             note_end(&mut store.release, ShardId(shard), entry);
         }
         store.shards.put(held);
-        tracing::info!(core = context.id, shard, "reloading the shard from disk");
+        tracing::info!(core = context.id, shard, "reloaded the shard from disk");
     }
 }
 
