@@ -76,9 +76,11 @@ const RELIED_ON: &[(&str, &str)] = &[
     ("slaveof", "this server follows no Redis; --nodes or --join form a cluster"),
 ];
 
-/// Settings that are several words.
-const OF_SEVERAL: &[&str] =
-    &["bind", "client-output-buffer-limit", "latency-tracking-info-percentiles"];
+/// Whether a setting takes several words.
+fn is_list(name: &str) -> bool {
+    settings::find(name)
+        .is_some_and(|setting| setting.form.ends_with('…') && !setting.form.contains(','))
+}
 
 /// How deep files may include each other, as in Redis.
 const INCLUDES_MAX: usize = 16;
@@ -161,7 +163,7 @@ fn parse_into(
             continue;
         }
         match take(&name, &value, is_setting).map_err(|why| in_line(&why))? {
-            None if values.len() != 1 && !OF_SEVERAL.contains(&name.as_str()) => {
+            None if values.len() != 1 && !is_list(&name) => {
                 return Err(in_line("one value is expected; in quotes if it has spaces or a #"));
             }
             None => found.settings.push((name, value)),
@@ -289,7 +291,8 @@ mod tests {
     use super::*;
 
     fn found(text: &str) -> Result<Found, String> {
-        let settings = ["port", "requirepass", "client-output-buffer-limit"];
+        let settings =
+            ["port", "requirepass", "client-output-buffer-limit", "metrics-bind", "local-settings"];
         let read = |file: &str| match file {
             "a.conf" => Ok(vec!["port 1\ninclude b.conf".to_owned()]),
             "b.conf" => Ok(vec!["hz 10\nport 2".to_owned()]),
@@ -326,6 +329,16 @@ mod tests {
         let names: Vec<_> =
             found.passed_over.iter().filter_map(|told| told.split(' ').next()).collect();
         assert_eq!(names, ["save", "appendonly", "appendfsync", "dbfilename"]);
+    }
+
+    #[test]
+    fn lists_need_no_quotes() {
+        for name in ["metrics-bind", "local-settings"] {
+            assert_eq!(
+                found(&format!("{name} a b")).unwrap().settings,
+                [(name.into(), "a b".into())]
+            );
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub static ARCHIVE: &[Setting] = &[
         "DIRECTORY|s3://BUCKET/PREFIX",
         "The place of the continuous backup",
         |c| c.archive.location.clone(),
-        Text(|c, v| put(&mut c.archive.location, Ok(v.into()))),
+        Text(|c, v| put(&mut c.archive.location, Ok(without_final_slashes(v).into()))),
     )
     .usually("none")
     .cluster_wide(),
@@ -111,3 +111,9 @@ pub static ARCHIVE: &[Setting] = &[
         Text(|c, v| put(&mut c.archive.s3.instance_metadata, parse_instance_metadata(v))),
     ),
 ];
+
+/// Nodes compare their locations as text.
+fn without_final_slashes(location: &str) -> &str {
+    let trimmed = location.trim_end_matches('/');
+    if trimmed.is_empty() || trimmed.ends_with(':') { location } else { trimmed }
+}

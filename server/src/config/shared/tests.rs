@@ -128,3 +128,14 @@ fn every_cluster_setting_reads_its_own_value() {
         assert_eq!(row.shared_value(&config), default_of(row.name), "{}", row.name);
     }
 }
+
+#[test]
+fn final_slash_names_the_same_archive() {
+    let mut nodes = Nodes::found(&["archive=/old"; 3], false);
+    for new in ["/new", "s3://bucket/new"] {
+        (1..)
+            .zip(["", "/", "//"])
+            .for_each(|(node, end)| nodes.start(node, &format!("archive={new}{end}")));
+        assert_eq!(nodes.shared.value(ARCHIVE), Some(new));
+    }
+}
