@@ -95,6 +95,12 @@ pub struct Context {
 
 pub const COORDINATOR: u16 = 0;
 
+/// The id of the data for clients. The real one seeds the hash of keys and the log's checksums.
+pub fn public_id(cluster: u128) -> u128 {
+    let digest = Sha256::digest(cluster.to_le_bytes());
+    if cluster == 0 { 0 } else { u128::from_le_bytes(std::array::from_fn(|at| digest[at])) }
+}
+
 impl Context {
     pub fn new(
         id: u16,
@@ -169,11 +175,8 @@ impl Context {
         self.last_ticket
     }
 
-    /// The id of the data for clients. The real one seeds the hash of keys and the log's checksums.
     pub(crate) fn public_id(&self) -> u128 {
-        let digest = Sha256::digest(self.node.cluster.to_le_bytes());
-        let id = u128::from_le_bytes(std::array::from_fn(|at| digest[at]));
-        if self.node.cluster == 0 { 0 } else { id }
+        public_id(self.node.cluster)
     }
 
     pub(crate) fn is_home(&self, shard: usize) -> bool {

@@ -47,7 +47,7 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
     if command(server, &["INFO", "archive"]).is_ok_and(|info| info.contains("archive_enabled:1")) {
         writeln!(
             out,
-            "give each new node the same --archive: a leader without it makes no backup"
+            "each new node needs access to the archive, and to its key if it is encrypted"
         )?;
     }
     let (began, mut said) = (Instant::now(), Vec::new());

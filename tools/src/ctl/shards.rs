@@ -188,7 +188,8 @@ impl<'a, W: Write> Change<'a, W> {
         mut look: impl FnMut(&Server) -> Result<Option<String>>,
     ) -> Result<bool> {
         while let Some(what) = look(self.server).unwrap_or_else(|why| Some(cause_of(&why))) {
-            if !self.pause(&what) {
+            let info = command(self.server, &["INFO", "archive"]).unwrap_or_default();
+            if !self.pause(&progress::with_archive(what, &Info::parse(&info))) {
                 writeln!(self.out, "the change goes on: quoring-ctl shards shows how far it is")?;
                 return Ok(false);
             }

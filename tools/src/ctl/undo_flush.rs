@@ -141,5 +141,10 @@ fn report_superseded(options: &Options, undos: &[Undo], out: &mut impl Write) ->
     for (db, key) in keys().take(if options.dry_run { usize::MAX } else { SHOWN_KEYS_MAX }) {
         writeln!(out, "stays       db{db} \"{}\"", key.escape_ascii())?;
     }
+    if let more @ 1.. = keys().skip(SHOWN_KEYS_MAX).count()
+        && !options.dry_run
+    {
+        writeln!(out, "stays       {more} more; --dry-run lists all")?;
+    }
     Ok(())
 }

@@ -10,13 +10,13 @@ use archive::store::ObjectStore;
 
 use super::location::Location;
 use super::time;
-use crate::ctl::status::{Server, command};
+use crate::ctl::status::{Info, Server, command};
 
 const PAUSE: Duration = Duration::from_millis(200);
 const MARK_PAUSES_MAX: usize = 300;
 /// Between two looks at the store, each of which may ask a key service.
 const BASE_LOOK_PAUSES: usize = 5;
-/// The time in which a store that has failed may come back.
+/// The time in which a store that has failed, or a leader, may come back.
 const MARK_RETRY_PAUSES: usize = 75;
 
 pub fn mark(
@@ -40,10 +40,11 @@ pub fn mark(
         bail!("the archive awaits a base, so this moment could not be restored");
     }
     check_presence(&*store, &before)?;
+    check_owner(location, &before, server)?;
     if let Some((_, point)) = find(before) {
         bail!("this mark exists, at {}. Choose another name", time::utc(point.time_ms));
     }
-    command(server, &["ARCHIVE", "MARK", name])?;
+    order_mark(server, name)?;
     for pauses in 0..MARK_PAUSES_MAX {
         std::thread::sleep(PAUSE);
         if let Some((_, point)) = Catalogue::fetch(&*store).map_err(Error::msg)?.and_then(find) {
@@ -64,6 +65,34 @@ pub fn mark(
         location.archive
     )?;
     Ok(false)
+}
+
+fn check_owner(location: &Location, catalogue: &Catalogue, server: &Server) -> Result<()> {
+    let info = Info::parse(&command(server, &["INFO", "replication"])?);
+    let (served, archived) = (info.data_id()?, u128::from_str_radix(&catalogue.cluster, 16)?);
+    // Older servers show the id itself.
+    let ids = [server::context::public_id(archived), archived];
+    if !ids.iter().any(|id| served.starts_with(&format!("{id:032x}"))) {
+        bail!(
+            "{} is the archive of other data. CONFIG GET archive names this server's",
+            location.archive
+        );
+    }
+    Ok(())
+}
+
+/// Repeats the order during a failover. That refusal means that no mark was made.
+fn order_mark(server: &Server, name: &str) -> Result<()> {
+    let mut pauses = 0;
+    while let Err(error) = command(server, &["ARCHIVE", "MARK", name]) {
+        let text = error.root_cause().to_string();
+        if !text.contains("its lead changes") || pauses == MARK_RETRY_PAUSES {
+            return Err(error);
+        }
+        pauses += 1;
+        std::thread::sleep(PAUSE);
+    }
+    Ok(())
 }
 
 /// Looks for every object that the next cut needs. Only `verify` reads them.

@@ -1,6 +1,7 @@
 //! The conditions that a change waits for, in words. `None`: it is done. Pure.
 
 use super::placement::{Placement, Shard, list};
+use crate::ctl::status::Info;
 
 /// Shards that one line names.
 const NAMED_MAX: usize = 8;
@@ -68,6 +69,14 @@ pub fn of_move(shard: &Shard) -> String {
     format!("shard {}: {step}", shard.number)
 }
 
+/// A new replica waits until the archive has reached its log.
+pub fn with_archive(causes: String, info: &Info) -> String {
+    match info.text("archive_last_error") {
+        Ok("") | Err(_) => causes,
+        Ok(error) => format!("{causes}; moves of replicas wait for the archive: {error}"),
+    }
+}
+
 fn named(placement: &Placement, label: &str, fits: impl Fn(&Shard) -> bool) -> Option<String> {
     let fitting = placement.shards.iter().filter(|shard| fits(shard));
     let numbers: Vec<u16> = fitting.map(|shard| shard.number).collect();
@@ -90,6 +99,13 @@ fn join(placement: &Placement, causes: [Option<String>; 3]) -> Option<String> {
 mod tests {
     use super::super::placement::troubled;
     use super::*;
+
+    #[test]
+    fn a_failing_archive_is_named() {
+        let with = |info| with_archive("moves".into(), &Info::parse(info));
+        assert_eq!([with(""), with("archive_last_error:\r\n")], ["moves"; 2]);
+        assert!(with("archive_last_error:no access\r\n").ends_with("the archive: no access"));
+    }
 
     #[test]
     fn a_removal_names_all_that_it_waits_for() {
