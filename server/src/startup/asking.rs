@@ -49,6 +49,8 @@ impl AskError {
 /// What a machine hears that asks to become a node.
 pub enum Reply {
     Wait(String),
+    /// The same from a member of a cluster.
+    WaitForCluster(String),
     Welcome(Found, Welcome),
     /// See [`Answer::TryArchive`].
     TryArchive(Vec<u8>),
@@ -76,7 +78,12 @@ pub fn ask(
     question: &Question,
 ) -> Result<Reply, AskError> {
     match talk(name, (token, tls), 0, &question.encode())?.1 {
-        Answer::Wait(why) => Ok(Reply::Wait(why)),
+        Answer::Wait(why) => Ok(match ask_cluster(name, token, tls, 0) {
+            Ok(Some(_)) => {
+                Reply::WaitForCluster(format!("{name} is a node of it, and says: {why}"))
+            }
+            _ => Reply::Wait(why),
+        }),
         Answer::TryArchive(settings) => Ok(Reply::TryArchive(settings)),
         Answer::Welcome(welcome) => {
             let found = ask_cluster(name, token, tls, 0)?;

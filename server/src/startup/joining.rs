@@ -36,6 +36,9 @@ const MET_MAX: Duration = Duration::from_secs(5);
 /// Those of another token that are named.
 const STRANGERS_MAX: usize = 8;
 
+const LOST_MAJORITY: &str = "If most nodes have lost their directories, put those back, or run \
+                             quoring-ctl force-quorum at a node that has its data";
+
 /// Where this machine is, and what all others have answered. They are asked beside the rest: those
 /// that wait too ask here meanwhile, and two that only asked would never hear each other.
 type Round = JoinHandle<(SocketAddr, Vec<Result<Reply, AskError>>)>;
@@ -53,6 +56,8 @@ struct Joining<'a> {
     /// What was said last, for the log.
     said: String,
     formed: Option<Identity>,
+    /// The last round has found a cluster. This says so, and what to do.
+    existing: Option<String>,
 }
 
 /// Returns once the directory, which is locked, is that of a node.
@@ -88,8 +93,9 @@ pub fn await_cluster(
     let means = Means { has_key: config.encryption.is_on(), has_archive: config.is_local(ARCHIVE) };
     let own = Question { cluster, directory, shards, address, election_timeout_ms, applied, means };
     let (met, strangers, said) = (BTreeMap::new(), BTreeMap::new(), String::new());
-    let (tls, formed) = (tls.cloned(), None);
-    let mut joining = Joining { config, join, tls, host, own, met, strangers, said, formed };
+    let (tls, formed, existing) = (tls.cloned(), None, None);
+    let mut joining =
+        Joining { config, join, tls, host, own, met, strangers, said, formed, existing };
     tracing::info!(
         address = %clients.address()?,
         peers = %address,
@@ -187,6 +193,7 @@ impl Joining<'_> {
 
     fn on_answers(&mut self, answers: Vec<Result<Reply, AskError>>) {
         let (mut reasons, mut archive) = (Vec::new(), None);
+        self.existing = None;
         for answer in answers {
             match answer {
                 Ok(Reply::Welcome(found, welcome)) => {
@@ -194,6 +201,10 @@ impl Joining<'_> {
                     return;
                 }
                 Ok(Reply::Wait(why)) => reasons.push(why),
+                Ok(Reply::WaitForCluster(why)) => {
+                    self.existing = Some(format!("{why}. {LOST_MAJORITY}"));
+                    reasons.push(why);
+                }
                 Ok(Reply::TryArchive(settings)) => archive = Some(settings),
                 Err(error) => reasons.push(error.why()),
             }
@@ -243,6 +254,8 @@ impl Joining<'_> {
         if self.met.is_empty() && !self.said.is_empty() {
             // Who waits beside it would have asked.
             why = format!("This node waits for its cluster: {}", self.said);
+        } else if let Some(existing) = &self.existing {
+            why = format!("This node waits for its cluster: {existing}");
         }
         clients.hear(&why, |words| {
             let is = |at: usize, name: &str| words[at].eq_ignore_ascii_case(name.as_bytes());
@@ -271,11 +284,15 @@ impl Joining<'_> {
             // A cluster may have answered that has no place for this machine.
             return Err(format!("no other machine waits here. What they say: {}", self.said));
         }
+        if let Some(existing) = self.existing.as_ref().filter(|_| !missing.is_empty()) {
+            return Err(format!("a cluster exists already: {existing}"));
+        }
         if !missing.is_empty() {
             let missing = missing.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(format!(
                 "{missing} of --join have not asked here yet: start them, with the same --join, \
-                 or leave them out of it on all"
+                 or leave them out of it on all. If one of them has the data of this cluster, do \
+                 not run init"
             ));
         }
         if let Some((at, why)) = self

@@ -429,3 +429,21 @@ fn another_token_is_named_on_both_sides() {
     await_line(&asker, &["node 1 was started with another", "start this one with that"]);
     await_line(&first, &["a machine that asks to become a node was started", &addresses[0]]);
 }
+
+#[test]
+fn wiped_majority_is_told_of_the_surviving_node() {
+    let mut machines = formed();
+    let join = machines.iter().map(|machine| machine.peers.clone()).collect::<Vec<_>>().join(",");
+    machines.iter_mut().for_each(|it| it.server.take().unwrap().kill().unwrap());
+    machines[2].start_again();
+    for machine in &mut machines[..2] {
+        machine.directory = tempfile::tempdir().unwrap();
+        machine.wait_for_cluster(&join);
+    }
+    for command in ["GET a", "NODES INIT"] {
+        Client::connect(machines[0].address())
+            .unwrap()
+            .await_reply(command, "put those back")
+            .unwrap();
+    }
+}
