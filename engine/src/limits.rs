@@ -160,3 +160,10 @@ pub const ELEMENT_BYTES_USUAL: usize = 16;
 
 /// A SCAN up to this COUNT is no large command. Tools often ask for as much, call after call.
 pub const SCAN_IN_PLACE_COUNT_MAX: usize = 10_000;
+
+/// XPENDING lists so many entries in about 100 µs, which is less than a thread would cost.
+pub const PENDING_LISTED_IN_PLACE_MAX: usize = 256;
+
+/// The removal of a group or consumer with more pending entries logs so many of their ids. At two
+/// bytes or more each, followers count that log entry as large.
+pub const PENDING_REMOVED_SILENTLY_MAX: usize = 100_000;

@@ -95,6 +95,7 @@ pub fn has_elements(payload: &[u8], least: usize) -> bool {
             Change::Put { image, .. } if image.first() != Some(&image::STRING) => {
                 image.len().div_ceil(ELEMENT_BYTES_USUAL)
             }
+            Change::Stream(edit) => edit.elements(),
             _ => 1,
         };
         count >= least

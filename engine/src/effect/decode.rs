@@ -123,6 +123,14 @@ pub enum Change<'a> {
 pub struct PackedEdit<'a>(&'a [u8]);
 
 impl<'a> PackedEdit<'a> {
+    /// Its work, judged by its length. A new entry is one element, however long.
+    pub(super) fn elements(self) -> usize {
+        match self.unpack() {
+            Edit::Add { .. } => 1,
+            _ => self.0.len().div_ceil(crate::limits::ELEMENT_BYTES_USUAL),
+        }
+    }
+
     pub fn unpack(mut self) -> Edit<'a> {
         Edit::take(&mut self.0).expect("the decoder has read these bytes")
     }

@@ -24,6 +24,16 @@ impl Shard {
         self.watched.begin_undo_log();
     }
 
+    /// The elements that undoing would restore. The count of each step ends at about `most`.
+    pub fn undo_elements(&self, most: usize) -> usize {
+        let of_part = |part: &Part| if let Part::Removed(_, all) = part { all.len() } else { 1 };
+        let of_step = |step: &Step| match &step.was {
+            Was::Parts(parts) => parts.iter().take(most).map(of_part).sum(),
+            _ => 1,
+        };
+        self.undo.steps.iter().take(most).map(of_step).sum()
+    }
+
     /// The changes stay.
     pub fn drop_undo_log(&mut self) {
         self.undo.is_on = false;

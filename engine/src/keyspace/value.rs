@@ -49,7 +49,9 @@ impl ValueRef<'_> {
             ValueRef::Set(set) => set.len(),
             ValueRef::Hash(hash) => hash.len(),
             ValueRef::ZSet(zset) => zset.len(),
-            ValueRef::Stream(stream) => stream.len(),
+            ValueRef::Stream(stream) => {
+                stream.len() + stream.groups().map(|it| it.pending_count()).sum::<usize>()
+            }
             ValueRef::ExpiringHash(hash) => hash.element_count(),
         }
     }

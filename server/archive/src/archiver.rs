@@ -82,7 +82,7 @@ impl Archiver {
         if now.cores.is_empty() || !self.is_current || self.is_other_store(store)? {
             self.fetch(store, now)?;
             // A follower's history is its leader's. A node alone has yet to compare its log.
-            if now.cores.is_empty() && now.has_peers && self.stored.is_some() {
+            if now.cores.is_empty() && now.is_confirmed && self.stored.is_some() {
                 store.maintain(true)?;
             }
             return Ok((Need::Nothing, self.is_current));

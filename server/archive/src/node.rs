@@ -73,7 +73,8 @@ pub struct Situation {
     pub cluster: u128,
     pub shard_count: usize,
     pub is_grouped: bool,
-    pub has_peers: bool,
+    /// A leader has had time to compare its log with the archive, and has not objected.
+    pub is_confirmed: bool,
     /// By core, each taken after the end of the step before. Empty at a follower.
     pub cores: Vec<CoreView>,
     /// `None` while leaders are together.

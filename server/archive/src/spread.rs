@@ -108,7 +108,10 @@ impl Archiver {
         let has_more = is_full || self.spread.is_due || need == Need::Step;
         if !share.is_first {
             // Only the first shard's leader inspects, so earlier findings are out of date.
-            store.maintain(std::mem::take(&mut self.inspection).is_due)?;
+            let is_due = std::mem::take(&mut self.inspection).is_due;
+            if now.is_confirmed {
+                store.maintain(is_due)?;
+            }
         } else if !has_more {
             self.spread.is_due = self.maintain(store, now)?;
         }

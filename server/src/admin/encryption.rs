@@ -3,7 +3,6 @@
 use engine::args::Args;
 
 use super::audit::audit_order;
-use crate::checkpoint::archiving::Archiving;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -28,7 +27,7 @@ pub(crate) fn encryption_command(
 /// The first core has the keys changed beside it.
 pub(crate) fn answer_encryption(
     context: &mut Context,
-    archiving: &Archiving,
+    owner: archive::Result<archive::node::Owner>,
     rotates: bool,
     asker: Asker,
 ) -> Answer {
@@ -40,7 +39,7 @@ pub(crate) fn answer_encryption(
         directory: context.config.dir.clone(),
         encryption: context.config.encryption.clone(),
         archive: context.config.archive.clone(),
-        owner: archiving.owner(context),
+        owner,
         asker: (asker.core, asker.ticket),
     };
     context.outputs.push(Output::Log(StorageOperation::Keys(Box::new(order))));

@@ -4,14 +4,15 @@
 //! 1. It reads and watches the keys, and waits until their values are released.
 //! 2. It orders the exchange with the target, and waits for its end.
 //! 3. It deletes the keys that the target has confirmed and that have not changed.
+//!
+//! Large values are packed beside the core, before the run that needs them.
+
+use std::collections::BTreeMap;
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::migrate::Migrate;
 use engine::error::CommandError;
 use engine::keyspace::{Space, ValueRef};
-use engine::limits::REPLY_BYTES_MAX;
-use engine::rdb;
-use engine::reply::{Protocol, Reply};
 
 use super::transaction::unwatch_keys;
 use crate::clients::Clients;
@@ -21,7 +22,7 @@ use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::connection::watched::WatchedKey;
 use crate::context::Context;
-use crate::machine::exchange::{Commands, Exchange, Failure, Outcome, Target};
+use crate::machine::exchange::{Commands, Exchange, Failure, Outcome, Packed, PackedKey, Target};
 use crate::mesh::lead::Period;
 use crate::store::Store;
 
@@ -32,6 +33,8 @@ const CHANGED: CommandError = CommandError::new(
 /// The result of one run.
 pub(crate) enum Step {
     Wait(Waiting),
+    /// Nothing was done. The run is repeated with the packed values.
+    Large,
     /// A DEL to run, if any keys are to go, and the reply.
     Finish(Option<OwnedArgs>, Result<&'static str, CommandError>),
 }
@@ -43,16 +46,29 @@ pub(crate) fn step(
     migrations: &mut Migrations,
     period: Period,
     connection: &Connection,
-    args: Args<'_>,
+    (args, mut packed): (Args<'_>, Option<Result<Packed, CommandError>>),
 ) -> Result<Step, CommandError> {
     let options = Migrate::parse(args)?;
     let (id, begun_at) = (connection.id, (connection.commands_total, period));
     if migrations.by_client.get(&id).is_some_and(|earlier| earlier.begun_at != begun_at) {
         unwatch_keys(context, store, waiting, migrations.forget(id));
     }
+    let mut space =
+        Space::new(&mut store.shards, &context.settings, connection.db, context.now.unix_ms);
+    if packed.is_none() && needs_values(migrations.by_client.get(&id), &options) {
+        if is_large(context, &space, &options, args) {
+            return Ok(Step::Large);
+        }
+        packed = Some(Packed::of(&mut space, args));
+    }
+    let packed = packed.unwrap_or(Ok(Packed::default()));
     let (keys, stage, reason) = match migrations.by_client.remove(&id) {
         None => {
-            let (keys, commands) = pack(context, store, connection.db, &options, args)?;
+            // The reply waits for the release of what is read here.
+            options.keys.clone().for_each(|at| _ = space.read(args.at(at)));
+            let Packed { keys, commands } = packed?;
+            let keys: Vec<_> =
+                keys.into_iter().map(|key| watch(store, connection.db, key)).collect();
             if keys.is_empty() {
                 return Ok(Step::Finish(None, Ok("NOKEY")));
             }
@@ -71,7 +87,14 @@ pub(crate) fn step(
             (keys, Stage::Sent(OwnedArgs::copy_of(args)), Waiting::Answer)
         }
         Some(Migration { keys, stage: Stage::Answered(outcome), .. }) => {
-            return Ok(finish(context, store, &options, &keys, outcome));
+            return Ok(finish(
+                context,
+                store,
+                &options,
+                &keys,
+                packed.unwrap_or_default(),
+                outcome,
+            ));
         }
         Some(_) => unreachable!("a client runs nothing during its exchange"),
     };
@@ -96,37 +119,26 @@ pub(crate) fn on_exchanged(
     }
 }
 
-/// Makes a RESTORE of each key that exists, and watches it.
-fn pack(
-    context: &Context,
-    store: &mut Store,
-    db: u16,
-    options: &Migrate,
-    args: Args<'_>,
-) -> Result<(Vec<SentKey>, Commands), CommandError> {
-    let (mut keys, mut commands, now_ms) = (Vec::new(), Commands::default(), context.now.unix_ms);
-    let mut space = Space::new(&mut store.shards, &context.settings, db, now_ms);
-    for key in options.keys.clone().map(|at| args.at(at)) {
-        let Some(entry) = space.read(key) else { continue };
-        let (payload, expires_at_ms) = (rdb::dump_portable(entry.value()), entry.expires_at_ms());
-        if commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
-            let text = format!("ERR MIGRATE sends {REPLY_BYTES_MAX} bytes at most");
-            return Err(CommandError::from_text(text));
-        }
-        let ttl_ms = expires_at_ms.map_or(0, |at_ms| (at_ms - now_ms).max(1)).to_string();
-        let words = [b"RESTORE", key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
-        add_command(&mut commands, &words[..4 + usize::from(options.replace)]);
-        let is_stream = matches!(entry.value(), ValueRef::Stream(_));
-        let stream_checksum = payload.last_chunk().copied().filter(|_| is_stream);
-        let watched = WatchedKey { db, key: key.into(), version: 0 };
-        keys.push(SentKey { watched, expires_at_ms, stream_checksum });
-    }
-    for SentKey { watched, .. } in &mut keys {
-        if let Some(held) = store.shards.get_mut(store.shards.shard_of(&watched.key)) {
-            watched.version = held.watched.watch(db, &watched.key);
-        }
-    }
-    Ok((keys, commands))
+/// Whether this run packs the values: to send them, or to compare the groups of streams.
+fn needs_values(migration: Option<&Migration>, options: &Migrate) -> bool {
+    migration.is_none_or(|Migration { keys, stage, .. }| {
+        matches!(stage, Stage::Answered(_))
+            && !options.copy
+            && keys.iter().any(|key| key.stream_checksum.is_some())
+    })
+}
+
+fn is_large(context: &Context, space: &Space<'_>, options: &Migrate, args: Args<'_>) -> bool {
+    let values = options.keys.clone().filter_map(|at| space.value_of(args.at(at)));
+    let elements: usize = values.map(ValueRef::elements).sum();
+    (1..=elements).contains(&context.config.large.command_elements) && !context.draining
+}
+
+fn watch(store: &mut Store, db: u16, packed: PackedKey) -> SentKey {
+    let PackedKey { key, expires_at_ms, stream_checksum } = packed;
+    let held = store.shards.get_mut(store.shards.shard_of(&key));
+    let version = held.map_or(0, |held| held.watched.watch(db, &key));
+    SentKey { watched: WatchedKey { db, key, version }, expires_at_ms, stream_checksum }
 }
 
 fn target_of(options: &Migrate, args: Args<'_>) -> Target {
@@ -134,19 +146,12 @@ fn target_of(options: &Migrate, args: Args<'_>) -> Target {
     if !options.credentials.is_empty() {
         let mut words = vec![&b"AUTH"[..]];
         words.extend(options.credentials.clone().map(|at| args.at(at)));
-        add_command(&mut greeting, &words);
+        greeting.add(&words);
     }
-    add_command(&mut greeting, &[b"SELECT", options.db.to_string().as_bytes()]);
+    greeting.add(&[b"SELECT", options.db.to_string().as_bytes()]);
     let [host, port] = [1, 2].map(|at| String::from_utf8_lossy(args.at(at)));
     // As in Redis, an invalid port shows as a failure to connect.
     Target { host: host.into(), port: port.parse().unwrap_or(0), greeting }
-}
-
-fn add_command(commands: &mut Commands, words: &[&[u8]]) {
-    let mut command = Reply::new(&mut commands.bytes, Protocol::Resp2);
-    command.array(words.len());
-    words.iter().for_each(|word| command.bulk(word));
-    commands.count += 1;
 }
 
 fn finish(
@@ -154,8 +159,11 @@ fn finish(
     store: &mut Store,
     options: &Migrate,
     keys: &[SentKey],
+    current: Packed,
     outcome: Outcome,
 ) -> Step {
+    let checksums: BTreeMap<_, _> =
+        current.keys.into_iter().filter_map(|it| Some((it.key, it.stream_checksum?))).collect();
     let (mut delete, mut error) = (None, outcome.failure.map(error_of));
     for (at, sent) in keys.iter().enumerate() {
         let (WatchedKey { db, key, version }, now_ms) = (&sent.watched, context.now.unix_ms);
@@ -164,12 +172,11 @@ fn finish(
         if options.copy || outcome.confirmed.get(at) != Some(&true) {
             continue;
         }
-        let has_same_groups = |value| {
-            sent.stream_checksum.is_none_or(|sum| rdb::dump_portable(value).ends_with(&sum))
-        };
+        let has_same_groups =
+            sent.stream_checksum.is_none_or(|sum| checksums.get(key) == Some(&sum));
         let mut space = Space::new(&mut store.shards, &context.settings, *db, now_ms);
         match space.peek(key) {
-            Some(entry) if is_untouched && has_same_groups(entry.value()) => {
+            Some(_) if is_untouched && has_same_groups => {
                 delete.get_or_insert_with(|| OwnedArgs::from_words([&b"DEL"[..]])).push(key);
             }
             None if sent.expires_at_ms.is_some_and(|at_ms| now_ms > at_ms) => {}

@@ -16,7 +16,7 @@ use super::cutting::Cutting;
 use super::departures::Departures;
 use crate::config::archive::duration_text;
 use crate::context::Context;
-use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
+use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_OBJECTION_CUTS, ARCHIVE_WATCH_STEPS};
 use crate::machine::io::Output;
 use crate::mesh::archive::Polled;
 use crate::mesh::cuts::Departure;
@@ -26,6 +26,8 @@ use crate::metrics::archive::ArchiveFigures;
 use crate::storage::orders::{ArchiveStep, StorageOperation};
 
 const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
+const UNCONFIRMED: &str = "only a leader can confirm that the archive is this cluster's. Repeat \
+                           this once there is one";
 const NOT_SHARED: &str = "the archive is empty at this node. Every node needs the same --archive, \
                           and a directory must be on a volume that they share";
 
@@ -48,6 +50,10 @@ pub struct Archiving {
 
     /// The archive that all state here refers to.
     location: String,
+    /// The leader, and the time by which it would have objected to the archive.
+    leader: Option<(NodeId, u64)>,
+    /// A leader's objection holds until then.
+    foreign_until_ns: u64,
     /// The step under way is of an earlier location.
     is_step_obsolete: bool,
     /// Consecutive steps without access, and those that have found no archive.
@@ -128,10 +134,32 @@ impl Archiving {
         true
     }
 
-    /// An error if the archive is known to have another history.
-    pub fn owner(&self, context: &Context) -> archive::Result<Owner> {
-        if self.figures.error.as_deref() == Some(OTHER_HISTORY) {
+    /// Whether this node's log contradicts the archive. Only a leader compares them.
+    pub fn has_other_history(&self) -> bool {
+        self.figures.error.as_deref() == Some(OTHER_HISTORY)
+    }
+
+    /// A leader reports that its log contradicts the archive.
+    pub fn on_other_history(&mut self, context: &Context) {
+        if context.now.mono_ns >= self.foreign_until_ns {
+            tracing::error!("the leader reports that {OTHER_HISTORY}");
+        }
+        self.foreign_until_ns = objection_end_ns(context);
+    }
+
+    pub fn note_leader(&mut self, context: &Context, leader: Option<NodeId>) {
+        if self.leader.map(|(node, _)| node) != leader {
+            self.leader = leader.map(|node| (node, objection_end_ns(context)));
+        }
+    }
+
+    /// An error if the archive has another history, or if no leader could tell.
+    pub fn owner(&self, context: &Context, has_leader: bool) -> archive::Result<Owner> {
+        if self.has_other_history() || context.now.mono_ns < self.foreign_until_ns {
             return Err(OTHER_HISTORY.into());
+        }
+        if self.has_peers && !has_leader {
+            return Err(UNCONFIRMED.into());
         }
         let (cluster, shard_count) = (context.node.cluster, context.homes.len());
         Ok(Owner { cluster, shard_count, copy_id: self.policy(context).copy_id })
@@ -251,7 +279,10 @@ impl Archiving {
             cores,
             keyring: context.config.encryption.keyring.clone(),
             policy: self.policy(context),
-            has_peers: self.has_peers,
+            is_confirmed: self.has_peers
+                && self.leader.is_some_and(|(_, from_ns)| {
+                    context.now.mono_ns >= from_ns.max(self.foreign_until_ns)
+                }),
             unix_ms: context.now.unix_ms,
             nonce: context.rng.next_u64(),
         };
@@ -388,6 +419,10 @@ fn log_expiry(old: &Catalogue, new: &Catalogue) {
         let before = jiff::Timestamp::from_millisecond(oldest.time_ms).unwrap_or_default();
         tracing::info!(%before, window, bases, marks, "history has expired from the archive");
     }
+}
+
+fn objection_end_ns(context: &Context) -> u64 {
+    context.now.mono_ns + ARCHIVE_OBJECTION_CUTS * context.config.archive.cut_ms * 1_000_000
 }
 
 /// The time for a cut's commit, or for a small checkpoint.

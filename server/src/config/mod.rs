@@ -240,12 +240,28 @@ pub struct Large {
     pub command_elements: usize,
     /// Only the simulator changes it.
     pub string_bytes: usize,
+    /// Only the simulator changes it.
+    pub huge_elements_min: usize,
+}
+
+impl Large {
+    /// The bound for an undo, and for the command of a woken client. 0: there is none.
+    pub(crate) fn huge_elements(&self) -> usize {
+        match self.command_elements {
+            0 => 0,
+            large => large.max(self.huge_elements_min),
+        }
+    }
 }
 
 impl Default for Large {
     fn default() -> Large {
         let command_elements = crate::limits::LARGE_COMMAND_ELEMENTS;
-        Large { command_elements, string_bytes: engine::limits::SHARED_BYTES_MIN }
+        Large {
+            command_elements,
+            string_bytes: engine::limits::SHARED_BYTES_MIN,
+            huge_elements_min: crate::limits::HUGE_ELEMENTS_MIN,
+        }
     }
 }
 

@@ -37,6 +37,10 @@ impl Extent {
             "append" | "spop" | "lpop" | "rpop" | "zpopmin" | "zpopmax" if args.len() > 2 => {
                 Extent::OfKeys
             }
+            "xautoclaim" => Extent::OfKeys,
+            "xadd" if (2..args.len()).any(|at| args.is(at, "acked") || args.is(at, "delref")) => {
+                Extent::OfKeys
+            }
             _ if spec.has(FAST) => Extent::Small,
             _ => Extent::OfKeys,
         }

@@ -13,6 +13,7 @@ use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
+use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::lead::Period;
 use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
@@ -50,6 +51,10 @@ fn schedule(core: &mut Core) {
     let is_spread = replication.is_spread();
     let lead = (is_spread || !replication.has_left_lead()).then_some(replication.period());
     let (is_for_step, is_for_cut) = own.take_due(context, lead);
+    own.note_leader(context, replication.leader(context));
+    if is_for_cut && own.has_other_history() {
+        replication.send_to_all(&CutMessage::bare(Step::OtherHistory, 0).encode());
+    }
     match lead {
         Some(period) if is_spread => {
             if is_for_step {

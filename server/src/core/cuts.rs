@@ -107,7 +107,7 @@ pub(super) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
             let node = (reason == Reason::NoArchive).then_some(from.0);
             core.checkpoints.archiving.figures.obstacle_node = node;
         }
-        (Step::Stopping(_) | Step::MayStop, _) | (_, None) => {}
+        (Step::Stopping(_) | Step::MayStop | Step::OtherHistory, _) | (_, None) => {}
     }
 }
 

@@ -3,6 +3,7 @@
 //! A cut needs a majority. So a stopping node announces itself, and stays until the node that makes
 //! the cuts lets it go. That happens at once if a majority remains. Otherwise all nodes pause
 //! writes, and it happens once a final cut is in the store. A lone server is its own majority.
+//! A leader also makes a final cut if no other node can use the archive.
 
 use archive::limits::{FAILED_STEPS_MAX, FINAL_CUT_LEASE_NS, FINAL_CUT_NS_MAX, FINAL_CUT_TICK_NS};
 use replication::fault::{Fault, is_planted};
@@ -14,6 +15,7 @@ use super::{Core, cuts};
 use crate::checkpoint::departures::FinalCut;
 use crate::mesh::archive::ArchiveNews;
 use crate::mesh::cuts::{CutMessage, Departure, Step};
+use crate::mesh::fitness::Unfit;
 use crate::mesh::spread::Here;
 
 /// SIGTERM or SHUTDOWN, on every core. A second one does not wait.
@@ -52,7 +54,7 @@ pub(super) fn tick(core: &mut Core) {
     announce(core);
     let (now_ns, departures) = (core.context.now.mono_ns, &core.checkpoints.archiving.departures);
     let is_late = departures.waits_until_ns.is_some_and(|until_ns| now_ns >= until_ns);
-    let goes_on = has_majority(core, |stage| stage.is_none());
+    let goes_on = has_majority(core, |stage| stage.is_none()) && !is_last_writer(core);
     let can_cut = core.context.config.archive.is_on()
         && has_majority(core, |stage| matches!(stage, None | Some(Departure::Waiting)));
     let is_done = drive_final_cut(core, goes_on, can_cut);
@@ -119,6 +121,18 @@ fn has_majority(core: &Core, counts: impl Fn(Option<Departure>) -> bool) -> bool
         Some(replica) => suffice(&replica.group.members().voters),
         None => suffice(&[own]),
     }
+}
+
+/// Whether this leader stops, and all other nodes fail a setting. That happens at the end of a
+/// rolling change to an encrypted archive.
+fn is_last_writer(Core { context, checkpoints, replication, .. }: &Core) -> bool {
+    let own = NodeId(context.node.node);
+    let is_unfit = |(node, _)| replication.unfitness(node) == Some(Unfit::Setting);
+    checkpoints.archiving.departures.stage_of(own).is_some()
+        && !checkpoints.archiving.is_unusable()
+        && !replication.is_spread()
+        && !replication.has_left_lead()
+        && replication.other_nodes().all(is_unfit)
 }
 
 /// Pauses writes until the stopping nodes have left. Returns whether they need not wait any more.

@@ -201,6 +201,9 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
         SpreadNews::Cut(_, CutMessage { step: Step::MayStop, .. }) => {
             super::final_cut::end_wait(core)
         }
+        SpreadNews::Cut(_, CutMessage { step: Step::OtherHistory, .. }) => {
+            checkpoints.archiving.on_other_history(context)
+        }
         SpreadNews::Cut(from, message) => cuts::on_message(core, from, message),
         SpreadNews::Allowances(bytes) => core.memory.account.set_allowances(&bytes),
         SpreadNews::MessagesLost => dismiss_deprived(core),

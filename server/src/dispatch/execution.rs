@@ -83,8 +83,9 @@ impl Core {
         let lacks_memory = spec.has(DENYOOM) && !self.make_room();
         self.begin_operation(needed);
         let large_elements = match &to {
-            // It has its turn in the line of a key now.
-            Recipient::Client(connection) if connection.waiting.is_blocked() => 0,
+            Recipient::Client(connection) if connection.waiting.is_blocked() => {
+                large::woken_bound(self)
+            }
             _ => self.context.config.large.command_elements,
         };
         let who = Caller { lacks_memory, is_alone: true, large_elements, ..to.caller() };

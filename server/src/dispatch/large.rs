@@ -5,6 +5,7 @@
 //! Invariant: a command that finds itself large has changed nothing yet.
 
 use engine::args::{Args, OwnedArgs};
+use engine::command::call::Run;
 use engine::command::keys::key_positions;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{TOUCHES, WRITE};
@@ -28,7 +29,7 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::limits::SCRIPT_SLICE_NS_MAX;
 use crate::machine::io::ConnId;
-use crate::machine::large::{LargeCommand, LargeEntry, LargeWork};
+use crate::machine::large::{LargeCommand, LargeEntry, LargeUndo, LargeWork};
 use crate::mesh::message::{ForwardedHead, Message};
 use crate::mesh::question::{Answer, Asker};
 use crate::placement::ShardSet;
@@ -115,6 +116,30 @@ pub(super) fn defer(
     core.waiting.enter(connection, Waiting::Script);
 }
 
+/// A woken client loses its place in line if its command leaves the core. That is the lesser harm
+/// only where the command could cost the lead.
+#[inline(never)]
+pub(super) fn woken_bound(core: &Core) -> usize {
+    if core.replication.replicas.is_grouped() {
+        core.context.config.large.huge_elements()
+    } else {
+        0
+    }
+}
+
+/// The command of a woken client is admitted anew, with the rest of its timeout.
+#[cold]
+pub(super) fn defer_woken(
+    core: &mut Core,
+    connection: &mut Connection,
+    spec: &'static CommandSpec,
+) {
+    core.context.uncount(spec);
+    if let Some(command) = core.stop_waiting(connection) {
+        core.waiting.enter(connection, Waiting::Release { command });
+    }
+}
+
 /// A command of another core takes its shard at once: its client's next ones may be under way.
 #[cold]
 pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
@@ -146,8 +171,8 @@ fn new_job(
 /// A job has its shards: they leave for the thread.
 pub(super) fn start(core: &mut Core, mut long: LongJob) {
     let (spec, args) = (long.spec, long.command.as_args());
-    // The disk may have filled up meanwhile.
-    let is_refused = core.refuse_logging(spec).is_some();
+    // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
+    let is_refused = matches!(spec.run, Run::Engine(_)) && core.refuse_logging(spec).is_some();
     let Core { context, scripts, clients, .. } = core;
     let command = match long.work {
         Work::Forwarded { from, head } => {
@@ -204,6 +229,7 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
             .then(|| (client, is_tracked, core.pubsub.wanted_classes())),
         rng: Rng::new(core.context.rng.next_u64()),
         reply: Vec::new(),
+        packed: None,
     };
     core.context.run_beside(LargeWork::Command(Box::new(command)));
     long.is_on_thread = true;
@@ -211,12 +237,11 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
 
 /// The thread has ended.
 pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
-    let Some(mut long) = core.scripts.long.take_holder(command.trip) else {
-        unreachable!("a job stays while it is on its thread");
-    };
-    let held = long.held();
-    long.shards.extend(held.iter().filter_map(|shard| command.shards.take((*shard).into())));
-    (long.is_on_thread, core.scripts.is_active) = (false, true);
+    let mut long = take_from_thread(core, command.trip, &mut command.shards);
+    if let Some(packed) = command.packed.filter(|_| !core.is_stale(&long)) {
+        core.scripts.large_commands += 1;
+        return super::migration::resume(core, long, packed);
+    }
     // Without a reply it has to block: others have taken the elements before its trip.
     if !long.has_slices() && (core.is_stale(&long) || command.reply.is_empty()) {
         return repeat(core, long);
@@ -270,6 +295,47 @@ pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
         core.waiting.enter(connection, Waiting::for_release(args));
     }
     core.undo_long_job(&mut long);
+}
+
+/// If undoing a job is much work, its shards pass from the core's hand to a thread. The job is left
+/// with an empty hand.
+pub(super) fn undo_beside(core: &mut Core, long: &mut LongJob) {
+    let Hand::Holds { trip, since_ns, .. } = long.hand else { return };
+    let (held, least) = (long.held(), core.context.config.large.huge_elements());
+    let in_hand = held.iter().filter_map(|shard| core.store.shards.get((*shard).into()));
+    let elements: usize = in_hand.map(|shard| shard.undo_elements(least)).sum();
+    if !(1..=elements).contains(&least) || core.context.draining {
+        return;
+    }
+    let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
+    for shard in held.iter().filter_map(|shard| core.store.shards.take((*shard).into())) {
+        shards.put(shard);
+    }
+    // The shards are announced anew, so nobody is told BUSY for a script that has ended.
+    core.vacate(long);
+    let mut undo = new_job(core, long.conn, long.spec, long.command.as_args(), Work::Undo);
+    undo.hand = Hand::Holds { trip, held, since_ns, is_announced: false };
+    undo.is_on_thread = true;
+    core.scripts.long.jobs.push_back(undo);
+    let settings = core.context.settings.clone();
+    core.context.run_beside(LargeWork::Undo(Box::new(LargeUndo { trip, shards, settings })));
+}
+
+pub(super) fn on_undone(core: &mut Core, mut undo: LargeUndo) {
+    let mut long = take_from_thread(core, undo.trip, &mut undo.shards);
+    core.scripts.large_commands += 1;
+    core.vacate(&mut long);
+}
+
+/// The job whose thread has ended, with its shards.
+fn take_from_thread(core: &mut Core, trip: u64, shards: &mut Shards) -> LongJob {
+    let Some(mut long) = core.scripts.long.take_holder(trip) else {
+        unreachable!("a job stays while it is on its thread");
+    };
+    let held = long.held();
+    long.shards.extend(held.iter().filter_map(|shard| shards.take((*shard).into())));
+    (long.is_on_thread, core.scripts.is_active) = (false, true);
+    long
 }
 
 /// The shards whose next entry is large leave for threads. They are away, as with a trip.

@@ -9,20 +9,24 @@ use super::caller::{Caller, Recipient};
 use crate::admin::migrate::{Step, step};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
+use crate::machine::exchange::Packed;
+use crate::script::job::LongJob;
 
 pub(super) fn migrate(
     core: &mut Core,
     connection: &mut Connection,
     spec: &'static CommandSpec,
     args: Args<'_>,
+    packed: Option<Result<Packed, CommandError>>,
 ) {
     let needed = core.store.shards_needed(spec, args);
     core.begin_operation(&needed);
     let Core { context, store, replication, clients, waiting, .. } = core;
     let (migrations, period) = (&mut clients.migrations, replication.period());
-    let stepped = step(context, store, waiting, migrations, period, connection, args);
+    let stepped = step(context, store, waiting, migrations, period, connection, (args, packed));
     let (_, start) = connection.replies.begin();
     match stepped.unwrap_or_else(|error| Step::Finish(None, Err(error))) {
+        Step::Large => super::large::defer(core, connection, spec, args, &needed),
         Step::Wait(reason) => {
             core.context.uncount(spec);
             // There is no reply to hold, so the fences are noted as for a silent client.
@@ -41,6 +45,25 @@ pub(super) fn migrate(
         }
     }
     core.end_operation(&needed);
+}
+
+/// A thread has packed the values. The run goes on with the shards of that job.
+pub(super) fn resume(core: &mut Core, mut long: LongJob, packed: Result<Packed, CommandError>) {
+    let Some(mut connection) = core.clients.connections.take(long.conn) else {
+        return core.undo_long_job(&mut long);
+    };
+    long.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
+    let (trip, held) = core.begin_end_of(&mut long);
+    let (spec, args) = (long.spec, long.command.as_args());
+    core.waiting.leave(&mut connection);
+    core.await_homes(&mut connection);
+    core.context.uncount(spec);
+    core.execute_on_server(&mut connection, spec, args, |core, connection| {
+        migrate(core, connection, spec, args, Some(packed))
+    });
+    core.settle(connection);
+    core.serve_keys();
+    core.send_home(trip, &held);
 }
 
 fn delete(core: &mut Core, connection: &mut Connection, del: Args<'_>) -> Result<(), CommandError> {

@@ -171,6 +171,7 @@ impl Core {
     ) {
         long.job.touched.iter().for_each(|shard| add_shard(&mut wanted, *shard));
         if !can_go_on || !long.job.touched.is_empty() {
+            large::undo_beside(self, long);
             self.undo(&mut long.job, connection.db);
         }
         self.take_back(long);
@@ -304,6 +305,7 @@ impl Core {
     pub(crate) fn on_large_run(&mut self, work: LargeWork) {
         match work {
             LargeWork::Command(command) => large::on_run(self, *command),
+            LargeWork::Undo(undo) => large::on_undone(self, *undo),
             LargeWork::Entry(entry) => large::on_applied(self, *entry),
         }
     }
@@ -374,7 +376,7 @@ impl Core {
     }
 
     /// A job gives up the shards that it has, as they came.
-    fn vacate(&mut self, long: &mut LongJob) {
+    pub(super) fn vacate(&mut self, long: &mut LongJob) {
         if let Hand::Holds { trip, is_announced: true, .. } =
             std::mem::replace(&mut long.hand, Hand::Empty)
         {
@@ -432,6 +434,7 @@ impl Core {
 
     pub(super) fn undo_long_job(&mut self, long: &mut LongJob) {
         long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
+        large::undo_beside(self, long);
         self.undo(&mut long.job, 0);
         self.take_back(long);
         self.vacate(long);

@@ -103,7 +103,7 @@ impl Core {
             Command::Lastsave => lastsave(inquiries),
             Command::Bgsave => bgsave(store, inquiries, connection, spec, args),
             Command::Cluster => cluster_command(context, replication, connection, name, args),
-            Command::Migrate => super::migration::migrate(self, connection, spec, args),
+            Command::Migrate => super::migration::migrate(self, connection, spec, args, None),
             Command::Module => module_command(connection, args),
             Command::Replicaof => replicaof(replication, connection, args),
             Command::Sync => refuse_stream(connection),
@@ -327,7 +327,9 @@ impl Core {
             Question::RunningFunction => self.scripts.long.running_function(context),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
             Question::Encryption { rotates } => {
-                answer_encryption(context, &self.checkpoints.archiving, *rotates, asker)
+                let has_leader = self.replication.leader(context).is_some();
+                let owner = self.checkpoints.archiving.owner(context, has_leader);
+                answer_encryption(context, owner, *rotates, asker)
             }
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),

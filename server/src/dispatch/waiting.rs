@@ -280,10 +280,19 @@ impl Core {
                 self.await_homes(&mut connection);
             }
             let to = Recipient::Client(&mut connection);
-            if let Outcome::Answered = self.run_operation(to, spec, command.as_args(), &needed)
-                && let Waiting::Key(blocked) = self.waiting.leave(&mut connection)
-            {
-                self.waiting.forget(&mut self.context, &mut self.store, connection.db, &blocked);
+            match self.run_operation(to, spec, command.as_args(), &needed) {
+                Outcome::Answered => {
+                    if let Waiting::Key(blocked) = self.waiting.leave(&mut connection) {
+                        self.waiting.forget(
+                            &mut self.context,
+                            &mut self.store,
+                            connection.db,
+                            &blocked,
+                        );
+                    }
+                }
+                Outcome::Large => super::large::defer_woken(self, &mut connection, spec),
+                Outcome::Blocked(_) | Outcome::Shared(_) => {}
             }
         } else if let Waiting::Key(blocked) = &connection.waiting
             && !blocked.readings.is_empty()

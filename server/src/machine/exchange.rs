@@ -1,7 +1,15 @@
 //! Commands for another server, and their outcome. A core orders the exchange, and a thread beside
-//! it does the talking. Plain data.
+//! it does the talking.
 
 use std::any::Any;
+
+use engine::args::Args;
+use engine::command::migrate::Migrate;
+use engine::error::CommandError;
+use engine::keyspace::{Space, ValueRef};
+use engine::limits::REPLY_BYTES_MAX;
+use engine::rdb;
+use engine::reply::{Protocol, Reply};
 
 use super::io::ConnId;
 
@@ -13,6 +21,53 @@ pub type Socket = Box<dyn Any + Send>;
 pub struct Commands {
     pub bytes: Vec<u8>,
     pub count: usize,
+}
+
+impl Commands {
+    pub fn add(&mut self, words: &[&[u8]]) {
+        let mut command = Reply::new(&mut self.bytes, Protocol::Resp2);
+        command.array(words.len());
+        words.iter().for_each(|word| command.bulk(word));
+        self.count += 1;
+    }
+}
+
+/// A RESTORE for each key of a MIGRATE that exists.
+#[derive(Default)]
+pub struct Packed {
+    pub commands: Commands,
+    pub keys: Vec<PackedKey>,
+}
+
+pub struct PackedKey {
+    pub key: Box<[u8]>,
+    pub expires_at_ms: Option<i64>,
+    /// The checksum of the payload, if the value is a stream.
+    pub stream_checksum: Option<[u8; 8]>,
+}
+
+impl Packed {
+    /// Changes nothing, and counts no lookup.
+    pub fn of(space: &mut Space<'_>, args: Args<'_>) -> Result<Packed, CommandError> {
+        let (options, now_ms) = (Migrate::parse(args)?, space.now_ms());
+        let mut packed = Packed::default();
+        for key in options.keys.map(|at| args.at(at)) {
+            let Some(entry) = space.peek(key) else { continue };
+            let (payload, expires_at_ms) =
+                (rdb::dump_portable(entry.value()), entry.expires_at_ms());
+            if packed.commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
+                let text = format!("ERR MIGRATE sends {REPLY_BYTES_MAX} bytes at most");
+                return Err(CommandError::from_text(text));
+            }
+            let ttl_ms = expires_at_ms.map_or(0, |at_ms| (at_ms - now_ms).max(1)).to_string();
+            let words = [b"RESTORE", key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
+            packed.commands.add(&words[..4 + usize::from(options.replace)]);
+            let is_stream = matches!(entry.value(), ValueRef::Stream(_));
+            let stream_checksum = payload.last_chunk().copied().filter(|_| is_stream);
+            packed.keys.push(PackedKey { key: key.into(), expires_at_ms, stream_checksum });
+        }
+        Ok(packed)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use engine::command::events::{Observation, Observed};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{BLOCKING, WRITE};
 use engine::effect::apply::{ApplyError, apply};
+use engine::error::CommandError;
 use engine::keyspace::notices::Client;
 use engine::keyspace::{Shards, Space};
 use engine::reply::{Protocol, Reply};
@@ -17,6 +18,7 @@ use engine::rng::Rng;
 use engine::settings::Settings;
 use replication::ids::Index;
 
+use super::exchange::Packed;
 use crate::limits::{LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
 
 /// The work of such a thread.
@@ -24,6 +26,7 @@ use crate::limits::{LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
 pub enum LargeWork {
     Command(Box<LargeCommand>),
     Entry(Box<LargeEntry>),
+    Undo(Box<LargeUndo>),
 }
 
 impl LargeWork {
@@ -31,6 +34,7 @@ impl LargeWork {
         match self {
             LargeWork::Command(command) => command.run(),
             LargeWork::Entry(entry) => entry.run(),
+            LargeWork::Undo(undo) => undo.run(),
         }
     }
 }
@@ -58,6 +62,25 @@ impl std::fmt::Debug for LargeEntry {
     }
 }
 
+/// Shards whose undo logs are long.
+pub struct LargeUndo {
+    pub trip: u64,
+    pub shards: Shards,
+    pub settings: Settings,
+}
+
+impl LargeUndo {
+    fn run(&mut self) {
+        (0..self.shards.count()).for_each(|place| self.shards.undo(place, &self.settings));
+    }
+}
+
+impl std::fmt::Debug for LargeUndo {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "undo of trip {}", self.trip)
+    }
+}
+
 pub struct LargeCommand {
     /// The trip that has collected its shards.
     pub trip: u64,
@@ -78,6 +101,8 @@ pub struct LargeCommand {
     pub observer: Option<(Client, bool, Classes)>,
     pub rng: Rng,
     pub reply: Vec<u8>,
+    /// The result of MIGRATE, in place of a reply.
+    pub packed: Option<Result<Packed, CommandError>>,
 }
 
 /// Whether a command is large without an attempt to run it.
@@ -89,8 +114,11 @@ pub fn has_many_words(spec: &CommandSpec, args: Args<'_>, elements_max: usize) -
 impl LargeCommand {
     fn run(&mut self) {
         let LargeCommand { spec, db, now_ms, .. } = *self;
-        let Run::Engine(handler) = spec.run else { return };
         let args = self.words.as_args();
+        let Run::Engine(handler) = spec.run else {
+            let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
+            return self.packed = Some(Packed::of(&mut space, args));
+        };
         let observation = self.observer.map(|(client, is_tracked, classes)| {
             let command = Observed { spec, args, db, now_ms, client, is_tracked, classes };
             Observation::begin(&self.shards, command)

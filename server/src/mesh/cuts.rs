@@ -29,6 +29,8 @@ pub enum Step {
     Stopping(Departure),
     /// The receiver's stop need not wait for the archive any more.
     MayStop,
+    /// To all nodes, with each cut: the archive has writes that this cluster lacks.
+    OtherHistory,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +79,7 @@ impl CutMessage {
             Step::Made { since_ms, .. } => (5, since_ms.is_some().into()),
             Step::Stopping(stage) => (6, stage as u8),
             Step::MayStop => (7, 0),
+            Step::OtherHistory => (8, 0),
         };
         let mut out = [&[step][..], &self.id.to_le_bytes(), &[number]].concat();
         if let Step::Made { time_ms, since_ms, mark } = &self.step {
@@ -110,6 +113,7 @@ impl CutMessage {
             }
             6 => Step::Stopping(*stages.get(usize::from(number))?),
             7 => Step::MayStop,
+            8 => Step::OtherHistory,
             _ => return None,
         };
         let mut notes = Vec::new();
@@ -131,7 +135,8 @@ mod tests {
         let declined = Step::Declined(Reason::NoArchive);
         let made = Step::Made { time_ms: 7, since_ms: Some(6), mark: "é".into() };
         let plain = [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, Step::MayStop];
-        for step in plain.into_iter().chain([declined, made, Step::Stopping(Departure::Left)]) {
+        let others = [declined, made, Step::Stopping(Departure::Left), Step::OtherHistory];
+        for step in plain.into_iter().chain(others) {
             let notes = vec![Note { shard: 0x0102, index: 3, keys: 4 }];
             let message = CutMessage { step, id: 5, notes };
             let bytes = message.encode();

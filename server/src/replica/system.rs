@@ -64,6 +64,10 @@ struct Report {
     partial_count: u64,
 }
 
+fn reads_data(spec: &CommandSpec) -> bool {
+    spec.needs_primary() || matches!(spec.run, Run::Server(ServerCommand::Exec))
+}
+
 impl Replication {
     /// Whether this follower's users may be older than a change that was answered.
     pub(crate) fn lacks_lease(&self, context: &Context) -> bool {
@@ -92,6 +96,9 @@ impl Replication {
             () if context.system.currency.is_behind || self.has_just_joined(context) => {
                 "LOADING This node is loading its users"
             }
+            () if self.is_unaccepted(context) && reads_data(spec) => {
+                "LOADING This node has no data, and waits until the other nodes accept it"
+            }
             () => return None,
         };
         let tells_state = matches!(spec.run, Run::Server(Cluster | Info | Nodes | Role));
@@ -109,6 +116,11 @@ impl Replication {
     pub(crate) fn unleased_ns(&self, context: &Context) -> Option<u64> {
         let since_ns = context.system.currency.leased_until_ns.max(context.config.started.mono_ns);
         self.spread.checked_ns.checked_sub(since_ns)
+    }
+
+    /// Such a founder may have lost its directory, so its lack of keys means nothing.
+    fn is_unaccepted(&self, context: &Context) -> bool {
+        self.replicas.iter().next().is_some_and(|(_, it)| self.unmet_founder(context, it).is_some())
     }
 
     /// Such a node may have keys before it knows the cluster's password.

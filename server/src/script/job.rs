@@ -91,6 +91,8 @@ pub enum Work {
     Transaction,
     /// A large command of this core's client.
     Command,
+    /// The shards of a job that was given up, while a thread undoes its changes.
+    Undo,
     /// One of another core's client.
     Forwarded {
         from: u16,

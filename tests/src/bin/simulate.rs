@@ -155,6 +155,7 @@ fn main() -> Result<ExitCode> {
                     spreads: false,
                     splits: false,
                     wipes_many: seed.is_multiple_of(3),
+                    all_huge: seed % 7 == 3,
                 };
                 let plan = if options.splits { plan.split() } else { plan };
                 if options.spreads { plan.spread() } else { plan }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use replication::fault::{Fault, plant};
 
-use super::bounds::{MS, leader};
+use super::bounds::{MS, ask, connect, leader, others};
 use super::plan::Plan;
 use super::tests::plan;
 use super::world::World;
@@ -55,4 +55,26 @@ fn a_leader_without_space_hands_over_once() {
     let verdict = catch_unwind(AssertUnwindSafe(fill_all));
     plant(None);
     assert!(!matches!(verdict, Ok(Ok(()))), "it is not found");
+}
+
+#[test]
+fn refusals_name_the_full_nodes() {
+    let refusal = |words: &[&str]| {
+        let mut world =
+            World::new(Plan { nodes: 3, shards: 2, cores: 1, kinds: 0, ..plan(0) }).unwrap();
+        write_for(&mut world, 1_500 * MS, |_| false).unwrap();
+        let first = leader(&world);
+        others(first).iter().for_each(|it| world.machines[*it].disk_full_until_ns = u64::MAX);
+        write_for(&mut world, 10_000 * MS, |_| false).unwrap();
+        world.drop_client(0);
+        connect(&mut world, 0, first);
+        ask(&mut world, 0, words, 1);
+        // The world reports any answer except OK.
+        (world.run_for(1_000 * MS).unwrap_err(), others(first))
+    };
+    let (said, full) = refusal(&["SET", "other", "1"]);
+    let expected = format!("disk is full at node {} and node {}.", full[0] + 1, full[1] + 1);
+    assert!(said.contains(&expected), "{said}");
+    let (said, full) = refusal(&["FAILOVER"]);
+    assert!(said.contains(&format!("node {} is unfit to lead", full[0] + 1)), "{said}");
 }

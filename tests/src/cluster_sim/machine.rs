@@ -180,6 +180,9 @@ impl Machine {
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;
         }
+        if plan.all_huge {
+            config.large.huge_elements_min = 1;
+        }
         if plan.seed % 11 == 5 {
             config.large.string_bytes = 1;
         }

@@ -302,6 +302,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "MASTERDOWN ",
         // A new node, until it knows whether its cluster has a password.
         "LOADING This node is loading its users",
+        "LOADING This node has no data",
         UNALIGNED,
     ]
     .iter()

@@ -68,6 +68,8 @@ pub struct Plan {
     pub splits: bool,
     /// An operator wipes any nodes except one at once, and restarts them again and again.
     pub wipes_many: bool,
+    /// Where every command is large, so is every undo and every command of a woken client.
+    pub all_huge: bool,
 }
 
 impl Plan {

@@ -14,14 +14,14 @@ planted! {
     large_unfenced LargeUnfenced 11
     large_entry_repeated LargeEntryRepeated 0
     lease_for_ever LeaseForEver 6338
-    answers_uncommitted AnswersUncommitted 101
-    replies_unleased RepliesUnleased 120
-    effects_kept EffectsKept 67
+    answers_uncommitted AnswersUncommitted 119
+    replies_unleased RepliesUnleased 146
+    effects_kept EffectsKept 68
     applies_uncommitted AppliesUncommitted 0
     decided_ahead DecidedAhead 617
     serves_at_once ServesAtOnce 0
-    follower_answers FollowerAnswers 3
-    end_forgotten EndForgotten 323
+    follower_answers FollowerAnswers 4
+    end_forgotten EndForgotten 393
     open_taken OpenTaken 30
     directories_unchecked DirectoriesUnchecked 29
     tunnel_repeats TunnelRepeats 117
@@ -43,7 +43,7 @@ planted! {
     marker_unsaid MarkerUnsaid 28
     replay_overtaken ReplayOvertaken 4645
     out_ignored OutIgnored 160
-    leaves_alone LeavesAlone 5
+    leaves_alone LeavesAlone 72
     waiting_queued WaitingQueued 128
     askers_unseen AskersUnseen 9
     shorter_at_once ShorterAtOnce 4675
@@ -69,7 +69,7 @@ planted! {
     token_outlives_expiry TokenOutlivesExpiry 7
     gap_unrecorded GapUnrecorded 15
     base_too_early BaseTooEarly 0
-    time_goes_back TimeGoesBack 8
+    time_goes_back TimeGoesBack 10
     archives_undecided ArchivesUndecided 19
     names_forgotten NamesForgotten 1
     votes_unmet VotesUnmet 8
@@ -125,6 +125,7 @@ pub fn plan(seed: u64) -> Plan {
         spreads: false,
         splits: false,
         wipes_many: false,
+        all_huge: false,
     }
 }
 

@@ -1,7 +1,9 @@
 //! The encrypted archive of a cluster whose leaders are together.
 
+use std::time::Duration;
+
 use tests::harness::site::Site;
-use tests::harness::{Cluster, Server};
+use tests::harness::{Cluster, Server, encryption, files};
 
 const KEY: &str = "--encryption-key file:@key";
 
@@ -62,4 +64,56 @@ fn stop_of_all_nodes_archives_every_write_and_a_detached_copy_adds_none() {
     copy.client().unwrap().await_reply("INFO archive", "is a copy").unwrap();
     copy.stop().unwrap();
     assert!(site.files("archive") == before);
+}
+
+#[test]
+fn snapshot_of_all_nodes_writes_no_key_to_the_archive() {
+    let (site, mut cluster, _) = start();
+    let snapshot = |place: usize| site.path(&place.to_string());
+    (0..3).for_each(|place| cluster.pause(place).unwrap());
+    (0..3).for_each(|place| files::copy(cluster.directory(place), &snapshot(place)).unwrap());
+    (0..3).for_each(|place| node(&cluster, place).signal(libc::SIGCONT));
+    (0..20).for_each(|_| _ = cluster.ask("INCR n").unwrap());
+    site.run(node(&cluster, 0), &format!("archive mark @archive later {KEY}"), true);
+    (0..3).for_each(|place| cluster.kill(place).unwrap());
+
+    let before = site.files("archive/keys");
+    std::fs::write(site.path("key"), "2".repeat(64) + "\n" + &"1".repeat(64)).unwrap();
+    for place in 0..3 {
+        cluster.wipe(place).unwrap();
+        files::copy(&snapshot(place), cluster.directory(place)).unwrap();
+        let directory = cluster.directory(place).display();
+        site.ctl(&format!("moved {directory} --yes-the-original-is-stopped-for-good"), true);
+        cluster.start_node(place).unwrap();
+    }
+    for server in cluster.servers.iter().flatten() {
+        server.await_line("writes that this server lacks", Duration::from_secs(60)).unwrap();
+        assert!(site.run(server, "encryption rewrap", false).contains("Nothing was changed"));
+    }
+    assert!(site.files("archive/keys") == before);
+}
+
+#[test]
+fn last_plain_node_completes_the_plain_archive_at_its_stop() {
+    let (_plain, site) = (encryption::exempt("it begins without a key"), Site::new().unwrap());
+    std::fs::write(site.path("key"), "1".repeat(64)).unwrap();
+    let flags = |more: &str| site.expand(&format!("--election-timeout-ms 3000 --archive {more}"));
+    let plain = flags("@plain --archive-every 500ms");
+    let mut cluster = Cluster::start_with(3, &plain.split(' ').collect::<Vec<_>>()).unwrap();
+    let leader = cluster.leader().unwrap();
+    cluster.await_reply(leader, "INFO", "quoring_settings_shared:1").unwrap();
+    cluster.await_reply(leader, "INFO archive", "archive_status:ok").unwrap();
+    cluster.more = flags(&format!("@new {KEY}")).split(' ').map(String::from).collect();
+    for place in [1, 2].map(|step| (leader + step) % 3) {
+        cluster.stop(place).unwrap();
+        cluster.start_node(place).unwrap();
+        cluster.await_reply(place, "INFO", "quoring_unfit_to_lead:setting").unwrap();
+    }
+    cluster.await_reply(leader, "FAILOVER", "is unfit to lead").unwrap();
+    cluster.ask("SET a last").unwrap();
+    cluster.stop(leader).unwrap();
+    site.ctl("restore @plain --latest --dir @restored", true);
+    let restored = site.start("restored", "--cores 1").unwrap();
+    assert_eq!(restored.client().unwrap().run("GET a").unwrap().flat(), "last");
+    assert!(site.run(&restored, "undo-flush @plain", false).contains("archive of other data"));
 }

@@ -62,3 +62,25 @@ fn next_leader_has_the_pending_entries_and_expires_fields() {
     cluster.start_node(leader).unwrap();
     cluster.await_equal().unwrap();
 }
+
+#[test]
+fn huge_wake_and_removal_of_its_consumer_leave_the_cores_of_all_nodes() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    let mut writer = client(&cluster, leader);
+    let fill = "for n = 1, 101000 do redis.call('xadd', 'a', n, 'f', 1) end";
+    writer.send(&["EVAL", fill, "1", "a"]).unwrap();
+    writer.read().unwrap();
+    writer.run("XGROUP CREATE a g $").unwrap();
+    let mut reader = block(&cluster, (leader + 1) % 3, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >");
+    await_blocked(&cluster, leader, 1);
+    cluster.await_equal().unwrap();
+    (0..3).for_each(|place| cluster.await_reply(place, "CONFIG RESETSTAT", "OK").unwrap());
+    for command in ["MULTI", "XGROUP SETID a g 0", "XADD a 200000 f last", "EXEC"] {
+        writer.run(command).unwrap();
+    }
+    assert!(reader.read().unwrap().flat().ends_with("last"));
+    assert_eq!(writer.run("XGROUP DELCONSUMER a g c").unwrap().flat(), "101001");
+    (0..3).for_each(|place| cluster.await_reply(place, "INFO", "large_commands:2\r").unwrap());
+    cluster.await_equal().unwrap();
+}

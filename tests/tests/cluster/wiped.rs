@@ -113,4 +113,8 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
     let first = cluster.servers[0].as_ref().unwrap();
     assert!(first.await_line("votes only once node 3 has accepted", PATIENCE).is_some());
     assert!(ask(&cluster, 0).flat().starts_with("CLUSTERDOWN"));
+    let mut reader = cluster.reader(0).unwrap();
+    for command in ["GET a", "MGET a b c", "DBSIZE", "SCAN 0", "EVAL_RO return 1 a"] {
+        assert!(reader.run(command).unwrap().flat().starts_with("LOADING"), "{command}");
+    }
 }

@@ -5,7 +5,7 @@ use tests::harness::{Client, Server, Value};
 
 const FILL: &str = "HSET h a 1 b 2 c 3; SADD s 1 2 3 4; SADD t 3 4 5; RPUSH l 3 1 2
     ZADD z 1 a 2 b 3 c 4 d; ZADD y 5 c 6 e; SET text x; SET other y
-    XADD x 1 a b; GEOADD geo 1 1 a";
+    XADD x 1 a b; GEOADD geo 1 1 a; XADD p 1 a b; XADD p 2 a b; XADD p 3 a b";
 const COMMANDS: &str = "HGETALL h; HKEYS h; HVALS h; SMEMBERS s; LRANGE l 0 -1; KEYS tex*; DUMP l
     SUNION s t; SINTER s t; SDIFF s t; SINTERCARD 2 s t; SUNIONSTORE u s t; SPOP u 9; SORT l DESC
     SORT l BY nosort GET text STORE sorted; ZRANGE z 0 -1 WITHSCORES; ZREVRANGEBYSCORE z 3 2
@@ -13,7 +13,8 @@ const COMMANDS: &str = "HGETALL h; HKEYS h; HVALS h; SMEMBERS s; LRANGE l 0 -1; 
     ZUNIONSTORE w 2 z y WEIGHTS 2 3; ZRANGESTORE v w 1 -1; ZREMRANGEBYRANK w 0 1; COPY h g
     COPY z z2 DB 1; SORT z; XRANGE x - +; HSCAN h 0; SSCAN s 0; ZSCAN z 0; ZPOPMIN y 2
     GEOSEARCH geo FROMMEMBER a BYRADIUS 1 km; LREM l 0 1; LPOP l 2; MOVE g 2
-    XREAD STREAMS x 0; BZMPOP 0 1 v MIN COUNT 2";
+    XREAD STREAMS x 0; BZMPOP 0 1 v MIN COUNT 2; XINFO STREAM x FULL
+    XTRIM p MAXLEN 2 DELREF; XADD p MAXLEN 1 ACKED 4 a b";
 
 fn commands(text: &str) -> impl Iterator<Item = &str> {
     text.split([';', '\n']).map(str::trim)
@@ -45,7 +46,7 @@ fn replies_events_and_data_are_those_of_commands_that_run_in_place() -> Result<(
         let expected = if elements == "1" { commands(COMMANDS).count() } else { 0 };
         assert_eq!(large_count(&mut client)?, expected);
         let mut events =
-            (0..16).map(|_| Ok(listener.read()?.flat())).collect::<Result<Vec<_>>>()?;
+            (0..19).map(|_| Ok(listener.read()?.flat())).collect::<Result<Vec<_>>>()?;
         events.sort();
         server.kill()?;
         let digest = start(&directory, cores, elements)?.client()?.run("DEBUG DIGEST")?;
@@ -275,4 +276,46 @@ fn no_large_write_ends_after_the_reply_of_a_pause() -> Result<()> {
         assert_eq!(writer.read()?, Value::Integer(100_000));
     }
     Ok(())
+}
+
+#[test]
+fn work_on_many_pending_entries_leaves_the_core() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "2", "300")?;
+    let mut client = server.client()?;
+    client.send(&["EVAL", "for n = 1, 300 do redis.call('xadd', 'x', n, 'f', n) end", "1", "x"])?;
+    client.read()?;
+    for group in ["g", "h"] {
+        client.run(&format!("XGROUP CREATE x {group} 0"))?;
+        client.run(&format!("XREADGROUP GROUP {group} a STREAMS x >"))?;
+    }
+    for (command, part) in [
+        ("XPENDING x g - + 999", "300-0 a"),
+        ("XAUTOCLAIM x g b 0 0 COUNT 999 JUSTID", "299-0 300-0"),
+        ("XREADGROUP GROUP g c CLAIM 0 STREAMS x >", "300-0 f 300"),
+        ("XGROUP DELCONSUMER x g c", "300"),
+        ("XGROUP DESTROY x h", "1"),
+    ] {
+        let before = large_count(&mut client)?;
+        assert!(client.run(command)?.flat().contains(part), "{command}");
+        assert_eq!(large_count(&mut client)?, before + 1, "{command}");
+    }
+    Ok(())
+}
+
+#[test]
+fn huge_removal_of_a_killed_script_is_undone_beside_the_core() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "2", "10000")?;
+    let (mut client, mut other) = (server.client()?, server.client()?);
+    let push = format!("RPUSH l{}", (0..1000).map(|n| format!(" {n}")).collect::<String>());
+    (0..60).try_for_each(|_| client.run(&push).map(drop))?;
+    let before = client.run("DEBUG DIGEST")?;
+    client.send(&["EVAL", "redis.call('lpop', 'l', 59000) while true do end", "1", "l"])?;
+    other.await_reply("INFO stats", "large_commands:1\r")?;
+    other.await_reply("SCRIPT KILL", "OK")?;
+    assert!(client.read()?.flat().contains("killed"));
+    assert_eq!(client.run("DEBUG DIGEST")?, before);
+    assert_eq!(large_count(&mut client)?, 2);
+    server.stop()
 }

@@ -31,9 +31,21 @@ fn accept(listener: &TcpListener) -> TcpStream {
     stream
 }
 
+/// The second time, every value is packed beside the core.
+fn in_place_and_beside(test: impl Fn(&Server)) {
+    with_cores(&[], &test);
+    with_cores(&["--large-command-elements", "1"], |server| {
+        let client = &mut server.client().unwrap();
+        run_all(client, "SET a 1");
+        migrate(client, server.address().port(), "a 99 60000", "out of range");
+        assert!(client.run("INFO stats").unwrap().flat().contains("large_commands:1\r"));
+        test(server);
+    });
+}
+
 #[test]
 fn migrate_moves_the_keys_that_the_target_takes() {
-    with_cores(&[], |server| {
+    in_place_and_beside(|server| {
         let directory = tempfile::tempdir().unwrap();
         let flags = ["--cores", "1", "--requirepass", "keys", "--durability", "none"];
         let target = Server::start(directory.path(), &flags).unwrap();
@@ -67,7 +79,7 @@ fn migrate_moves_the_keys_that_the_target_takes() {
 
 #[test]
 fn migrate_keeps_keys_that_changed_or_were_not_confirmed() {
-    with_cores(&[], |server| {
+    in_place_and_beside(|server| {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let (client, other) = (&mut server.client().unwrap(), &mut server.client().unwrap());

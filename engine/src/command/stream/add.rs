@@ -19,7 +19,13 @@ use super::{StreamUpdate, update, write};
 pub fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
     let addition = Addition::parse(call.args, &call.space.settings.encoding)?;
     let (key, now_ms) = (call.args.at(1), call.space.now_ms());
-    match update(&mut call.space, key, addition.missing, |stream| addition.run(stream, now_ms))? {
+    let added = update(&mut call.space, key, addition.missing, |stream| {
+        if let Some(trim) = &addition.trim {
+            trim.admit(stream, &mut call.bound)?;
+        }
+        addition.run(stream, now_ms)
+    })?;
+    match added {
         Some(id) => write::id(&mut call.reply, id),
         None => call.reply.null(),
     }

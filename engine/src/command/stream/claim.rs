@@ -121,6 +121,7 @@ pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
     let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
         let group = stream.group(args.at(2)).ok_or_else(|| no_key_or_group(args))?;
         let mut batch = Batch::new(args.at(2), args.at(3), now_ms);
+        call.bound.admit(count.min(group.pending_count()))?;
         let (scanned_max, mut cursor, mut len) = (count * SCANNED_PER_COUNT, Id::ZERO, 0);
         reply.array(3);
         let head = reply.position();

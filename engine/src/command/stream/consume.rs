@@ -36,6 +36,9 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
                 state.consumer(consumer).map_or(0, |it| it.pending_count().min(read.count)),
             )?,
         }
+        if let Some(idle_ms) = read.claim_ms.filter(|_| start.is_none()) {
+            call.bound.admit_counted(most, || stream.claimable(state, now_ms - idle_ms))?;
+        }
         starts.push(start);
         // The effects repeat both names for each key.
         let names_bytes = 2 * group.len() + consumer.len() + 2 * EFFECT_BYTES;

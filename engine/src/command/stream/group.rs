@@ -1,12 +1,13 @@
 //! XGROUP: groups and consumers are created, moved and removed.
 
 use crate::args::Args;
-use crate::command::call::Call;
+use crate::command::call::{Call, WorkBound};
 use crate::command::parse::integer;
 use crate::command::table::unknown_or_arity;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Missing;
-use crate::value::stream::{Edit, Id, UNKNOWN};
+use crate::limits::PENDING_REMOVED_SILENTLY_MAX;
+use crate::value::stream::{Edit, Id, Ids, Pending, UNKNOWN, pack};
 
 use super::consume::Batch;
 use super::parse::{self, Options};
@@ -43,7 +44,7 @@ pub fn create(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn setid(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let (_, entries_read) = parse_options(args, false)?;
-    change(call, |stream, group| {
+    change(call, |stream, group, _| {
         stream.group(group).ok_or_else(|| no_group(args))?;
         let id = match args.at(4) {
             _ if args.len() > 7 => return Err(unknown_or_arity(args)),
@@ -58,14 +59,20 @@ pub fn setid(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn destroy(call: &mut Call<'_, '_>) -> CommandResult {
-    let removed = change(call, |stream, group| Ok(stream.try_edit(Edit::RemoveGroup { group })))?;
+    let removed = change(call, |stream, group, bound| {
+        let Some(state) = stream.group(group) else { return Ok(false) };
+        bound.admit(state.pending_count())?;
+        let ids = ids_to_log(state.pending_count(), state.pending_from(Id::ZERO));
+        acknowledge(stream, group, ids);
+        Ok(stream.try_edit(Edit::RemoveGroup { group }))
+    })?;
     call.reply.flag(removed);
     Ok(())
 }
 
 pub fn createconsumer(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, consumer, now_ms) = (call.args, call.args.at(4), call.space.now_ms());
-    let created = change(call, |stream, group| {
+    let created = change(call, |stream, group, _| {
         let is_new =
             stream.group(group).ok_or_else(|| no_group(args))?.consumer(consumer).is_none();
         if is_new {
@@ -79,9 +86,13 @@ pub fn createconsumer(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn delconsumer(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, consumer) = (call.args, call.args.at(4));
-    let pending = change(call, |stream, group| {
-        let found = stream.group(group).ok_or_else(|| no_group(args))?.consumer(consumer);
-        let Some(pending) = found.map(|found| found.pending_count()) else { return Ok(0) };
+    let pending = change(call, |stream, group, bound| {
+        let state = stream.group(group).ok_or_else(|| no_group(args))?;
+        let Some(found) = state.consumer(consumer) else { return Ok(0) };
+        let pending = found.pending_count();
+        bound.admit(pending)?;
+        let ids = ids_to_log(pending, state.pending_of(found, Id::ZERO));
+        acknowledge(stream, group, ids);
         stream.edit(Edit::RemoveConsumer { group, consumer });
         Ok(pending)
     })?;
@@ -89,13 +100,27 @@ pub fn delconsumer(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+/// Followers judge the work of a log entry by its length. So the removal of very many pending
+/// entries begins by acknowledging some of them.
+fn ids_to_log<'a>(count: usize, pending: impl Iterator<Item = &'a Pending>) -> Option<Vec<u8>> {
+    let ids = pending.map(|it| it.delivery.id).take(PENDING_REMOVED_SILENTLY_MAX);
+    (count > PENDING_REMOVED_SILENTLY_MAX).then(|| pack(ids))
+}
+
+fn acknowledge(stream: &mut StreamUpdate<'_>, group: &[u8], ids: Option<Vec<u8>>) {
+    if let Some(ids) = ids.filter(|ids| stream.has_room(ids.len() + group.len())) {
+        stream.edit(Edit::Acknowledge { group, ids: Ids::new(&ids) });
+    }
+}
+
 /// Runs a subcommand on its stream, which must exist, and the name of its group.
 fn change<R>(
     call: &mut Call<'_, '_>,
-    run: impl FnOnce(&mut StreamUpdate<'_>, &[u8]) -> Result<R, CommandError>,
+    run: impl FnOnce(&mut StreamUpdate<'_>, &[u8], &mut WorkBound) -> Result<R, CommandError>,
 ) -> Result<R, CommandError> {
     let (key, group) = (call.args.at(2), call.args.at(3));
-    update(&mut call.space, key, Missing::Skip, |stream| run(stream, group))?.ok_or(NO_STREAM)
+    update(&mut call.space, key, Missing::Skip, |stream| run(stream, group, &mut call.bound))?
+        .ok_or(NO_STREAM)
 }
 
 /// Without an id the group stands at the end of the stream.

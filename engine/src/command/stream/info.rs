@@ -5,6 +5,7 @@ use crate::command::call::Call;
 use crate::command::parse::integer;
 use crate::command::table::unknown_or_arity;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
+use crate::limits::PENDING_LISTED_IN_PLACE_MAX;
 use crate::reply::Reply;
 use crate::value::Stream;
 use crate::value::stream::{Group, Id, Pending, UNKNOWN};
@@ -18,6 +19,10 @@ const FULL_COUNT: usize = 10;
 pub fn stream(call: &mut Call<'_, '_>) -> CommandResult {
     let stream = call.space.stream(call.args.at(2))?.ok_or(NO_SUCH_KEY)?;
     let (full, reply) = (parse_full(call.args)?, &mut call.reply);
+    if let Some(count) = full {
+        let pending: usize = stream.groups().map(|it| it.pending_count().min(count)).sum();
+        call.bound.admit(stream.len().min(count) + pending)?;
+    }
     reply.map(9 + usize::from(full.is_none()) + stream.idempotence().map_or(0, |_| 6));
     named(reply, "length").count(stream.len());
     named(reply, "radix-tree-keys").count(stream.node_count());
@@ -132,6 +137,10 @@ pub fn xpending(call: &mut Call<'_, '_>) -> CommandResult {
         write_summary(reply, group);
         return Ok(());
     };
+    let listed_max = range.count.min(group.pending_count());
+    if listed_max > PENDING_LISTED_IN_PLACE_MAX {
+        call.bound.admit(listed_max)?;
+    }
     match range.consumer.map(|name| group.consumer(name)) {
         None => range.write(reply, group.pending_from(range.start), now_ms),
         Some(Some(consumer)) => range.write(reply, group.pending_of(consumer, range.start), now_ms),

@@ -1,6 +1,6 @@
 //! XTRIM, and the same options in XADD.
 
-use crate::command::call::Call;
+use crate::command::call::{Call, WorkBound};
 use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::Missing;
 use crate::value::Stream;
@@ -23,7 +23,10 @@ pub fn xtrim(call: &mut Call<'_, '_>) -> CommandResult {
         ));
     }
     let trim = given.finish(&call.space.settings.encoding)?.ok_or(SYNTAX)?;
-    let removed = update(&mut call.space, call.args.at(1), Missing::Skip, |it| Ok(trim.run(it)))?;
+    let removed = update(&mut call.space, call.args.at(1), Missing::Skip, |stream| {
+        trim.admit(stream, &mut call.bound)?;
+        Ok(trim.run(stream))
+    })?;
     call.reply.count(removed.unwrap_or(0));
     Ok(())
 }
@@ -112,12 +115,20 @@ pub(super) struct Trim {
 }
 
 impl Trim {
+    /// KEEPREF drops whole nodes. The other modes examine each entry, and may be large.
+    pub fn admit(&self, stream: &StreamUpdate<'_>, bound: &mut WorkBound) -> CommandResult {
+        if self.references == References::Keep || stream.len() <= bound.elements_max {
+            return Ok(());
+        }
+        bound.admit(self.plan(stream, bound.elements_max).examined)
+    }
+
     /// Returns the number of entries that went.
     pub fn run(&self, stream: &mut StreamUpdate<'_>) -> usize {
         let len = stream.len();
-        let Plan { oldest, scattered, pending } = match self.references {
+        let Plan { oldest, scattered, pending, .. } = match self.references {
             References::Keep => Plan { oldest: self.count_oldest(stream), ..Plan::default() },
-            _ => self.plan(stream),
+            _ => self.plan(stream, usize::MAX),
         };
         if oldest > 0 {
             stream.edit(Edit::Trim { count: oldest as u64 });
@@ -149,12 +160,12 @@ impl Trim {
     }
 
     /// Looks at each entry's references. Ends early where the log's entry has no room for more ids.
-    fn plan(&self, stream: &StreamUpdate<'_>) -> Plan {
+    fn plan(&self, stream: &StreamUpdate<'_>, examined_max: usize) -> Plan {
         let spares = self.references == References::Acknowledged;
         let end = if spares { stream.read_by_all() } else { Id::MAX };
         let (mut plan, mut count, mut has_gap) = (Plan::default(), 0, false);
         for (len, last_id, ids) in stream.nodes() {
-            if count + len > self.limit {
+            if count + len > self.limit || plan.examined > examined_max {
                 break;
             }
             let is_final = !self.threshold.allows(last_id, stream.len() - count - len);
@@ -163,6 +174,7 @@ impl Trim {
                 if id > end || !self.threshold.allows(id, stream.len() - count - 1) || !has_room {
                     return plan;
                 }
+                plan.examined += 1;
                 match stream.is_pending(id) {
                     true if spares => {
                         has_gap = true;
@@ -184,6 +196,7 @@ impl Trim {
 
 #[derive(Default)]
 struct Plan {
+    examined: usize,
     oldest: usize,
     /// Packed ids of entries that go behind one that stays.
     scattered: Vec<u8>,

@@ -283,12 +283,12 @@ impl Replication {
     /// first election. It may know the node by another directory (`docs/adr/0012`).
     pub(crate) fn unmet_founder(&self, context: &Context, replica: &Replica) -> Option<NodeId> {
         let voters = &replica.group.members().voters;
+        // A machine that joins gets no number that another directory had.
         let is_new = replica.group.term().0 == 0
-&& voters.contains(&NodeId(context.node.node))
-// A machine that joins gets no number that another directory had.
-&& context.config.join.is_none()
-&& !is_planted(Fault::VotesUnmet);
-        voters.iter().copied().find(|node| is_new && !self.links.has_met(*node))
+            && voters.contains(&NodeId(context.node.node))
+            && context.config.join.is_none()
+            && !is_planted(Fault::VotesUnmet);
+        is_new.then(|| voters.iter().copied().find(|node| !self.links.has_met(*node)))?
     }
 
     /// The flags of a founder do not name the nodes that have joined, so these call it.

@@ -243,7 +243,8 @@ impl ObjectStore for Encrypted {
         if stored.starts_with(archive::object::MAGIC) {
             return Err(format!(
                 "the object {name} is not encrypted. With --encryption-key, --archive needs a \
-                 prefix without plain objects"
+                 prefix without plain objects. A cluster changes to a new prefix once all its \
+                 voters name it"
             ));
         }
         let damage = |offset: u64, error: CipherError| {
