@@ -24,12 +24,15 @@ impl Addresses {
         self.found.unwrap_or(self.known)
     }
 
+    /// The address from which it has connected. A change of its port cannot be seen.
+    pub fn seen(&self) -> Option<SocketAddr> {
+        self.seen.map(|ip| SocketAddr::new(ip, self.known.port()))
+    }
+
     /// All that it may have, the likeliest first.
     pub fn all(&self, named: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut all = vec![self.best()];
-        // That another port is listened on cannot be seen.
-        let seen = self.seen.map(|ip| SocketAddr::new(ip, self.known.port()));
-        let others = [Some(self.known), seen, self.heard];
+        let others = [Some(self.known), self.seen(), self.heard];
         for other in others.into_iter().flatten().chain(named) {
             if !all.contains(&other) {
                 all.push(other);

@@ -240,9 +240,16 @@ impl Links {
             return;
         }
         let from = self.table.get_mut(conn).map(|connection| connection.address.ip());
+        let (looked_up, named) = (self.free_among(&self.looked_up), self.free_among(&self.named));
         let Some((peer, ip)) = self.peers.get_mut(&node).zip(from) else { return };
+        let before = peer.addresses.seen();
         if !peer.addresses.see(ip.to_canonical()) {
             peer.restart_rounds(self.now_ns);
+        } else if let Some(new) = peer.addresses.seen().filter(|seen| Some(*seen) != before)
+            && let Some(position) =
+                peer.addresses.in_order(&looked_up, &named).iter().position(|it| *it == new)
+        {
+            peer.skip_to(position, self.now_ns);
         }
         self.hurry(node);
     }

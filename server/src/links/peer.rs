@@ -176,6 +176,15 @@ impl Peer {
         }
     }
 
+    /// It has asked from a new address, at this position of a round. Rounds whose likeliest address
+    /// has failed go on there.
+    pub fn skip_to(&mut self, position: usize, now_ns: u64) {
+        for route in self.routes.iter_mut().filter(|it| it.conn().is_none() && it.tried > 0) {
+            route.state = State::Due { at_ns: now_ns };
+            (route.tried, route.is_plain) = (position, false);
+        }
+    }
+
     /// Whether it is where it is known to be, or where it came from, is to be tried.
     pub fn probe(&mut self, now_ns: u64) {
         let state = State::Due { at_ns: now_ns };
