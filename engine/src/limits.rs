@@ -167,3 +167,7 @@ pub const PENDING_LISTED_IN_PLACE_MAX: usize = 256;
 /// The removal of a group or consumer with more pending entries logs so many of their ids. At two
 /// bytes or more each, followers count that log entry as large.
 pub const PENDING_REMOVED_SILENTLY_MAX: usize = 100_000;
+
+/// An undo, or the command of a woken client, leaves its core from so many elements on. Fewer take
+/// about 30 ms at most, a tenth of the default election timeout.
+pub const HUGE_ELEMENTS_MIN: usize = 50_000;

@@ -534,10 +534,6 @@ pub const SCRIPT_STALL_MS: u64 = 200;
 /// Default of `large-command-elements`. A read of so many takes 1 to 3 ms, and a thread 0.1 ms.
 pub const LARGE_COMMAND_ELEMENTS: usize = 10_000;
 
-/// An undo, or the command of a woken client, leaves its core from so many elements on. Fewer take
-/// about 30 ms at most, a tenth of the default election timeout.
-pub const HUGE_ELEMENTS_MIN: usize = 50_000;
-
 /// Most shards: their numbers are 16 bits wide, and a slot belongs to one shard.
 pub const SHARDS_MAX: i64 = 4096;
 
@@ -600,7 +596,3 @@ pub const EXEC_COMMANDS_PER_READING: usize = 64;
 /// Clients that a turn sends to, of those that have got replies in it. As many more of earlier
 /// turns follow. A send takes 3 to 12 µs.
 pub const SENDS_PER_TURN_MAX: usize = 256;
-
-/// A leader whose log contradicts the archive says so with each cut. After so many periods without
-/// that, the other nodes take the archive for their cluster's.
-pub const ARCHIVE_OBJECTION_CUTS: u64 = 10;

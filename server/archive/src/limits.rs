@@ -66,3 +66,7 @@ pub const FINAL_CUT_TICK_NS: u64 = 50_000_000;
 
 /// That announcement, and the pause of writes, end so long after their last renewal.
 pub const FINAL_CUT_LEASE_NS: u64 = 1_000_000_000;
+
+/// A leader whose log contradicts the archive says so with each cut. After so many periods without
+/// that, the other nodes take the archive for their cluster's.
+pub const OBJECTION_CUTS: u64 = 10;

@@ -11,6 +11,9 @@ use crate::Result;
 /// A checkpoint's file. It stays readable after its removal.
 pub type OpenCheckpoint = Box<dyn CheckpointSource + Send + Sync>;
 
+/// A checkpoint with its index.
+type Newest = (Index, OpenCheckpoint);
+
 /// The files of a running node. Any may be written or removed meanwhile.
 pub trait NodeFiles {
     /// Numbers and sizes, ascending.
@@ -20,11 +23,7 @@ pub trait NodeFiles {
     fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()>;
 
     /// The shard's newest checkpoint, if it reaches this index.
-    fn open_checkpoint(
-        &mut self,
-        shard: ShardId,
-        least: Index,
-    ) -> Result<Option<(Index, OpenCheckpoint)>>;
+    fn open_checkpoint(&mut self, shard: ShardId, least: Index) -> Result<Option<Newest>>;
 }
 
 /// One core at one moment, while its node led.

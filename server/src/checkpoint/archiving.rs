@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use archive::archiver::{Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
-use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX};
+use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS};
 use archive::node::{CoreView, Owner, Policy, Share, Situation};
 use archive::spread::WaitingCuts;
 use replication::group::NodeId;
@@ -16,7 +16,7 @@ use super::cutting::Cutting;
 use super::departures::Departures;
 use crate::config::archive::duration_text;
 use crate::context::Context;
-use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_OBJECTION_CUTS, ARCHIVE_WATCH_STEPS};
+use crate::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use crate::machine::io::Output;
 use crate::mesh::archive::Polled;
 use crate::mesh::cuts::Departure;
@@ -422,7 +422,7 @@ fn log_expiry(old: &Catalogue, new: &Catalogue) {
 }
 
 fn objection_end_ns(context: &Context) -> u64 {
-    context.now.mono_ns + ARCHIVE_OBJECTION_CUTS * context.config.archive.cut_ms * 1_000_000
+    context.now.mono_ns + OBJECTION_CUTS * context.config.archive.cut_ms * 1_000_000
 }
 
 /// The time for a cut's commit, or for a small checkpoint.

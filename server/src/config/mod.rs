@@ -260,7 +260,7 @@ impl Default for Large {
         Large {
             command_elements,
             string_bytes: engine::limits::SHARED_BYTES_MIN,
-            huge_elements_min: crate::limits::HUGE_ELEMENTS_MIN,
+            huge_elements_min: engine::limits::HUGE_ELEMENTS_MIN,
         }
     }
 }
