@@ -29,7 +29,7 @@ pub enum LogDone {
         number: u64,
         result: Result<(), OsError>,
     },
-    /// A shard's memory was read again.
+    /// A shard was reloaded from disk.
     Rebuilt {
         shard: u16,
         through: Index,
@@ -40,17 +40,17 @@ pub enum LogDone {
         order: Box<PieceOrder>,
         piece: Result<Piece, String>,
     },
-    /// A checkpoint was read, all of it.
+    /// A checkpoint was read in full and checked.
     Verified {
         order: Box<VerifyOrder>,
         result: Result<(), String>,
     },
-    /// A piece of the log was read, all of it.
+    /// A range of the log was read in full.
     LogPiece {
         order: Box<LogPieceOrder>,
         bytes: Result<Vec<u8>, String>,
     },
-    /// No result of an order: the thread of the metrics port asks.
+    /// A request from the metrics thread, rather than the result of an operation.
     Probed(Box<Probe>),
     Exchanged(Box<Exchange>),
     RanLarge(LargeWork),
@@ -61,12 +61,12 @@ pub enum LogDone {
         asker: (u16, u64),
         result: Result<(), String>,
     },
-    /// Names were looked up: where they lead, and those that have no address.
+    /// DNS results: the addresses found, and the names that did not resolve.
     LookedUp {
         found: Vec<SocketAddr>,
         unknown: Vec<String>,
     },
-    /// The operation on a checkpoint's file.
+    /// A checkpoint file operation completed.
     Checkpoint {
         result: Result<(), OsError>,
     },

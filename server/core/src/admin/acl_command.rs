@@ -88,7 +88,7 @@ pub fn changes_of(context: &Context, sub: &str, args: Args<'_>) -> Result<Change
     }
 }
 
-/// Of a rule `login=`.
+/// Parses a `login=` rule.
 fn method_of(rule: &[u8]) -> Option<Method> {
     let (word, method) = rule.split_at_checked("login=".len())?;
     word.eq_ignore_ascii_case(b"login=").then(|| Method::parse(method).ok())?

@@ -1,4 +1,4 @@
-//! Sums over the answers of all cores.
+//! Combines the answers of all cores to a broadcast request.
 
 use engine::reply::Reply;
 

@@ -10,8 +10,8 @@ use engine::args::Args;
 use crate::connection::Connection;
 use crate::context::Context;
 
-/// ACL SETUSER, DELUSER or LOAD has made these records. SETUSER shows its own rules, and LOAD the
-/// whole user.
+/// Logs the changes of ACL SETUSER, DELUSER or LOAD: the given rules for SETUSER, and the whole
+/// user for LOAD.
 pub(crate) fn audit_users(
     context: &Context,
     connection: &Connection,
@@ -33,7 +33,7 @@ pub(crate) fn audit_users(
     }
 }
 
-/// A client has asked for a change. None of `words` may be a secret.
+/// Logs an administrative command. `words` must contain no secret.
 pub(crate) fn audit_order<'a>(
     context: &Context,
     connection: &Connection,
@@ -44,7 +44,7 @@ pub(crate) fn audit_order<'a>(
     });
 }
 
-/// FLUSHALL or FLUSHDB has removed so many keys. The server's log gets a line too.
+/// Logs FLUSHALL or FLUSHDB with the number of removed keys, also to the server log.
 pub(crate) fn audit_flush(context: &Context, connection: &Connection, command: &str, keys: u64) {
     let db = u64::from(connection.db);
     tracing::info!(command, db, keys, client = %connection.peer, "keys are flushed");

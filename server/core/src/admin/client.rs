@@ -1,4 +1,4 @@
-//! CLIENT: who is connected, and steering connections.
+//! CLIENT and its subcommands.
 
 use std::net::SocketAddr;
 
@@ -63,7 +63,7 @@ pub(crate) fn client_command(
         "no-touch" => client_switch(connection, args, |c, on| c.no_touch = on),
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(inquiries, connection, args),
-        // Elsewhere clients get the error that they know of Redis.
+        // Otherwise clients get the unknown-subcommand error, as from Redis.
         "maint_notifications"
             if leadership.routes_by_slot() && context.config.discovery.has_move_notices =>
         {
@@ -145,7 +145,7 @@ fn client_kill(
     inquiries.ask(Question::KillClients(filter), purpose);
 }
 
-/// This core's lines of CLIENT LIST. For a crowd they come later, from [`continue_listing`].
+/// This core's lines of CLIENT LIST. With many clients, [`continue_listing`] produces them later.
 pub(crate) fn list_clients(
     context: &Context,
     clients: &mut Clients,
@@ -164,7 +164,7 @@ pub(crate) fn list_clients(
     Answer::Clients(listing.lines)
 }
 
-/// One turn's work on the oldest listing. Returns its answer once it is whole.
+/// Advances the oldest listing by one batch. Returns its answer once complete.
 pub(crate) fn continue_listing(
     context: &Context,
     clients: &mut Clients,
@@ -177,7 +177,7 @@ pub(crate) fn continue_listing(
     Some((listing.asker, Answer::Clients(listing.lines)))
 }
 
-/// Returns whether there is more.
+/// Lists the next batch of clients. Returns whether more remain.
 fn list_piece(context: &Context, clients: &Clients, listing: &mut Listing, count: usize) -> bool {
     let (piece, has_more) = clients.connections.piece(listing.next_place, count);
     let Listing { filter, asking, lines, .. } = listing;
@@ -187,10 +187,10 @@ fn list_piece(context: &Context, clients: &Clients, listing: &mut Listing, count
     has_more
 }
 
-/// One line of CLIENT LIST, with Redis's field names. `runs`: it is the client that asks.
+/// One line of CLIENT LIST, with Redis's field names. `runs`: this is the calling client.
 pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> String {
     let seconds = |since_ns: u64| context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
-    // What is in progress is not counted yet.
+    // The command in progress is not counted yet.
     let under_way = u64::from(runs || !matches!(c.waiting, Waiting::Nothing));
     let mut line = Line(Vec::with_capacity(LINE_BYTES));
     line.number("id=", c.client_id).address(" addr=", c.peer).address(" laddr=", c.local);
@@ -216,7 +216,7 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
     String::from_utf8(line.0).unwrap_or_else(|it| String::from_utf8_lossy(it.as_bytes()).into())
 }
 
-/// A usual line fits.
+/// Enough for a typical line.
 const LINE_BYTES: usize = 384;
 
 /// Written without `format!`, which takes twice as long: there may be 10,000 lines.

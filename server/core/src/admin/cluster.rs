@@ -1,9 +1,9 @@
-//! CLUSTER: the nodes as one shard of Redis Cluster, whose master has all slots. With
+//! CLUSTER: presents the nodes as one shard of Redis Cluster, whose master has all slots. With
 //! `cluster-endpoint core` each core of the leader is a master. With per-shard leaders every node
 //! is one, and no replicas are listed.
 //!
 //! Clients fail on a slot without an owner, on an empty host, and on an address with two roles. No
-//! reply has one of these.
+//! reply contains any of these.
 
 use std::ops::RangeInclusive;
 
@@ -52,7 +52,7 @@ pub(crate) fn cluster_command(
     });
 }
 
-/// As in Redis, OK says that the hand-over was asked for.
+/// As in Redis, OK means only that the leadership transfer was requested.
 fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>) -> CommandResult {
     match args.len() {
         2 => {}
@@ -81,25 +81,25 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
 /// The nodes that speak the cluster protocol.
 struct View {
     topology: Topology,
-    /// Where leaders are together: in the order of their slots.
+    /// In slot order if there is a single leader.
     masters: Vec<Master>,
-    /// The one that is asked. It may be in no master's list: a node's port, beside its cores'.
+    /// The endpoint being queried. A node's main port is not in `masters` if its core ports are.
     own: Endpoint,
 }
 
 /// The leader, or one of its cores.
 struct Master {
     endpoint: Endpoint,
-    /// Ascending. No two of them touch.
+    /// Ascending and not adjacent.
     slots: Vec<RangeInclusive<u16>>,
-    /// One endpoint at most of each follower.
+    /// At most one endpoint per follower.
     replicas: Vec<Endpoint>,
 }
 
 impl View {
     fn of(mut topology: Topology, shard_count: usize, core: Option<u16>) -> View {
         topology.endpoints.retain(|endpoint| endpoint.cluster_enabled);
-        // Without such a leader this node stands in, and passes commands on.
+        // Without a cluster-enabled leader, this node poses as the master and proxies commands.
         let leader = topology.leader.clone().filter(|leader| leader.cluster_enabled);
         let leader = leader.unwrap_or(Endpoint { core_ports: None, ..topology.own.clone() });
         let masters = match &topology.shard_leaders {
@@ -142,7 +142,7 @@ impl View {
             }
             "keyslot" => reply.integer(slot_of(args.at(2)).into()),
             "count-failure-reports" => self.find(args.at(2)).map(|_| reply.integer(0))?,
-            // The members are in the log.
+            // Membership is already persisted in the log.
             "saveconfig" => reply.ok(),
             "help" => write_help(reply, args.at(0)),
             _ => return Err(REFUSED),
@@ -150,7 +150,7 @@ impl View {
         Ok(())
     }
 
-    /// Each endpoint with its master, by node and core. Clients need the asked one among them.
+    /// Each endpoint with its master, by node and core. Clients need the queried endpoint listed.
     fn all(&self) -> Vec<(&Endpoint, &Master)> {
         let of_masters = self.masters.iter().flat_map(|it| it.all().map(move |one| (one, it)));
         let mut all: Vec<_> = of_masters.collect();
@@ -265,7 +265,7 @@ impl View {
 }
 
 impl Master {
-    /// Itself, then its replicas.
+    /// The master, then its replicas.
     fn all(&self) -> impl Iterator<Item = &Endpoint> {
         [&self.endpoint].into_iter().chain(&self.replicas)
     }

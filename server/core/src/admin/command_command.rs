@@ -45,8 +45,8 @@ pub fn find_by_full_name(name: &[u8]) -> Option<&'static CommandSpec> {
     }
 }
 
-/// First key, last key, step: the old form, of the ranges that have one. Several count as one from
-/// the first to the last of them, as Redis joins them; a negative last key counts from the end.
+/// The legacy (first key, last key, step) form of the key specs that have one. As in Redis, several
+/// ranges merge into one. A negative last key counts from the end.
 fn old_key_range(spec: &CommandSpec) -> (i64, i64, i64) {
     let ranges = spec.keys.iter().filter_map(|key| match (key.begin, key.find) {
         (Begin::Index(begin), Find::Range { last, step, .. }) => {
@@ -63,8 +63,7 @@ fn old_key_range(spec: &CommandSpec) -> (i64, i64, i64) {
     ranges.reduce(join).unwrap_or((0, 0, 0))
 }
 
-/// Whether first key, last key and step do not tell which arguments are keys, so that clients have
-/// to ask.
+/// Whether (first key, last key, step) cannot describe the keys, so clients need COMMAND GETKEYS.
 fn has_movable_keys(spec: &CommandSpec) -> bool {
     !spec
         .keys
@@ -98,12 +97,12 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
     subcommands.iter().for_each(|sub| write_info(reply, sub));
 }
 
-/// The subcommands that clients are told of: DEBUG's are for developers.
+/// The subcommands listed to clients. DEBUG's are hidden, being for developers.
 pub fn shown_subcommands(spec: &CommandSpec) -> &'static [CommandSpec] {
     if spec.has(PROTECTED) { &[] } else { spec.subcommands }
 }
 
-/// What is done to the entry in capitals (RO, RW, OW, RM), what to its value in small letters.
+/// RO, RW, OW and RM are shown in upper case, the other key flags in lower case.
 fn shown_flag(flag: &str) -> String {
     if flag.len() == 2 { flag.to_owned() } else { flag.to_lowercase() }
 }

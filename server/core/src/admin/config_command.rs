@@ -62,7 +62,7 @@ fn config_get(context: &Context, connection: &mut Connection, args: Args<'_>) {
     });
 }
 
-/// All settings are taken, or none.
+/// Applies all settings or none.
 fn config_set(
     context: &Context,
     inquiries: &mut Inquiries,
@@ -134,20 +134,20 @@ fn config_reset(args: Args<'_>, is_shared: bool) -> Result<SettingsChange, Strin
     Ok(SettingsChange { order, ..SettingsChange::default() })
 }
 
-/// The changes go onto the runtime's settings, which another core may have just changed.
+/// Applies the changes to the runtime's TLS settings, which another core may have just changed.
 fn change_tls(context: &Context, changes: &[(String, Vec<u8>)]) -> bool {
     context.host.change_tls(&|present| {
         let mut config = Config::default();
         config.tls.settings = present.clone();
         for (name, value) in changes.iter().filter(|(name, _)| settings::is_of_tls(name)) {
-            // The caller has checked it.
+            // The caller has validated the value.
             let _ = config.set_bytes(name, value);
         }
         *present = config.tls.settings;
     })
 }
 
-/// Writes what holds now into the configuration file.
+/// Writes the current settings to the configuration file.
 fn config_rewrite(context: &Context) -> Result<(), String> {
     let Some(path) = &context.config.file else {
         return Err("ERR The server is running without a config file".into());

@@ -1,5 +1,5 @@
-//! DEBUG's subcommands that concern the server. Those that look at data are the engine's. Nobody
-//! may use any of them unless `enable-debug-command` says so.
+//! Server-level DEBUG subcommands; the engine implements those that inspect data. All require
+//! `enable-debug-command`.
 
 use base::config::DebugAccess;
 use base::config::memory_text::parse_memory;
@@ -90,7 +90,7 @@ pub(crate) fn debug_command(
     }
 }
 
-/// Holds up this core and with it all of its clients, as Redis's does; others go on.
+/// Blocks this core and all its clients, as in Redis. Other cores keep running.
 fn debug_sleep(context: &Context, connection: &mut Connection, seconds: &[u8]) {
     let Some(seconds) = parse_f64(seconds) else {
         return connection.reply(|reply| reply.error(&NOT_A_FLOAT.0));
@@ -116,7 +116,7 @@ pub(crate) fn apply_debug_setting(context: &mut Context, setting: DebugSetting) 
     context.settings = context.config.engine_settings();
 }
 
-/// A reply of each type, for those who test clients.
+/// DEBUG PROTOCOL: a sample reply of each type, for testing clients.
 fn write_protocol(reply: &mut Reply<'_>, kind: &[u8]) {
     let resp3 = reply.is_resp3();
     match kind {

@@ -1,4 +1,4 @@
-//! COMMAND DOCS: what the command table says of commands to people.
+//! COMMAND DOCS, generated from the command table.
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;

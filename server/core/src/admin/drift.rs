@@ -1,10 +1,10 @@
-//! The nodes' settings as an operator sees them, in NODES and INFO.
+//! Reports configuration drift between the nodes and the cluster, in NODES and INFO.
 
 use base::config::shared::{ARCHIVE, MAXMEMORY, shown};
 
 use crate::context::Context;
 
-/// Further fields for a node's line in NODES. None before it has reported.
+/// Extra fields for a node's line in NODES. Empty until the node has reported its settings.
 pub(super) fn node_fields(context: &Context, node: u64) -> String {
     let shared = &context.system.settings.cluster;
     let Some(report) = shared.nodes.get(&node) else { return String::new() };

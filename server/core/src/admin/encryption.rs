@@ -24,7 +24,7 @@ pub(crate) fn encryption_command(
     inquiries.ask(Question::Encryption { rotates: args.is(1, "rotate") }, Purpose::Members);
 }
 
-/// The coordinator has the keys changed beside it.
+/// The coordinator core starts the key change in the background.
 pub(crate) fn answer_encryption(
     context: &mut Context,
     owner: archive::Result<archive::node::Owner>,

@@ -1,6 +1,5 @@
-//! FAILOVER: the leadership goes to another node, planned. As in Redis it is only begun here; INFO
-//! says how far it is (`master_failover_state`) and how the last one went
-//! (`quoring_last_failover`).
+//! FAILOVER: a planned leadership transfer. As in Redis, the command only starts it. INFO shows the
+//! progress (`master_failover_state`) and the last result (`quoring_last_failover`).
 
 use engine::args::Args;
 use engine::error::{CommandError, NOT_AN_INTEGER, SYNTAX};
@@ -19,7 +18,7 @@ use crate::replica::lead::Serving;
 const NO_REPLICA: CommandError =
     CommandError::new("ERR FAILOVER target HOST and PORT is not a replica.");
 
-/// What the words ask for.
+/// The parsed arguments.
 #[derive(Default)]
 struct Asked<'a> {
     to: Option<(&'a [u8], i64)>,

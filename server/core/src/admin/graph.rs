@@ -1,17 +1,16 @@
-//! LATENCY GRAPH: an event's history as a picture of letters. Columns are the newest moments, the
-//! newest to the right; below each stands how long ago it was.
+//! LATENCY GRAPH: an event's history as ASCII art. Each column is a recent sample, the newest on
+//! the right, with its age below.
 
 use super::latency::short_time;
 use crate::metrics::events::{Event, Sample};
 
-/// Columns, and rows of the picture, as wide as a terminal is.
+/// The size of the graph, to fit a terminal.
 const COLUMNS_MAX: usize = 80;
 const ROWS: u64 = 4;
 
 /// Steps within one row, from its floor to its ceiling.
 const STEPS: &[char] = &['_', 'o', '#'];
 
-/// Draws the history, whose name a client gave.
 pub fn draw(name: &str, event: &Event, now_s: i64) -> String {
     let first = event.samples.len().saturating_sub(COLUMNS_MAX);
     let shown: Vec<Sample> = event.samples.iter().skip(first).copied().collect();
@@ -37,7 +36,7 @@ pub fn draw(name: &str, event: &Event, now_s: i64) -> String {
     text
 }
 
-/// The letter of a column in one of the rows, the lowest being row 0.
+/// The character for a sample in one row. Row 0 is the lowest.
 fn step(ms: u64, low: u64, high: u64, row: u64) -> char {
     let steps = STEPS.len() as u64;
     let level = if high == low { 0 } else { (ms - low) * (ROWS * steps - 1) / (high - low) };

@@ -15,7 +15,7 @@ pub const HELLO_UNAUTHENTICATED: &str = "NOAUTH HELLO must be called with the cl
      authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to \
      authenticate the client and select the RESP protocol version at the same time";
 
-/// What a client asks with HELLO.
+/// The parsed arguments of HELLO.
 pub struct Hello<'a> {
     pub protocol: Option<Protocol>,
     /// User and password.
@@ -24,7 +24,7 @@ pub struct Hello<'a> {
 }
 
 impl Hello<'_> {
-    /// `words`: the command's own name too.
+    /// `words` includes the command name.
     pub fn parse<'a>(words: &[&'a [u8]]) -> Result<Hello<'a>, String> {
         let protocol = match words.get(1).map(|word| parse_i64(word)) {
             None => None,
@@ -120,7 +120,7 @@ fn try_hello(
     Ok(())
 }
 
-/// The reply of a server that is not ready, as a client reads it that asked for this protocol.
+/// The HELLO reply of a server that is not ready yet, in the given protocol.
 pub fn hello_early(protocol: Protocol, role: &str, mode: &str) -> String {
     let (begins, proto) = match protocol {
         Protocol::Resp2 => ("*14", 2),

@@ -43,7 +43,7 @@ const SECTIONS: &[&str] = &[
     "keyspace",
 ];
 
-/// Shown only where they are asked for, or all are.
+/// Sections shown only when requested by name, or with `all` or `everything`.
 const ON_REQUEST: &[&str] = &["stages", "commandstats", "latencystats"];
 
 /// The clock of Redis's LRU has seconds in 24 bits.

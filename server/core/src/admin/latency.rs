@@ -1,5 +1,5 @@
-//! LATENCY: what took at least `latency-monitor-threshold` milliseconds, by kind of event. Each
-//! core records its own; a reply is put together from all.
+//! LATENCY: events that took at least `latency-monitor-threshold` milliseconds, by type. Each core
+//! records its own, and a reply merges them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
@@ -118,7 +118,7 @@ fn advice(name: &str) -> &'static str {
     }
 }
 
-/// The events of all cores as if one had seen them.
+/// Merges the events of all cores.
 fn merged(answers: &[Answer]) -> BTreeMap<&'static str, Event> {
     let mut all: BTreeMap<&'static str, (Vec<Sample>, u64)> = BTreeMap::new();
     for answer in answers {
@@ -139,7 +139,7 @@ fn merged(answers: &[Answer]) -> BTreeMap<&'static str, Event> {
     all.into_iter().map(join).collect()
 }
 
-/// Seconds as people say them: `7s`, `12m`, `3h`, `2d`.
+/// Formats a duration as `7s`, `12m`, `3h` or `2d`.
 pub fn short_time(seconds: i64) -> String {
     let mut text = String::new();
     let (value, unit) = match seconds {

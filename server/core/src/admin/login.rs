@@ -38,7 +38,7 @@ pub(crate) fn auth(
     connection.reply_result(result.map_err(str::to_owned));
 }
 
-/// A failure leaves the connection's user as it was, and the end of its token too.
+/// On failure, the connection keeps its user and its token's expiry.
 pub(crate) fn log_in(
     context: &mut Context,
     connection: &mut Connection,
@@ -92,8 +92,8 @@ pub fn log_in_by_certificate(
     refuse(context, connection, Reason::Certificate, (b"", name), &rejection);
 }
 
-/// The wait before a command, if it is a login that has to wait. A right password waits as long as
-/// a wrong one. Otherwise a guesser would take the lack of a quick reply for the answer.
+/// The delay for a login command, if any. A correct password waits as long as a wrong one;
+/// otherwise the lack of a quick reply would reveal that a guess was wrong.
 pub(crate) fn wait_before(
     context: &mut Context,
     connection: &mut Connection,
@@ -145,7 +145,7 @@ fn authenticate(
         Some(user) if !user.method.takes_token() => {
             reject("wrong-method", "the user logs in by certificate")
         }
-        // EXEC can wait neither for keys nor for a turn with room, and may run at another node.
+        // EXEC cannot wait for signing keys or for check budget, and may run on another node.
         Some(_) if in_exec => reject("in-transaction", "a token is not accepted inside MULTI"),
         Some(user) => Ok((Arc::clone(user), Some(tokens::check(context, user, password)?))),
     }

@@ -1,4 +1,4 @@
-//! LOLWUT: a picture made by chance, another each time, and the version.
+//! LOLWUT: a random picture, and the version.
 
 use engine::args::Args;
 use engine::number::parse_i64;
@@ -8,13 +8,13 @@ use super::session::REDIS_VERSION;
 use crate::connection::Connection;
 use crate::context::Context;
 
-/// Size of the picture unless the client asks for another, and what it may ask for.
+/// The default and maximum size of the picture.
 const COLUMNS: i64 = 64;
 const ROWS: i64 = 10;
 const COLUMNS_MAX: i64 = 160;
 const ROWS_MAX: i64 = 60;
 
-/// How often the water may be disturbed.
+/// The maximum number of drops that make rings.
 const DROPS_MAX: u64 = 5;
 
 /// From trough to crest.
@@ -52,7 +52,7 @@ fn rings(rng: &mut Rng, columns: usize, rows: usize) -> String {
             let height: f64 = drops
                 .iter()
                 .map(|(x, y, wave)| {
-                    // A letter is twice as high as wide.
+                    // A character is twice as high as wide.
                     let distance = (column as f64 - x).hypot(2.0 * (row as f64 - y));
                     (distance * wave).cos() / (1.0 + distance / 8.0)
                 })

@@ -10,13 +10,13 @@ use crate::crossing::inquiries::{Inquiries, MemoryView, Purpose};
 use crate::mesh::question::Question;
 use crate::metrics::memory_figures::{Figures, ratio};
 
-/// Below this nothing useful can be said of how memory is used.
+/// Below this usage, MEMORY DOCTOR makes no diagnosis.
 const SMALL_BYTES: u64 = 64 << 20;
 
-/// Data to all memory, below which it is worth a look what the rest is.
+/// MEMORY DOCTOR warns if data is less than this share of used memory.
 const DATA_RATIO_LOW: f64 = 0.5;
 
-/// Bytes that a client holds on average, beyond which clients are worth a look.
+/// MEMORY DOCTOR warns if the average client uses more than this.
 const CLIENT_BYTES_HIGH: u64 = 256 << 10;
 
 pub(crate) fn memory_command(
@@ -98,7 +98,7 @@ fn difference(a: u64, b: u64) -> Figure {
 enum Figure {
     Integer(i64),
     Double(f64),
-    /// What the tables of a database take. There is none apart for keys that expire.
+    /// The hash table overhead of a database. There is no separate table of expiring keys.
     Tables(i64),
 }
 

@@ -35,7 +35,7 @@ pub(crate) enum Step {
     Wait(Waiting),
     /// Nothing was done. The run is repeated with the packed values.
     Large,
-    /// A DEL to run, if any keys are to go, and the reply.
+    /// The DEL to run, if any keys are to be deleted, and the reply.
     Finish(Option<OwnedArgs>, Result<&'static str, CommandError>),
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn step(
     Ok(Step::Wait(reason))
 }
 
-/// The exchange is over: the command runs a last time. A server that stops keeps the keys.
+/// Schedules the command's last run after the exchange. During shutdown the keys are kept.
 pub(crate) fn on_exchanged(
     context: &mut Context,
     clients: &mut Clients,

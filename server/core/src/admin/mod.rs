@@ -1,10 +1,10 @@
 //! The handlers of commands about the connection or the process.
 //!
-//! A handler takes the parts that it needs. It replies, or it leaves a question for all cores with
-//! `Inquiries::ask`; [`answers`] sums up what they say.
+//! A handler either replies directly, or broadcasts a request to all cores with `Inquiries::ask`;
+//! [`answers`] combines the responses.
 //!
 //! - [`session`]: PING, SELECT. [`hello`]. [`transaction`]: MULTI, WATCH. [`wait`]: WAIT.
-//! - [`login`]: AUTH. [`rights`]: the check of each command. [`acl_command`]. [`users`].
+//! - [`login`]: AUTH. [`rights`]: ACL checks. [`acl_command`]. [`users`].
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.

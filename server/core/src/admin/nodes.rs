@@ -68,7 +68,7 @@ pub(crate) fn nodes_command(
     connection.reply(|reply| reply.error(why));
 }
 
-/// A line a node, and one of the cluster.
+/// The NODES reply: one line per node, and one for the cluster.
 pub(crate) fn describe_nodes(
     context: &Context,
     replication: &Replication,
@@ -138,12 +138,12 @@ pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answ
     Answer::Text(format!("shards={} split={state}\r\n", context.shard_count()))
 }
 
-/// Only the coordinator can tell silence.
+/// Whether a node is connected and responsive. Only the coordinator core detects the latter.
 fn is_heard(replication: &Replication, groups: &GroupsSeen, node: NodeId) -> bool {
     replication.links.is_linked(node) && !groups.silent.contains(&node.0)
 }
 
-/// How this node protects its links with programs that can encrypt.
+/// How this node secures its links to peers that support encryption.
 pub(crate) fn own_protection(context: &Context) -> &'static str {
     match context.config.has_port_for_nodes() {
         true => Credential::name(context.host.link_credential().ok().flatten()),
@@ -156,7 +156,7 @@ fn own_host(context: &Context, address: SocketAddr) -> String {
     name.map_or_else(|| address.ip().to_string(), str::to_owned)
 }
 
-/// How many voters there are, where nobody leads.
+/// Explains a missing leader: how many voters are reachable, and how many are needed.
 fn describe_lack(context: &Context, replication: &Replication, groups: &GroupsSeen) -> String {
     let voters = replication.roster().nodes.iter().map(|known| known.node);
     let voters: Vec<_> = voters.filter(|node| groups.votes_in_all(*node)).collect();
@@ -208,7 +208,7 @@ fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
     Some(match (&args.at(1).to_ascii_lowercase()[..], args.len()) {
         (b"spread", 2) => MembersOrder::Spread(0),
         (b"spread", 3) => {
-            // The leader refuses what is out of range, and names the range.
+            // The leader rejects an out-of-range value, and names the valid range.
             MembersOrder::Spread(
                 u8::try_from(number(2)?).ok().filter(|it| *it > 0).unwrap_or(u8::MAX),
             )
@@ -226,7 +226,7 @@ fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
     })
 }
 
-/// No error repeats a word: any may be the token.
+/// Errors never quote an argument, since any of them may be the token.
 fn growth_order_of(args: Args<'_>) -> Result<GrowthOrder, String> {
     const SYNTAX: &str = "NODES GROW takes the token, then ADVERTISE host and PEER-PORT port";
     if args.len().is_multiple_of(2) {

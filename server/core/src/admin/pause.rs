@@ -1,5 +1,5 @@
-//! CLIENT PAUSE: for a while the commands of all clients wait, or those that write. While it lasts,
-//! this core's keys whose time is over are hidden and stay: nothing is written.
+//! CLIENT PAUSE: suspends all commands, or only writes, for a given time. During a pause, expired
+//! keys are hidden but not deleted, so nothing is written.
 
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};

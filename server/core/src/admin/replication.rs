@@ -1,4 +1,4 @@
-//! Replication in INFO and ROLE: which node leads, and how far the others are.
+//! Replication status in INFO and ROLE: the leader, and the followers' progress.
 
 use engine::args::Args;
 use engine::reply::Reply;
@@ -16,15 +16,15 @@ use crate::replica::shard::{Replica, Standing};
 /// Another node, as this one sees it.
 struct Other {
     node: NodeId,
-    /// For clients.
+    /// The node's address for clients.
     host: String,
     port: u16,
     linked: bool,
-    /// Seconds since anything came from it, if a link stands.
+    /// Seconds since the last message from the node, if connected.
     silent_s: Option<u64>,
-    /// A checkpoint goes to it.
+    /// A checkpoint is being sent to the node.
     gets_checkpoint: bool,
-    /// How many entries it is known to have, of all shards; only a leader knows.
+    /// The node's Raft match indexes, summed over all shards. Only a leader knows them.
     matched: u64,
 }
 
@@ -48,8 +48,8 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
             let way = seen.ways.entry(node.0).or_default();
             *way = replica.group.catch_up_way(node).max(*way);
         }
-        // With per-shard leaders a node lags only in what it has of the shards that are led here,
-        // and is a voter if it votes in the first.
+        // With per-shard leaders, lag counts only the shards led here that the node replicates, and
+        // a node is a voter if it votes in shard 0.
         let all = replication.roster().nodes.iter().map(|known| known.node).filter(|_| is_spread);
         for node in all.clone().filter(|node| !replica.executes() || !members.contains(*node)) {
             *seen.matched.entry(node.0).or_default() += replica.group.last().0;
@@ -105,7 +105,7 @@ pub(super) fn info_replication(
     groups: &GroupsSeen,
 ) -> String {
     if !replication.replicas.is_grouped() {
-        // No stream of changes goes to anybody, so nothing is at any offset of it.
+        // A standalone server has no replication stream, so its offset is 0.
         return "# Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
                 master_failover_state:no-failover\r\nmaster_repl_offset:0\r\n"
             .to_owned()
@@ -163,7 +163,7 @@ pub(super) fn info_replication(
     text
 }
 
-/// Which history of changes the data have: the directory's, or its cluster's.
+/// The replication id, from the id of the data directory or cluster, and the backlog fields.
 fn info_history(context: &Context) -> String {
     format!(
         "master_replid:{:032x}00000000\r\nmaster_replid2:{:040}\r\nsecond_repl_offset:-1\r\n\
@@ -196,7 +196,6 @@ pub(crate) fn refuse_stream(connection: &mut Connection) {
     connection.reply(|reply| reply.error(text));
 }
 
-/// ROLE.
 pub(crate) fn role(
     context: &Context,
     replication: &Replication,
@@ -238,7 +237,7 @@ pub(crate) fn role(
     reply.integer(sum.groups.applied as i64);
 }
 
-/// Versions that a program applies, as INFO and NODES have them.
+/// Formats the cluster versions that a binary supports, for INFO and NODES.
 pub(super) fn text_of_range(range: Option<Versions>) -> String {
     range.map_or("unknown".into(), |Versions { least, most }| format!("{least}-{most}"))
 }

@@ -19,10 +19,10 @@ use crate::context::{COORDINATOR, Context};
 use crate::mesh::message::Message;
 use crate::mesh::question::Question;
 
-/// The moment of a check.
+/// When a command is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// The command has come, or is woken.
+    /// The command has arrived, or resumes after a wait.
     Direct,
     /// EXEC is about to run it.
     Exec,
@@ -90,8 +90,8 @@ fn check_limited(
     Err(CommandError::from_text([before.as_bytes(), &why].concat()))
 }
 
-/// A follower sends some commands of its own accord, and relies on their effect. Those that it has
-/// queued are checked again by EXEC.
+/// A proxying follower injects some commands itself, and relies on their effect. Commands that it
+/// has queued are checked again by EXEC.
 fn is_checked_by_follower(connection: &Connection, spec: &CommandSpec) -> bool {
     use ServerCommand::{Multi, Ping, Unwatch};
     let is_queued =
@@ -111,7 +111,7 @@ pub(crate) fn may_run(
         || Request { spec, args, db }.check(connection.login.user()).is_ok()
 }
 
-/// Gives a connection its user's present rights. False: it has lost its user, or a subscription.
+/// Refreshes a connection's rights. False if its user is gone or a subscription is now forbidden.
 pub(crate) fn renew_login(users: &Users, connection: &mut Connection) -> bool {
     let before = connection.login.user();
     let Some(user) = users.get_again(&before.name, before.generation) else { return false };
@@ -128,7 +128,7 @@ pub(crate) fn renew_login(users: &Users, connection: &mut Connection) -> bool {
     Kind::ALL.into_iter().all(|kind| own.names(kind).iter().all(|name| may_hear(kind, name)))
 }
 
-/// Counts a refusal, and tells the cores that keep something of it.
+/// Counts a denial and reports it to the coordinator core; a wrong password, to all cores.
 #[cold]
 pub(crate) fn report(
     context: &mut Context,

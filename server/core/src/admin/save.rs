@@ -15,8 +15,8 @@ use crate::store::Store;
 const NO_DIRECTORY: &str =
     "ERR there is no data directory to save to: the server runs with --durability none";
 
-/// BGSAVE [SCHEDULE], and BGREWRITEAOF, which wants the log to be shorter. What is in progress is
-/// not begun again; what follows it is.
+/// BGSAVE [SCHEDULE] and BGREWRITEAOF. A checkpoint in progress is not restarted; another follows
+/// if its shard has changed.
 pub(crate) fn bgsave(
     store: &Store,
     inquiries: &mut Inquiries,
@@ -38,7 +38,7 @@ pub(crate) fn bgsave(
     inquiries.ask(Question::Checkpoint { wait: false }, purpose);
 }
 
-/// SAVE: answers once the checkpoints are there. Other clients do not wait meanwhile.
+/// SAVE: replies once the checkpoints are complete. Other clients are not blocked.
 pub(crate) fn save(store: &Store, inquiries: &mut Inquiries, connection: &mut Connection) {
     if store.log.is_none() {
         return connection.reply(|reply| reply.error(NO_DIRECTORY));
@@ -50,7 +50,7 @@ pub(crate) fn lastsave(inquiries: &mut Inquiries) {
     inquiries.ask(Question::Snapshot, Purpose::LastSave);
 }
 
-/// When the last checkpoint was there, or the server began.
+/// The time of the last completed checkpoint, or of server start.
 pub(crate) fn last_save_unix_s(context: &Context, sum: &Snapshot) -> i64 {
     match sum.checkpoints.last_unix_s {
         0 => context.config.started.unix_us / 1_000_000,

@@ -1,6 +1,6 @@
 //! The Sentinel port: every node answers as a Sentinel that watches one master, the leader.
 //!
-//! The port gives no access to keys, to the channels of the data, or to other clients.
+//! The port gives no access to keys, to ordinary pub/sub channels, or to other clients.
 
 mod instances;
 
@@ -24,7 +24,7 @@ use crate::replica::members::topology::Topology;
 
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 
-/// Rows of the command table that hold on this port too.
+/// Regular commands that are also available on this port.
 const SHARED: &str = "auth hello ping quit subscribe psubscribe unsubscribe punsubscribe \
     client|getname client|id client|info client|no-evict client|no-touch \
     client|setinfo client|setname";
@@ -45,7 +45,7 @@ const SUBCOMMANDS: &[(&str, bool, &str)] = &[
 /// Subcommands that configure a Sentinel of Redis.
 const REFUSED: &[&str] = &["config", "flushconfig", "monitor", "remove", "reset", "set"];
 
-/// Whether a command runs as on the port of clients.
+/// Whether a command runs as on the client port.
 pub(crate) fn is_shared(args: Args<'_>) -> bool {
     find_command(args).is_ok_and(|spec| SHARED.split(' ').any(|name| name == spec.full_name))
 }
@@ -57,7 +57,7 @@ pub(crate) fn run(
     connection: &mut Connection,
     args: Args<'_>,
 ) -> CommandResult {
-    // Some clients ask for it on every connection. This port has no keys to track.
+    // Some clients enable tracking on every connection. This port has no keys to track.
     if find_command(args).is_ok_and(|spec| spec.full_name == "client|tracking") {
         connection.reply_ok();
         return Ok(());
@@ -90,7 +90,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Tells this core's subscribers on the Sentinel port that the leadership has moved.
+/// Publishes `+switch-master` to this core's subscribers on the Sentinel port.
 pub(crate) fn publish_switch(
     context: &Context,
     replication: &Replication,
@@ -98,7 +98,7 @@ pub(crate) fn publish_switch(
     (former, new): (NodeId, NodeId),
 ) {
     let Some(new) = replication.membership.endpoint(context, new) else { return };
-    // The former leader may be removed by now, or run an older program.
+    // The former leader may be removed by now, or run an older binary.
     let former = replication.membership.endpoint(context, former).unwrap_or_else(|| new.clone());
     let name = &context.config.discovery.master_name;
     let mut told = Vec::new();

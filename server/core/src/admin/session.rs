@@ -14,10 +14,10 @@ use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::replica::Replication;
 
-/// Version of Redis whose interface this is. redis-py has no client-side cache below 7.4.
+/// The Redis version reported to clients. redis-py has no client-side cache below 7.4.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// MODULE LIST and its like.
+/// MODULE and its subcommands.
 pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
     if args.is(1, "help") && args.len() == 2 {
         return connection.reply(|reply| write_help(reply, args.at(0)));
@@ -29,9 +29,9 @@ pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
     });
 }
 
-/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]. Everything acknowledged is saved whatever is
-/// asked for; with NOW a node that leads does not hand over first. As in Redis there is no
-/// reply but the end of the connection.
+/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]. Acknowledged writes are saved regardless of the
+/// options. With NOW, a leader does not transfer leadership first. As in Redis, the connection
+/// closes without a reply.
 pub(crate) fn shutdown(
     context: &Context,
     inquiries: &mut Inquiries,

@@ -1,5 +1,5 @@
-//! NODES SHARDS and NODES BALANCE PLAN: where the shards are, and where they are to go. The
-//! coordinator answers.
+//! NODES SHARDS and NODES BALANCE PLAN: current and planned shard placement, answered by the
+//! coordinator core.
 
 use engine::reply::Reply;
 use engine::slot::first_slot_of;
@@ -43,7 +43,7 @@ fn refusal(why: &str) -> Answer {
     Answer::Members(Err(why.into()))
 }
 
-/// A line of the cluster, one of each node, and one of each shard.
+/// One line for the cluster, one per node, and one per shard.
 fn describe_shards(context: &Context, replication: &Replication) -> String {
     let (roster, count) = (replication.roster(), context.shard_count());
     let (leaders, replicas) = match roster.layout.leaders {

@@ -1,6 +1,5 @@
-//! SLOWLOG: the last commands that took long, with Redis's shape of entries and its rules for long
-//! ones. Each core keeps those of its own clients; a reply is put together from all.
-//! SLOWLOG STAGES shows the slow batches of writes in the same way.
+//! SLOWLOG, with Redis's entry format and truncation rules. Each core keeps the entries of its own
+//! clients, and a reply merges them. SLOWLOG STAGES shows slow write batches in the same way.
 
 use engine::args::Args;
 use engine::command::table::unknown_or_arity;
@@ -15,7 +14,7 @@ use crate::metrics::slowlog::SlowEntry;
 use crate::metrics::stage_times::{STAGE_COUNT, STAGES};
 use crate::metrics::stages::{Outcome, SlowPassage};
 
-/// Entries that SLOWLOG GET shows by itself.
+/// The default count of SLOWLOG GET.
 const SHOWN_BY_DEFAULT: usize = 10;
 
 pub(crate) fn slowlog_command(

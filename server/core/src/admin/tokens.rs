@@ -1,4 +1,4 @@
-//! Logins by token: their wait for keys, their check, and their end (ADR 49).
+//! Logins by JWT or IAM token: waiting for signing keys, verification, and expiry (ADR 49).
 
 use base::acl::method::Method;
 use base::acl::token::jwt::{Jwt, Verified};
@@ -12,14 +12,14 @@ use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::context::Context;
 
-/// A token that has passed.
+/// A verified token.
 pub(super) struct Pass {
     /// The claim of a JWT, or the access key.
     pub subject: String,
     pub lasts_ms: u64,
 }
 
-/// The time until which a login by token waits before its check: for room in a turn, or for keys.
+/// Until when a token login waits before verification, for the per-turn budget or signing keys.
 pub(super) fn delay_until_ns(
     context: &mut Context,
     connection: &mut Connection,
@@ -28,7 +28,7 @@ pub(super) fn delay_until_ns(
     let user =
         context.auth.users.get(name).filter(|it| it.is_enabled && it.method.takes_token())?;
     let (login, now_ns) = (&mut connection.login, context.now.mono_ns);
-    // The waiting room bounds those that it wakes in a turn.
+    // Logins that have waited are already limited per turn by the waiting room.
     if !login.has_waited && !context.auth.tokens.admit_check(context.stats.turns) {
         return Some(now_ns);
     }
@@ -40,7 +40,7 @@ pub(super) fn delay_until_ns(
     (!is_known && now_ns < until_ns && cache.want_fetch(now_ns)).then_some(now_ns + KEYS_POLL_NS)
 }
 
-/// Checks the token of a user who logs in by one.
+/// Verifies a user's token.
 pub(super) fn check(context: &Context, user: &User, token: &[u8]) -> Result<Pass, Rejection> {
     let trust = context.host.keyring().map(|keyring| keyring.trust()).unwrap_or_default();
     let now_ms = context.now.unix_us / 1000;
@@ -68,7 +68,7 @@ pub(super) fn check(context: &Context, user: &User, token: &[u8]) -> Result<Pass
     Ok(Pass { subject, lasts_ms: until_ms.abs_diff(now_ms) })
 }
 
-/// A rule `login=` may name an issuer that this node lacks: its file may be changed next.
+/// Only warns if `login=` names an issuer unknown here, since the file may be updated next.
 pub(super) fn warn_of_issuer(context: &Context, name: &[u8], method: &Method) {
     let trust = context.host.keyring().map(|keyring| keyring.trust()).unwrap_or_default();
     let table = match method {
@@ -80,7 +80,7 @@ pub(super) fn warn_of_issuer(context: &Context, name: &[u8], method: &Method) {
     tracing::warn!(%user, "token-issuers-file has no [{table}]: the user cannot log in here");
 }
 
-/// The monotonic clock counts from here on: a step of the wall clock prolongs no login.
+/// Sets the login's expiry on the monotonic clock, so that a wall clock step cannot extend it.
 pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pass: &Pass) {
     let at_ns = context.now.mono_ns.saturating_add(pass.lasts_ms.saturating_mul(1_000_000));
     connection.login.expires_ns = at_ns - at_ns % LOGIN_EXPIRY_STEP_NS;
@@ -88,7 +88,7 @@ pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pa
         context.auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
 }
 
-/// The connections whose token has ended. The caller disconnects them.
+/// The connections whose token has expired. The caller disconnects them.
 #[cold]
 pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64) -> Vec<ConnId> {
     let (mut expired, mut next_ns) = (Vec::new(), u64::MAX);
@@ -105,7 +105,7 @@ pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64
     expired
 }
 
-/// A line in the server's log, unless there were too many.
+/// Logs a rejected or expired token, with a rate limit.
 pub(super) fn tell_refusal(
     context: &mut Context,
     connection: &Connection,

@@ -41,7 +41,7 @@ pub(crate) fn watch(
         if connection.watched.has(db, key) {
             continue;
         }
-        // A key whose time is over is gone before it is watched.
+        // Delete an expired key before watching it.
         let unix_ms = context.now.unix_ms;
         Space::new(&mut store.shards, &context.settings, db, unix_ms).contains(key);
         let shard = store.shards.shard_of(key);
@@ -56,7 +56,7 @@ pub(crate) fn watch(
     }
 }
 
-/// Ends a piece of the watches that were too many for one turn.
+/// Removes one batch of the watches that were too many for one turn.
 #[inline]
 pub(crate) fn end_watches(
     context: &mut Context,
@@ -71,7 +71,7 @@ pub(crate) fn end_watches(
     }
 }
 
-/// Ends watches, wherever their shards are.
+/// Removes watches, on whichever cores their shards are.
 pub(crate) fn unwatch_keys(
     context: &mut Context,
     store: &mut Store,
@@ -105,7 +105,7 @@ pub(crate) fn on_unwatch(store: &mut Store, waiting: &mut WaitingRoom, keys: Vec
     }
 }
 
-/// Whether every watched key is as it was; the watches end. Their shards are held here.
+/// Removes the watches, and returns whether no watched key changed. This core holds their shards.
 pub(crate) fn watched_keys_hold(
     context: &Context,
     store: &mut Store,

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
 
-/// The coordinator of a leader stores the users of its configuration that have no record yet.
+/// On the leader's coordinator core, stores the configured users that have no record yet.
 pub(crate) fn store_configured(
     context: &mut Context,
     store: &mut Store,
@@ -43,8 +43,8 @@ pub(crate) fn store_configured(
     store.touch_changed(context, &[SYSTEM_SHARD]);
 }
 
-/// Gives every client the rights of the released records. Returns those to disconnect.
-/// `before`: outdated users by which clients may have logged in. Any change ends such a login.
+/// Applies the committed user records to all clients. Returns the clients to disconnect. `before`:
+/// stale users that clients may have logged in as. Any change ends such a login.
 pub(crate) fn renew(
     context: &mut Context,
     clients: &mut Clients,

@@ -1,13 +1,11 @@
-//! WAIT and WAITAOF: a client waits until other nodes have on stable storage what it wrote. Lives
-//! on the client's core.
+//! WAIT and WAITAOF: block a client until other nodes have its writes on stable storage.
 //!
-//! It waits first until all its replies may leave (`dispatch/waiting.rs`): what it wrote is
-//! released then, on whichever cores. These note how far each of their shards is released, and say
-//! of each node when it has all of that ([`crate::replica::holders`]). A node that has all on all
-//! cores counts.
+//! The client first waits until its writes are released (durable and decided) on all cores
+//! (`dispatch/waiting.rs`). Each core then records its shards' released indexes, and reports each
+//! node that reaches them ([`crate::replica::holders`]). A node counts once all cores report it.
 //!
-//! That may be more than the client wrote, never less. What is released is never lost, so that a
-//! number which was true once stays true, whoever leads.
+//! These indexes may cover more than the client wrote, never less. Released entries are never lost,
+//! so a count stays true across leader changes.
 
 use engine::args::Args;
 use engine::number::parse_i64;
@@ -23,7 +21,7 @@ use crate::mesh::question::{Answer, Asker, Question, Watching};
 use crate::replica::Replication;
 use crate::store::Store;
 
-/// The same within a transaction, which does not wait: who has what was written before it.
+/// WAIT inside EXEC does not block: it counts the nodes that have the earlier writes.
 pub(crate) fn wait_in_transaction(
     context: &Context,
     store: &Store,
@@ -73,7 +71,7 @@ pub(crate) fn check_wait(
     Ok(Wanted { aof, nodes, timeout_ms })
 }
 
-/// A client waits no more: it hears how many nodes have what it wrote.
+/// Ends a client's wait, and replies with the number of nodes that have its writes.
 pub(crate) fn end_node_wait(
     context: &mut Context,
     replication: &mut Replication,
@@ -106,7 +104,7 @@ pub(crate) fn forget_node_wait(
     }
 }
 
-/// The reply to one that did not wait.
+/// The reply to a WAIT or WAITAOF that did not block.
 pub(crate) fn write_holders(
     context: &Context,
     reply: &mut Reply<'_>,

@@ -35,7 +35,7 @@ const NOT_SHARED: &str = "the archive is empty at this node. Every node needs th
 pub struct Archiving {
     /// By shard: entries up to here need not stay in the log.
     pub archived: Vec<u64>,
-    /// The next turn with work here.
+    /// When archiving next needs a turn.
     pub due_ns: u64,
     pub figures: ArchiveFigures,
     pub poll: Option<Poll>,
@@ -52,35 +52,35 @@ pub struct Archiving {
     location: String,
     /// The leader, and the time by which it would have objected to the archive.
     leader: Option<(NodeId, u64)>,
-    /// A leader's objection holds until then.
+    /// A leader's report that the archive has another history is valid until this time.
     foreign_until_ns: u64,
-    /// The step in progress is of an earlier location.
+    /// The step in progress uses a previous archive location.
     is_step_obsolete: bool,
     /// Consecutive steps without access, and those that have found no archive.
     failed_steps: u64,
     empty_steps: u64,
-    /// The archiver between its steps, and the leadership of its last one.
+    /// The archiver's state between steps, and the leader epoch of the last step.
     idle: Option<Box<ArchiveStep>>,
     lead: Option<LeaderEpoch>,
     is_stepping: bool,
     next_step_ns: u64,
-    /// With per-shard leaders the steps of a base write no log objects of their own.
+    /// With per-shard leaders, the steps of a base backup write no extra log objects.
     next_object_ns: u64,
     need: Need,
     rehearsed_ns: u64,
     next_inspection_ns: u64,
 
     next_cut_ns: u64,
-    /// The changes of all shards at the last cut, and the cuts left out since.
+    /// The change count of all shards at the last cut, and the cuts skipped since.
     changes: Option<u64>,
     idle_cuts: u64,
     /// The time of the last cut that this node made.
     cut_time_ms: Option<i64>,
-    /// That cut is in the store, and a later poll has found no change.
+    /// The last cut is stored in the archive, and a later poll has found no change.
     is_complete: bool,
 }
 
-/// A question to all cores, before a step or a cut.
+/// A request to all cores, before a step or a cut.
 pub struct Poll {
     pub period: LeaderEpoch,
     pub is_for_step: bool,
@@ -165,7 +165,7 @@ impl Archiving {
         Ok(Owner { cluster, shard_count, copy_id: self.policy(context).copy_id })
     }
 
-    /// The nodes that have joined a copy lack its id, so none of them goes by it.
+    /// Nodes that joined a copy of a data directory lack its copy id, so a cluster ignores that id.
     fn policy(&self, context: &Context) -> Policy {
         let policy = context.config.archive.policy.clone();
         if self.has_peers { Policy { copy_id: String::new(), ..policy } } else { policy }
@@ -213,7 +213,7 @@ impl Archiving {
         (step, cut || !self.marks.is_empty())
     }
 
-    /// A core does not serve now.
+    /// Retries shortly, because a core is not serving.
     pub fn pause(&mut self, context: &Context) {
         self.due_ns = self.departures.wake_ns().min(context.now.mono_ns + short_pause_ns(context));
     }
@@ -308,7 +308,7 @@ impl Archiving {
         context.outputs.push(Output::Log(StorageOperation::Archive(Box::new(step))));
     }
 
-    /// Returns the need of the base in progress.
+    /// Handles a finished step. Returns what the base backup in progress needs next.
     pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
         (self.is_stepping, self.due_ns) = (false, 0);
         if std::mem::take(&mut self.is_step_obsolete) {
@@ -339,13 +339,13 @@ impl Archiving {
         context.config.archive.rehearse_every_ms.is_some_and(|every_ms| passed_ms >= every_ms)
     }
 
-    /// False if one is in progress, or has failed at once.
+    /// Starts a restore rehearsal. False if one is in progress, or if it fails immediately.
     pub fn start_rehearsal(&mut self, context: &mut Context, lacks: impl Fn(u16) -> bool) -> bool {
         if let Some(error) = self.figures.error.clone().filter(|_| !self.figures.rehearses) {
             self.on_rehearsed(context, Err(error));
             return false;
         }
-        // The archive must reach the new checkpoints, and data that rests gets a cut a minute.
+        // The archive must reach the new checkpoints, but idle data gets only one cut a minute.
         self.force_cut();
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
         let least = |shard| if lacks(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
@@ -364,7 +364,7 @@ impl Archiving {
         self.figures.rehearsed = Some((context.now.unix_ms / 1000, result));
     }
 
-    /// A follower has found the same old cut twice.
+    /// Whether this follower has seen the same outdated cut twice, so no leader is archiving.
     fn lacks_writer(
         &self,
         ArchiveStep { archiver, settings, situation, .. }: &ArchiveStep,

@@ -6,13 +6,13 @@ use crate::mesh::cuts::Note;
 
 #[derive(Default)]
 pub struct Cutting {
-    /// This core's part in the newest cut that it has heard of.
+    /// This core's part in the newest cut that it knows of.
     pub part: Option<Part>,
     /// On the coordinator of the first shard's leader.
     pub attempt: Option<Attempt>,
     /// Attempts in a row in which a core was late.
     pub late_count: u32,
-    /// When this node last heard of a cut, and the wall clock of the last one that was kept.
+    /// When this node last learned of a cut, and the wall clock time of the last cut kept.
     pub made_ns: u64,
     pub kept_ms: Option<i64>,
 }
@@ -20,7 +20,7 @@ pub struct Cutting {
 pub struct Part {
     pub id: u64,
     pub asker: NodeId,
-    /// Replies are held until then at most. `None` behind the release.
+    /// The deadline for holding replies. `None` after the hold is released.
     pub held_until_ns: Option<u64>,
     pub notes: Vec<Note>,
 }
@@ -28,11 +28,11 @@ pub struct Part {
 pub struct Attempt {
     pub id: u64,
     pub until_ns: u64,
-    /// It began after the oldest waiting mark was asked for.
+    /// The attempt began after the oldest pending ARCHIVE MARK was requested.
     pub has_mark: bool,
-    /// By shard: the first note, its node, and whether that has confirmed it.
+    /// Per shard: the first note (position report), its sender, and whether it is confirmed.
     pub notes: Vec<Option<(Note, NodeId, bool)>>,
-    /// The wall clock when the last note came.
+    /// The wall clock time at which the last note arrived.
     pub time_ms: Option<i64>,
 }
 
@@ -57,7 +57,7 @@ impl Attempt {
         }
     }
 
-    /// Only a note that had come before the release counts.
+    /// Only a note that arrived before the hold was released can be confirmed.
     pub fn confirm(&mut self, from: NodeId, notes: &[Note]) {
         for note in notes.iter().filter(|_| self.time_ms.is_some()) {
             if let Some(Some((known, node, is_confirmed))) =
@@ -68,7 +68,7 @@ impl Attempt {
         }
     }
 
-    /// The shards without a note; behind the release, those without a confirmation.
+    /// The shards without a note; after the release, those without a confirmation.
     pub fn awaited(&self) -> Vec<u16> {
         let is_done = |note: &Option<(Note, NodeId, bool)>| {
             note.is_some_and(|(.., is_confirmed)| is_confirmed || self.time_ms.is_none())

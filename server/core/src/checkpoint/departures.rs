@@ -1,4 +1,4 @@
-//! The nodes that are stopping, as the archive sees them. `core/final_cut.rs` has the flow.
+//! Tracks stopping nodes, so that their last writes reach the archive. See `core/final_cut.rs`.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,21 @@ use crate::mesh::cuts::Departure;
 
 #[derive(Default)]
 pub struct Departures {
-    /// This core was told to stop, and waits for the archive until then at most.
+    /// During shutdown, the deadline for waiting for the archive.
     pub waits_until_ns: Option<u64>,
-    /// The node's stop waits no longer.
+    /// Shutdown no longer waits for the archive.
     pub may_stop: bool,
-    /// The rest is of the coordinator. Stopping nodes, this one too, and when each last said so.
+    /// Coordinator core only, from here on. Stopping nodes (also this one) and their last report.
     pub nodes: BTreeMap<NodeId, (Departure, u64)>,
     pub final_cut: Option<FinalCut>,
     pub next_tick_ns: Option<u64>,
 }
 
-/// Writes are paused, since the stopping nodes take a majority with them.
+/// A last cut with writes paused, because no majority remains once the nodes have stopped.
 #[derive(Clone, Copy)]
 pub struct FinalCut {
     pub until_ns: u64,
-    /// The archive's count of errors at which the attempt is given up.
+    /// The archive's error count at which the attempt is abandoned.
     pub errors_max: u64,
 }
 

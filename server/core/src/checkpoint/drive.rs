@@ -20,7 +20,7 @@ use crate::metrics::stats::CheckpointStats;
 use crate::store::Store;
 
 impl Checkpoints {
-    /// Goes on with the checkpoint in progress, or begins one. Returns a finished one of a group.
+    /// Advances or starts a checkpoint. Returns a finished one if its shard has a Raft group.
     pub(crate) fn drive_checkpoints(
         &mut self,
         context: &mut Context,
@@ -63,7 +63,7 @@ impl Checkpoints {
         self.starting == 0
     }
 
-    /// Notes that what a start found in the log is to be covered by checkpoints.
+    /// Schedules checkpoints for the log volume found at startup.
     pub(crate) fn note_logged_before(&mut self, context: &Context, store: &Store) {
         for shard in 0..store.shards.count() as u16 {
             if context.is_home(usize::from(shard)) {
@@ -72,7 +72,7 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a checkpoint has to wait for something that brings a turn of its own.
+    /// Whether a checkpoint is blocked by an operation whose completion will wake the core.
     fn awaits_turn_for_checkpoint(&self, receives: bool) -> bool {
         let checkpoints = &self;
         checkpoints.starting > 0 && !is_planted(Fault::StartUnawaited)
@@ -163,7 +163,7 @@ impl Checkpoints {
         if let Some(held) = store.shards.get_mut(usize::from(round.shard())) {
             let rate = self.pace(round.shard(), context.config.checkpoint_bytes_per_second);
             round.walk(held, &context.settings.encoding, context.now.mono_ns, rate);
-            // After the walk only the file is awaited.
+            // Once the scan is over, keep the total while the file is completed.
             let taken = held.checkpoint_keys_taken();
             self.stats.keys_taken = taken.unwrap_or(self.stats.keys_total);
         }
@@ -181,7 +181,7 @@ impl Checkpoints {
         if let Some(operation) = round.writer.poll_operation() {
             context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
         }
-        // A failure ends it before its time: then the walk ends once the shard is here.
+        // After an early failure, the scan can be ended only once this core holds the shard.
         let held = store.shards.get_mut(usize::from(round.shard()));
         let outcome = round.writer.outcome().cloned();
         let Some(outcome) = outcome.filter(|_| round.end(held, &context.settings.encoding)) else {
@@ -223,7 +223,7 @@ impl Checkpoints {
             }
             Outcome::Abandoned(why) => {
                 self.asked_since = false;
-                // What was logged until then still is to be covered.
+                // The entries logged before this attempt still need a checkpoint.
                 self.logged_bytes[place] += taken_bytes;
                 self.make_due(shard);
                 let is_no_fault = [MEMBERS_CHANGED, MEMORY_GONE].contains(&why.what);
@@ -239,7 +239,7 @@ impl Checkpoints {
                 self.not_before_ns = context.now.mono_ns + CHECKPOINT_RETRY_NS;
                 self.space.lacked_ns = why.lacks_space().then_some(context.now.mono_ns);
                 if self.stopping {
-                    // The log has everything: a stop does not wait for a disk that may never heal.
+                    // The log has all data, so shutdown does not wait for a failing disk.
                     self.asked.clear();
                 }
                 let next = match self.stopping {
@@ -288,7 +288,7 @@ impl Checkpoints {
         &mut self.files[usize::from(shard)]
     }
 
-    /// The file operation of a checkpoint ended.
+    /// Handles the completion of a checkpoint file operation.
     pub(crate) fn on_checkpoint_done(
         &mut self,
         context: &mut Context,
@@ -310,7 +310,7 @@ impl Checkpoints {
         }
     }
 
-    /// A checkpoint of one shard, for another node.
+    /// Requests a checkpoint of one shard, for another node.
     pub(crate) fn ask_checkpoint_of(&mut self, shard: u16) {
         let round = self.round.as_ref().map(Round::shard);
         if round != Some(shard) && !self.asked.contains(&shard) {
@@ -318,7 +318,7 @@ impl Checkpoints {
         }
     }
 
-    /// BGSAVE and SAVE: all shards of this core. `asker` is told when they are done.
+    /// BGSAVE and SAVE: requests checkpoints of all own shards. `asker` is notified on completion.
     pub(crate) fn ask_checkpoints(
         &mut self,
         context: &Context,
@@ -353,8 +353,8 @@ impl Checkpoints {
         CheckpointStats { log_bytes, in_progress, ..stats }
     }
 
-    /// An orderly stop makes checkpoints where reading the log again would take long. Whether
-    /// everything there is to make is made.
+    /// At an orderly shutdown, checkpoints the shards whose log replay would be slow. Returns
+    /// whether all are done.
     pub(crate) fn finish_checkpoints(&mut self, context: &Context, store: &Store) -> bool {
         if store.log.is_none() {
             return true;
@@ -374,7 +374,7 @@ impl Checkpoints {
         self.asked.is_empty() && self.round.is_none()
     }
 
-    /// When the checkpoint in progress wants a turn although nothing may happen.
+    /// When the core must wake for checkpoint work, if no event arrives earlier.
     pub(crate) fn checkpoint_wake_ns(
         &self,
         context: &Context,
@@ -405,10 +405,10 @@ const MEMBERS_CHANGED: &str = "the membership changed";
 pub struct GroupsView<'a> {
     /// The group of [`Checkpoints::current_shard`].
     pub group: Option<&'a Group>,
-    /// A checkpoint comes from another node.
+    /// A checkpoint is being received from another node.
     pub receives: bool,
-    /// Checkpoints are read, for another node or for memory.
+    /// Checkpoints are being read, to send to another node or to reload a shard.
     pub reads: bool,
-    /// The node stops, and nothing more is committed.
+    /// The node is stopping, and commits no more entries.
     pub commits_no_more: bool,
 }

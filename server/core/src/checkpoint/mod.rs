@@ -33,28 +33,28 @@ pub struct Checkpoints {
     pub(crate) round: Option<Round>,
     /// By shard of this core.
     files: Vec<Files>,
-    /// Shards that may have a file too many.
+    /// Shards that may have an obsolete checkpoint file.
     untidy: ShardBits,
     /// By shard: bytes of its entries since its last checkpoint began.
     logged_bytes: Vec<u64>,
     growth: Growth,
     pub(crate) space: Space,
     presence: Presence,
-    /// Shards whose checkpoint was asked for.
+    /// Shards with a requested checkpoint.
     asked: VecDeque<u16>,
     /// A requested checkpoint failed.
     asked_failed: bool,
-    /// The round in progress began before its shard was asked for, and the shard has changed
-    /// between: another one is to follow.
+    /// The shard changed between the start of the running checkpoint and a request for one, so
+    /// another must follow.
     asked_since: bool,
-    /// Changes of the shard that the round in progress has, and bytes of entries.
+    /// The shard's change count and entry bytes that the running checkpoint covers.
     changes_taken: u64,
     logged_taken_bytes: u64,
     /// Requests to answer when the `asked` checkpoints complete.
     waiting: Vec<Asker>,
     /// Shards whose log has grown enough, or whose last checkpoint failed.
     due: VecDeque<u16>,
-    /// A file that is not needed any more is being removed.
+    /// An obsolete checkpoint file is being removed.
     removing: bool,
     /// Cores whose startup records are not durable yet. Until there are none, a shard's log may
     /// hold entries that another restart would truncate.
@@ -63,19 +63,19 @@ pub struct Checkpoints {
     incarnation: Incarnation,
     begun: u64,
     not_before_ns: u64,
-    /// Segments of the log may have become needless in this turn.
+    /// Log segments may have become obsolete in this turn.
     pub may_release: bool,
-    /// Askers whose checkpoints are over, and whether one failed.
+    /// Requests whose checkpoints have ended, and whether any failed.
     pub answered: Vec<(Asker, bool)>,
-    /// The core drains.
+    /// The core is shutting down.
     stopping: bool,
     pub stats: CheckpointStats,
     pub archiving: Archiving,
 }
 
 impl Checkpoints {
-    /// `files` by shard, those of other cores' shards too; `log_bytes` of segments that the start
-    /// has found.
+    /// `files` is indexed by shard, including other cores' shards. `log_bytes` is the size of the
+    /// segments found at startup.
     pub fn new(
         cores: usize,
         incarnation: Incarnation,
@@ -113,8 +113,8 @@ impl Checkpoints {
         }
     }
 
-    /// An entry of so many bytes was logged. A checkpoint is due once there are more than
-    /// `least_bytes`, and than the last one had.
+    /// Counts a logged entry. A checkpoint is due once the shard's logged bytes exceed both
+    /// `least_bytes` and the size of its last checkpoint.
     #[inline]
     pub fn note_logged(&mut self, shard: u16, bytes: usize, least_bytes: u64) {
         // Empty entries count too.
@@ -135,8 +135,8 @@ impl Checkpoints {
         }
     }
 
-    /// Bytes of work a second for a shard's checkpoint, 0 for no limit. It follows need: one that
-    /// the log outgrows is hurried, and a stop has nothing else to do.
+    /// A checkpoint's rate limit in bytes per second. It is raised if the shard's next checkpoint
+    /// is already due, and 0 (unlimited) at shutdown or when disk space is short.
     fn pace(&self, shard: u16, bytes_per_second: u64) -> u64 {
         if self.stopping || self.space.is_short {
             0
@@ -152,8 +152,8 @@ impl Checkpoints {
         self.asked.front().or(self.due.front()).copied()
     }
 
-    /// The log up to here is not needed to bring the shard back, even if its newest checkpoint
-    /// should turn out to be damaged.
+    /// The index up to which recovery does not need the shard's log, even if the newest checkpoint
+    /// is corrupt. When space is short, a verified newest checkpoint is trusted.
     pub(crate) fn covered(&self, shard: ShardId) -> Index {
         if is_planted(Fault::SegmentsReleasedEarly) {
             return Index(u64::MAX);
@@ -164,12 +164,12 @@ impl Checkpoints {
 }
 
 impl Checkpoints {
-    /// Whether a checkpoint of this index is there.
+    /// Whether a checkpoint exists at this index.
     pub fn has(&self, shard: u16, index: Index) -> bool {
         self.files.get(usize::from(shard)).is_some_and(|files| files.has(index))
     }
 
-    /// Whether a checkpoint of a later index is there.
+    /// Whether a checkpoint exists at a later index.
     pub fn has_behind(&self, shard: u16, index: Index) -> bool {
         self.files[usize::from(shard)].newest() > index
     }
@@ -185,13 +185,13 @@ impl Checkpoints {
         self.round.is_some() || self.removing
     }
 
-    /// A checkpoint may be damaged: nothing rests on it any more, and another one is due.
+    /// Stops relying on a possibly corrupt checkpoint, and schedules a new one.
     pub fn distrust(&mut self, shard: ShardId, index: Index) {
         self.files_mut(shard.0).distrust(index);
         self.make_due(shard.0);
     }
 
-    /// A checkpoint of another node is there.
+    /// Records a checkpoint received from another node.
     pub fn add_received(&mut self, shard: u16, index: Index, bytes: u64) {
         self.stats.received += 1;
         self.files_mut(shard).add(index, bytes);
@@ -203,10 +203,10 @@ impl Checkpoints {
     }
 }
 
-/// What a core's log has grown by, a shard each, in bytes as they stand on the disk.
+/// The growth of a core's log since each shard's last checkpoint, in bytes on disk.
 #[derive(Default)]
 pub struct Growth {
-    /// The segments that the start had found.
+    /// The size of the segments found at startup.
     found_bytes: u64,
     /// By shard: how long the log was when its last checkpoint began.
     begun_at_bytes: Vec<u64>,
@@ -226,14 +226,14 @@ impl Growth {
     }
 }
 
-/// What a core has seen of its files.
+/// State of the check that the log files still exist.
 #[derive(Default)]
 pub struct Presence {
-    /// The segment being written and the file's number, as of the first look.
+    /// The current segment and its inode number, as first seen.
     seen: Option<(u64, u64)>,
     written_bytes: u64,
     next_look_ns: u64,
-    /// The data directory says that the log has gone on in this start.
+    /// The log's end has been recorded in the data directory since startup.
     reach_told: bool,
 }
 
@@ -245,7 +245,7 @@ mod tests {
     fn a_checkpoint_that_the_log_outgrows_is_hurried() {
         let files = vec![Files::found(vec![(Index(1), 5_000)]), Files::default()];
         let mut checkpoints = Checkpoints::new(1, Incarnation(1), files, Vec::new(), 0);
-        // As much as the last one had, or as the setting says.
+        // The threshold is the larger of the last checkpoint's size and the setting.
         for (shard, most) in [(0, 5_000), (1, 1_000)] {
             checkpoints.note_logged(shard, most, 1_000);
             assert_eq!(checkpoints.pace(shard, 100), 100);

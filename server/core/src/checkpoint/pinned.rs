@@ -18,7 +18,7 @@ impl Checkpoints {
         self.space.limit_wanted(wanted)
     }
 
-    /// Whether this shard is to have an entry without effects: it is asked for once.
+    /// Consumes a request for an empty entry in this shard. Returns whether there was one.
     pub(crate) fn takes_advance(&mut self, shard: u16) -> bool {
         let place = self.growth.advancing.iter().position(|advancing| *advancing == shard);
         place.map(|place| self.growth.advancing.swap_remove(place)).is_some()
@@ -26,8 +26,8 @@ impl Checkpoints {
 }
 
 impl Checkpoints {
-    /// Sees to it that no shard keeps much more of the log than checkpoints make up for. Before the
-    /// turn's entries are closed.
+    /// Schedules checkpoints for shards that pin much more log than the checkpoints' size. Runs
+    /// before the turn's entries are closed.
     pub(crate) fn keep_log_short(
         &mut self,
         context: &mut Context,
@@ -49,7 +49,7 @@ impl Checkpoints {
             .filter(|shard| context.is_home(usize::from(*shard)))
             .collect();
         let wanted = own.iter().map(|shard| self.wanted_bytes(*shard, least_bytes));
-        // Less than a segment can not be let go.
+        // The log is freed in whole segments only.
         let whole_bytes = wanted.sum::<u64>().max(segment_bytes);
         for shard in own {
             let begun_at = self.growth.begun_at_bytes[usize::from(shard)];

@@ -20,7 +20,7 @@ impl Checkpoints {
         }
     }
 
-    /// After each write of the log.
+    /// Called after each log write; records the log's end the first time.
     #[inline]
     pub(crate) fn tell_first_reach(&mut self, context: &Context, durable: Lsn) {
         if !self.presence.reach_told {
@@ -32,7 +32,7 @@ impl Checkpoints {
     /// lost later records are detected only if another record or the next segment refers to them.
     pub(crate) fn tell_reach(&mut self, context: &Context, durable: Lsn) {
         self.presence.reach_told = true;
-        // Otherwise a power cut may take what was written.
+        // Without sync, a power failure may lose written records.
         if context.config.durability != Durability::Sync {
             return;
         }
@@ -44,7 +44,7 @@ impl Checkpoints {
     fn look_for_log_now(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
         let presence = &mut self.presence;
         let Some(log) = &mut store.log else {
-            // There never is one.
+            // There is no log to check.
             presence.next_look_ns = u64::MAX;
             return;
         };

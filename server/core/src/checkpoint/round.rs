@@ -12,15 +12,15 @@ use replication::log::LogIdentity;
 
 pub struct Round {
     pub writer: CheckpointWriter,
-    /// What the file says of the shard's group.
+    /// The Raft group metadata stored in the file.
     pub group: Option<OfGroup>,
     walked: bool,
-    /// Bytes of work that may be done now, and when that was.
+    /// The rate limiter's budget, as of `counted_ns`.
     allowance_bytes: u64,
-    /// Work that changes have forced and no allowance was taken for.
+    /// Work forced by client writes that is not yet charged to the budget.
     owed_bytes: u64,
     counted_ns: u64,
-    /// The walk waits for more allowance until then.
+    /// The scan is throttled until this time.
     waits_until_ns: Option<u64>,
 }
 
@@ -61,12 +61,11 @@ impl Round {
         self.writer.identity().index
     }
 
-    /// What there is of the file.
     pub fn file_bytes(&self) -> u64 {
         self.writer.written_bytes()
     }
 
-    /// A slice of the walk, if the file takes more. `rate` is in bytes a second, 0 for no limit.
+    /// Scans one slice if the writer has room. `rate` is in bytes per second, 0 for no limit.
     pub fn walk(&mut self, shard: &mut Shard, limits: &EncodingLimits, now_ns: u64, rate: u64) {
         self.take_blocks(shard);
         if self.walked || !self.writer.wants_block() {
@@ -98,13 +97,13 @@ impl Round {
         }
     }
 
-    /// The shard's memory is gone: there is nothing more to walk.
+    /// Abandons the checkpoint because the shard was unloaded.
     pub fn lose_shard(&mut self) {
         self.walked = true;
         self.writer.abandon(MEMORY_GONE);
     }
 
-    /// The file is there or given up. Whether the shard has no part in it any more.
+    /// Ends the scan once the file is complete or abandoned. False if that must wait for the shard.
     pub fn end(&mut self, shard: Option<&mut Shard>, limits: &EncodingLimits) -> bool {
         if !self.walked
             && let Some(shard) = shard
@@ -130,7 +129,7 @@ impl Round {
             (self.allowance_bytes, self.owed_bytes) = (slice, 0);
             return;
         }
-        // No more at once than a few slices, however long nothing was done.
+        // Cap the burst at a few slices, however long the scan was idle.
         let most = (rate / CHECKPOINT_SLICES_PER_SECOND_MIN).max(slice);
         let more = u128::from(rate) * u128::from(passed_ns) / 1_000_000_000;
         let sum = u128::from(self.allowance_bytes) + more;
@@ -140,7 +139,7 @@ impl Round {
         self.allowance_bytes = (sum - paid).min(u128::from(most)) as u64;
     }
 
-    /// When the walk can go on; `None` while it waits for the file, or is over.
+    /// When the scan can continue; `None` while it waits for the writer, or is finished.
     pub fn wake_ns(&self, now_ns: u64) -> Option<u64> {
         if self.walked || !self.writer.wants_block() {
             return None;

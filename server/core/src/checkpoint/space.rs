@@ -1,14 +1,14 @@
-//! The volume of the data directory, shared by the logs and checkpoints of all cores: how long a
-//! log may get, and what is kept free for the next checkpoints. Lives on each core.
+//! Manages the disk space shared by all cores' logs and checkpoints: limits the log's length, and
+//! reserves room for the next checkpoints.
 //!
-//! A core knows its own usage and the free space, and assumes that other cores use the same: keys
-//! are spread evenly over them. Where they are not, space is short somewhat sooner or later.
+//! A core knows its own usage and the free space, and assumes that other cores use the same, since
+//! keys are spread evenly. With skew, a shortage is detected somewhat early or late.
 //!
 //! While space is short:
-//! - The shards that keep the log long get checkpoints at once.
-//! - The newest checkpoint of each shard is read whole. Then it is the only one that is kept.
+//! - Shards that block log truncation get checkpoints immediately.
+//! - Each shard's newest checkpoint is verified, and then the only one kept.
 //! - New segments are recycled from freed ones.
-//! - Clients wait a moment for space. Then writes that add data are refused.
+//! - Clients wait briefly for space. Then writes that add data are refused.
 
 use base::limits::{
     LOG_LOOKS, LOG_PARTS, SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST, SEGMENT_RETRY_NS,
@@ -29,46 +29,46 @@ const TOLD_NS_MIN: u64 = 1_000_000_000;
 /// A core's view of disk space.
 #[derive(Default)]
 pub struct Space {
-    /// There is too little for the next checkpoints beside what is there.
+    /// Free space is too low for the next checkpoints.
     pub(super) is_short: bool,
-    /// How much of a shard's entries brings a checkpoint at most, and how much of the log may be
-    /// kept for other nodes. Unknown before the first look.
+    /// Caps the log volume that triggers a shard's checkpoint, and the log retained for other
+    /// nodes. `None` before the first check.
     wanted_bytes_max: Option<u64>,
     /// A checkpoint being verified, so that its predecessor can be deleted.
     reading: Option<(ShardId, Index)>,
-    /// When a checkpoint failed for want of space, if the last one did.
+    /// When the last checkpoint failed, if it ran out of space.
     pub(super) lacked_ns: Option<u64>,
-    /// The volume is looked at again once this core has written so much.
+    /// The log size at which to check free space again.
     look_at_bytes: u64,
     /// Since when writes that add data cannot be accepted.
     full_since_ns: Option<u64>,
-    /// Clients wait for space: that ends with time too.
+    /// Clients are waiting for space, with a timeout.
     pub(crate) holds_clients: bool,
     /// Whether the server log last reported refused writes, and when.
     told: bool,
     told_ns: u64,
 }
 
-/// What a core has on the volume, in bytes.
+/// A core's disk usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Holdings {
     pub cores: u64,
-    /// Shards at home on it.
+    /// The number of shards that the core owns.
     pub shards: u64,
     pub segment_bytes: u64,
     pub log_bytes: u64,
-    /// Of all its checkpoints, and of the newest of each shard.
+    /// The size of all checkpoints, and of each shard's newest only.
     pub checkpoint_bytes: u64,
     pub newest_bytes: u64,
-    /// What all data takes in checkpoints, at most.
+    /// An upper bound on the size of new checkpoints of all shards.
     pub data_bytes: u64,
-    /// What the next checkpoint takes, at most.
+    /// An upper bound on the size of the next checkpoint.
     pub next_bytes: u64,
-    /// What there is of one in progress.
+    /// Bytes written of the checkpoint in progress.
     pub written_bytes: u64,
 }
 
-/// The size of segments for a directory that may have so many bytes: each core has three or four.
+/// The segment size for a directory of `room_bytes`. Each core has three or four segments.
 pub fn segment_bytes_for(room_bytes: u64, cores: u64) -> u64 {
     let most = room_bytes / (cores * SEGMENTS_PER_VOLUME);
     let size = 1 << most.max(1).ilog2();
@@ -76,13 +76,13 @@ pub fn segment_bytes_for(room_bytes: u64, cores: u64) -> u64 {
 }
 
 impl Holdings {
-    /// What the directory may have: what it has, and what is left.
+    /// The directory's capacity: its estimated usage plus the free space.
     pub fn room_bytes(&self, available_bytes: u64) -> u64 {
         let own = self.log_bytes + self.checkpoint_bytes + self.written_bytes;
         available_bytes.saturating_add(self.cores * own)
     }
 
-    /// Whether there is too little left for the next checkpoint and a segment of each core.
+    /// Whether free space is too low for each core's next checkpoint and two segments.
     pub fn is_short(&self, available_bytes: u64) -> bool {
         let needed = self.cores * (self.next_bytes + 2 * self.segment_bytes);
         available_bytes.saturating_add(self.written_bytes) < needed
@@ -93,15 +93,15 @@ impl Holdings {
     pub fn is_outgrown(&self, available_bytes: u64) -> bool {
         let (room, segments) = (self.room_bytes(available_bytes), SEGMENTS_LEAST + 1);
         let kept = self.cores * self.log_bytes.min(segments * self.segment_bytes);
-        // A log that is shorter for now leaves no more for data: a start chooses its segments anew.
+        // A temporarily shorter log frees no room for data: a restart picks the segment size anew.
         let chosen = self.cores * segment_bytes_for(room, self.cores);
         let for_log = kept.max(segments * chosen.min(room / SEGMENTS_PER_VOLUME));
         let needed = self.cores * (self.data_bytes + self.next_bytes);
         room.saturating_sub(for_log) < needed
     }
 
-    /// How much of a shard's entries may bring its next checkpoint: the log is up to four times as
-    /// long, and longer where it grows while a checkpoint is made.
+    /// The cap on the log volume that triggers a shard's checkpoint. The log gets up to four times
+    /// as long, and longer if it grows during a checkpoint.
     pub fn wanted_bytes_max(&self, available_bytes: u64) -> u64 {
         let own = self.room_bytes(available_bytes) / self.cores;
         let for_log = own.saturating_sub(3 * self.newest_bytes);
@@ -110,7 +110,7 @@ impl Holdings {
 }
 
 impl Space {
-    /// The next checkpoint may have the place of the one before this.
+    /// Whether a verification is running, which may free space for the next checkpoint.
     pub(super) fn is_reading(&self) -> bool {
         self.reading.is_some()
     }
@@ -119,7 +119,7 @@ impl Space {
         bytes.min(self.wanted_bytes_max.unwrap_or(u64::MAX))
     }
 
-    /// Of a log that may be kept for other nodes.
+    /// Caps the log bytes retained for other nodes.
     pub(crate) fn limit_kept(&self, bytes: u64) -> u64 {
         let most = self.wanted_bytes_max.map_or(u64::MAX, |wanted| wanted.saturating_mul(2));
         if self.is_short { 0 } else { bytes.min(most) }
@@ -127,7 +127,7 @@ impl Space {
 }
 
 impl Checkpoints {
-    /// Once a turn: whether much was written since the volume was looked at.
+    /// Checks free space if enough was written since the last check. Called once per turn.
     pub(super) fn look_at_space_if_due(
         &mut self,
         context: &mut Context,
@@ -141,7 +141,7 @@ impl Checkpoints {
         }
     }
 
-    /// Sees how much is left on the volume, and does what follows from that.
+    /// Checks free space, updates the limits, and starts cleanup if space is short.
     pub(crate) fn look_at_space(&mut self, context: &mut Context, store: &mut Store) {
         if is_planted(Fault::VolumeIgnored) {
             return;
@@ -159,7 +159,7 @@ impl Checkpoints {
         let now_ns = context.now.mono_ns;
         let lacked = space.lacked_ns.filter(|at_ns| now_ns >= at_ns + SEGMENT_RETRY_NS);
         if lacked.is_some() && available_bytes > holdings.next_bytes {
-            // What was deleted since, here or by others, has made room.
+            // Space has been freed since the failure, so retry now.
             space.lacked_ns = None;
             self.not_before_ns = now_ns;
         }
@@ -176,7 +176,7 @@ impl Checkpoints {
         self.shorten_log(context, store);
         self.read_newest(context);
         self.may_release = true;
-        // One that has failed is made again, if its place is left to it.
+        // Reserve the space for a due checkpoint, including the retry of a failed one.
         let is_next = !self.due.is_empty() && available_bytes > holdings.next_bytes;
         let awaits = is_next || self.frees_space(context);
         if let Some(log) = &mut store.log {
@@ -184,7 +184,7 @@ impl Checkpoints {
         }
     }
 
-    /// Whether something is being done, or about to be, that makes room.
+    /// Whether work that frees space is running or about to start.
     fn frees_space(&self, context: &Context) -> bool {
         let checkpoints = &self;
         checkpoints.round.is_some()
@@ -208,7 +208,7 @@ impl Checkpoints {
             let is_under_way = round.is_some_and(|round| usize::from(round.shard()) == shard);
             let taken = if is_under_way { self.logged_taken_bytes } else { 0 };
             let most = files.newest_bytes() + self.logged_bytes[shard] + taken;
-            // What is in memory takes less in a file.
+            // Data is smaller in a checkpoint than in memory.
             let held = store.shards.get(shard);
             let in_memory = held.map(|held| held.data_bytes());
             let next = in_memory.map_or(most, |bytes| most.min(bytes as u64));
@@ -221,7 +221,7 @@ impl Checkpoints {
         holdings
     }
 
-    /// The shards that keep the oldest segment get checkpoints now.
+    /// Schedules checkpoints for the shards that pin the oldest segment.
     fn shorten_log(&mut self, context: &Context, store: &Store) {
         let Some(log) = &store.log else { return };
         let files = &self.files;
@@ -232,7 +232,7 @@ impl Checkpoints {
         }
     }
 
-    /// Reads a newest checkpoint, so that the one before is not needed.
+    /// Verifies a shard's newest checkpoint, so that its predecessor can be deleted.
     fn read_newest(&mut self, context: &mut Context) {
         if self.space.reading.is_some() {
             return;
@@ -283,7 +283,7 @@ impl Checkpoints {
         self.frees_space(context) && now_ns < since_ns + SPACE_WAIT_NS_MAX
     }
 
-    /// Once a turn.
+    /// Tracks and logs whether writes are refused. Called once per turn.
     pub(crate) fn note_fullness(&mut self, context: &Context, store: &Store) {
         let lack = store.log.as_ref().and_then(LogWriter::full_for);
         let (core, now_ns) = (context.id, context.now.mono_ns);
@@ -327,7 +327,7 @@ mod tests {
         }
     }
 
-    /// 20 MB of data on 300 MB: log, checkpoints and the next one have their place.
+    /// 20 MB of data on 300 MB: log, checkpoints and the next one all fit.
     #[test]
     fn a_log_gets_no_longer_than_the_volume_bears() {
         let segment_bytes = 8 * MIB;
@@ -347,11 +347,11 @@ mod tests {
         let wanted = small.wanted_bytes_max(available);
         assert!(4 * wanted + 3 * small.newest_bytes <= 300 * MIB, "{wanted}");
         assert!(wanted >= small.newest_bytes && !small.is_short(available));
-        // With much data one checkpoint has to do.
+        // With more data, there is room to keep only one checkpoint.
         let large = holdings(110 * MIB, 4 * segment_bytes);
         let available = 300 * MIB - large.log_bytes - large.checkpoint_bytes;
         assert!(large.is_short(available) && !large.is_short(available + large.newest_bytes));
-        // And there is an end.
+        // With still more, the data outgrows the volume.
         assert!(!large.is_outgrown(available));
         let data = 140 * MIB;
         let larger = Holdings { checkpoint_bytes: data, ..holdings(data, 4 * segment_bytes) };

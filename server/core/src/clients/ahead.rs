@@ -10,32 +10,32 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::store::Store;
 
-/// Whole commands at the start of a client's bytes, parsed but not run.
+/// Complete commands at the start of a client's input, parsed but not run.
 #[derive(Default)]
 pub struct Ahead {
     ranges: Vec<ArgRange>,
     commands: Vec<Parsing>,
 }
 
-/// Where a command stands in the bytes, and its words in `ranges`.
+/// A command's position in the input, and that of its arguments in `ranges`.
 #[derive(Clone, Copy)]
 struct Parsing {
     start: usize,
     end: usize,
     first_range: usize,
     ranges_end: usize,
-    /// Of the second word, which is the key in nearly all commands.
+    /// The table location of the first argument, which is the key in nearly all commands.
     place: Option<KeyPlace>,
 }
 
-/// What stands behind the commands read ahead.
+/// The input that follows the parsed commands.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next {
     /// Perhaps more commands, or nothing.
     More,
-    /// A command that has not arrived whole; the parser knows how far it has come.
+    /// A partial command; the parser keeps its progress.
     Incomplete,
-    /// A command in the inline form: its words lie in the parser.
+    /// An inline command; its arguments are stored in the parser.
     Inline {
         consumed: usize,
     },
@@ -99,14 +99,14 @@ impl Ahead {
         self.commands[place].place
     }
 
-    /// Where the command at `place` begins: what is not run from there on is read again.
+    /// The offset of the command at `place`. Commands that do not run are parsed again from there.
     pub fn start_of(&self, place: usize) -> usize {
         self.commands[place].start
     }
 }
 
-/// Asks for the memory that the commands read ahead will look at. Where the second word is not
-/// a key, nothing but a hint is wrong.
+/// Prefetches the keys of the parsed commands. If a first argument is not a key, the prefetch is
+/// only wasted.
 pub(crate) fn prefetch_ahead(store: &Store, ahead: &mut Ahead, bytes: &[u8], db: u16) {
     for command in ahead.commands.iter_mut().filter(|it| it.ranges_end - it.first_range > 1) {
         let ArgRange { start, len } = ahead.ranges[command.first_range + 1];
@@ -117,7 +117,7 @@ pub(crate) fn prefetch_ahead(store: &Store, ahead: &mut Ahead, bytes: &[u8], db:
     }
     let [first, .., last] = ahead.commands[..] else { return };
     match first.place.filter(|_| first.place == last.place) {
-        // A pipeline for one key waits for the members of its collection.
+        // For a pipeline on one key, the cache misses are on the collection's members.
         Some(place) => {
             let commands = (0..ahead.count()).map(|at| ahead.get(at, bytes).0.tail(2));
             store.shards.prefetch_members((db, ahead.get(0, bytes).0.at(1), place), commands);
@@ -136,7 +136,7 @@ pub(crate) fn read_ahead(
     let authenticated = !context.auth.is_unauthenticated(connection);
     let limits =
         ParseLimits { authenticated, bulk_bytes_max: context.settings.string_bytes_max as i64 };
-    // AUTH changes how what follows it may look.
+    // AUTH changes the parser's limits for the commands after it.
     let commands_max = if authenticated { COMMANDS_AHEAD_MAX } else { 1 };
     let read = ahead.read(&mut connection.parser, bytes, limits, commands_max);
     prefetch_ahead(store, ahead, bytes, connection.db);

@@ -16,7 +16,7 @@ use crate::mesh::message::Message;
 use crate::store::Store;
 
 impl WaitingRoom {
-    /// A blocking command found nothing: its client waits. The shards of its keys are held here.
+    /// Blocks a client whose command found no data. This core holds the shards of its keys.
     pub(crate) fn begin_waiting(
         &mut self,
         context: &mut Context,
@@ -63,7 +63,7 @@ impl WaitingRoom {
         self.enter(connection, reason);
     }
 
-    /// Takes a client out of every line that it stands in.
+    /// Removes a blocked client from the wait queues of all its keys.
     pub(crate) fn forget(
         &mut self,
         context: &mut Context,
@@ -84,7 +84,7 @@ impl WaitingRoom {
         }
     }
 
-    /// A client waits no more for these keys: the next in line may be served.
+    /// Unregisters a waiter from these keys, so that the next waiter may be served.
     pub(crate) fn on_forget(
         &mut self,
 

@@ -7,17 +7,17 @@ use crate::mesh::message::{ForwardedCommands, Message};
 /// Commands of other cores that run here.
 #[derive(Default)]
 pub struct Forwards {
-    /// Where the reply to a forwarded command is written before it is known where it goes.
+    /// Scratch buffer for a forwarded command's reply, until its destination is known.
     pub(crate) reply: Vec<u8>,
 
-    /// The commands that the last turn had no room for, and the first of them.
+    /// The batch that the last turn could not finish, and the index of its next command.
     pub rest: Option<(Box<ForwardedCommands>, usize)>,
     /// Later messages that must not overtake `rest`.
     pub behind: VecDeque<Message>,
 }
 
 impl Forwards {
-    /// Nothing of others' commands waits for a turn with room.
+    /// Whether no forwarded command is deferred.
     pub fn has_run_all(&self) -> bool {
         self.rest.is_none()
     }

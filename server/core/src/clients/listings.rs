@@ -11,9 +11,9 @@ use crate::mesh::question::Asker;
 pub struct Listing {
     pub asker: Asker,
     pub filter: ClientFilter,
-    /// The asking client, if it is of this core. Its line was made while its command ran.
+    /// The calling client, if on this core. Its line was built while its command ran.
     pub asking: Option<ConnId>,
-    /// The place in the table of connections at which the next piece begins.
+    /// The index in the connection table at which the next batch begins.
     pub next_place: usize,
     /// By client id.
     pub lines: Vec<(u64, String)>,

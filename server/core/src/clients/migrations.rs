@@ -23,8 +23,8 @@ pub struct Migrations {
 }
 
 pub struct Migration {
-    /// The client's count of commands, and the period of the leadership. If either moves on, the
-    /// command has gone to another leader.
+    /// The client's command count and the leader epoch at the start. If either changes, the command
+    /// has gone to another leader.
     pub begun_at: (u64, LeaderEpoch),
     /// In the order of their RESTORE commands.
     pub keys: Vec<SentKey>,
@@ -39,7 +39,7 @@ pub struct SentKey {
 }
 
 pub enum Stage {
-    /// The values are read. They may leave once they are released.
+    /// The values are serialized. They may be sent once released (durable and decided).
     Packed(Box<Exchange>),
     /// The command runs again when the exchange is over.
     Sent(OwnedArgs),
@@ -60,7 +60,7 @@ impl Migrations {
         context.outputs.push(Output::Log(StorageOperation::Exchange(exchange)));
     }
 
-    /// Returns the command that goes on, if its client is still there.
+    /// Returns the command to resume, if its client is still connected.
     pub fn on_exchanged(&mut self, context: &mut Context, done: Exchange) -> Option<OwnedArgs> {
         self.running -= 1;
         let closes_ns = context.now.mono_ns + MIGRATE_IDLE_NS_MAX;
@@ -75,7 +75,7 @@ impl Migrations {
         }
     }
 
-    /// Gives up a client's migration. Returns the watches that are to end.
+    /// Cancels a client's migration. Returns the watches to remove.
     pub fn forget(&mut self, client: ConnId) -> impl Iterator<Item = WatchedKey> + use<> {
         self.queued.retain(|exchange| exchange.client != client);
         self.by_client.remove(&client).into_iter().flat_map(|it| it.keys).map(|key| key.watched)

@@ -1,8 +1,8 @@
 //! The clients of a core. Nothing here runs a command.
 //!
-//! - [`table`]: their connections. [`ahead`]: a pipeline, read ahead. [`unread`]: output limits.
-//! - [`waiting_room`]: those that cannot go on. [`blocking`]: those of them that wait for keys.
-//! - [`migrations`]: those that wait for another server. [`listings`]: CLIENT LIST in progress.
+//! - [`table`]: their connections. [`ahead`]: pipeline prefetch. [`unread`]: output limits.
+//! - [`waiting_room`]: suspended clients. [`blocking`]: clients blocked on keys.
+//! - [`migrations`]: MIGRATE in progress. [`listings`]: CLIENT LIST in progress.
 
 pub mod ahead;
 pub mod blocking;
@@ -34,11 +34,11 @@ pub struct Clients {
     /// Connections with something to send, and with commands to run.
     pub dirty: Vec<ConnId>,
     pub runnable: VecDeque<ConnId>,
-    /// So many at the front of `dirty` were left by earlier turns.
+    /// The number of entries at the front of `dirty` left over from earlier turns.
     pub backlog: usize,
-    /// Watches that have ended, and that their shards still count.
+    /// Ended watches that are still to be removed from their shards.
     pub ended_watches: Vec<Watched>,
-    /// The first one gets a piece a turn.
+    /// CLIENT LIST requests in progress. The first advances by one batch per turn.
     pub listings: VecDeque<listings::Listing>,
     /// The commands of the client that is served now.
     pub ahead: Ahead,
@@ -47,7 +47,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Another core ran a command of our client, and it was slow.
+    /// Adds a SLOWLOG entry for a client's command that ran on another core.
     pub(crate) fn on_slow(&mut self, context: &mut Context, conn: ConnId, slow: SlowCommand) {
         let (id, cores) = (context.id, context.config.cores);
         if let Some(connection) = self.connections.get_mut(conn) {
@@ -68,7 +68,7 @@ impl Clients {
         }
     }
 
-    /// A TLS client at a plain port would wait for its handshake. `bytes` are a client's first.
+    /// Rejects a TLS handshake on a plaintext port, which would hang. `bytes` is the first input.
     #[cold]
     pub(crate) fn refuse_tls_hello(
         &mut self,
@@ -84,8 +84,8 @@ impl Clients {
         }
     }
 
-    /// CLIENT ID: unique over all cores, as each counts on its own residue, and over all nodes,
-    /// which begin a million million apart: a client keeps it wherever its commands run.
+    /// CLIENT ID. Unique across cores, which interleave their ids, and across nodes, whose ranges
+    /// are 2^40 apart. So a client keeps its id wherever its commands run.
     pub(crate) fn next_client_id(&mut self, context: &Context) -> u64 {
         self.last_client += 1;
         let node =
@@ -161,7 +161,7 @@ impl Clients {
         }
     }
 
-    /// The client reads. Links and connections to the leader are not looked at for that.
+    /// Records that a client is reading its output. Peer links and proxy connections are ignored.
     pub(crate) fn on_sent_part(&mut self, context: &Context, conn: ConnId) {
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.taken_ns = context.now.mono_ns;
@@ -178,7 +178,7 @@ impl Clients {
         }
         let (connections, mut sends) = (&mut self.connections, 0);
         let new = self.dirty.extract_if(backlog.., |conn| {
-            // One whose send has only ended needs none.
+            // A connection without pending output does not count as a send.
             let is_done = connections.get_mut(*conn).is_none_or(|it| it.replies.is_empty());
             sends += usize::from(!is_done);
             is_done || sends <= SENDS_PER_TURN_MAX
@@ -189,7 +189,7 @@ impl Clients {
         taken
     }
 
-    /// `client-query-buffer-limit`.
+    /// Enforces `client-query-buffer-limit`.
     #[inline]
     pub(crate) fn bound_query(&mut self, context: &mut Context, connection: &mut Connection) {
         if connection.query_bytes() > context.config.query_bytes_max() {
@@ -205,7 +205,6 @@ impl Clients {
     }
 }
 
-/// So many bytes of a client have come.
 #[inline]
 pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: usize) {
     context.stats.bytes_in += bytes as u64;
@@ -215,8 +214,8 @@ pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: 
     connection.needs_bytes = false;
 }
 
-/// So many bytes leave for a client. Returns whether the core must hear when they are out: it has
-/// more to say or to run.
+/// Records a send to a client. Returns whether the core needs a completion event, because more
+/// output or work is pending.
 #[inline]
 pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: usize) -> bool {
     connection.bytes_out += bytes as u64;
@@ -230,12 +229,12 @@ pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: u
         || !connection.query.is_empty()
 }
 
-/// 2^53 is the first whole number that a double cannot tell from the next.
+/// Client ids stay below 2^53, so that a double represents them exactly.
 const NODE_SHIFT: u32 = 40;
 
 const NODES_MASK: u64 = (1 << 13) - 1;
 
-/// What Redis says begins with the same word.
+/// Uses the same error code as Redis.
 const PROTECTED: &[u8] =
     b"-DENIED No password is set, and protected-mode is on: clients are accepted from this \
       machine only. From there run CONFIG SET requirepass, or start the server again with \

@@ -16,9 +16,9 @@ pub struct Connections {
     count: usize,
     /// The number of clients proxied by other nodes.
     tunnelled: usize,
-    /// Sum of what the connections took when they were last noted.
+    /// Total memory of the connections, as last measured.
     bytes: usize,
-    /// The same for the answers of unknown size that they await of other cores.
+    /// The number of replies of unknown size that the connections await from other cores.
     unsized_answers: usize,
     /// Closed connections and their unanswered forwarded commands. Those still run, so a pipeline
     /// always executes as a prefix. The client counts towards `maxclients` meanwhile, so
@@ -29,13 +29,13 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Open connections, one that is taken out included.
+    /// Open connections, including one that is taken out.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Clients of this node: open ones, and closed ones for which other cores have yet to do
-    /// something. Each node counts its own.
+    /// Clients that count towards `maxclients`: open ones that are not proxied by another node, and
+    /// closed ones with commands in flight on other cores.
     pub fn served(&self) -> usize {
         self.count - self.tunnelled + self.departed.len()
     }
@@ -58,7 +58,7 @@ impl Connections {
         self.unsized_answers < DEEP_ANSWERS_MAX
     }
 
-    /// Notes what a connection takes now.
+    /// Updates a connection's memory usage.
     #[inline]
     pub fn note(&mut self, id: ConnId) {
         let place = self.places.get_mut(id.index as usize).and_then(Option::as_deref_mut);
@@ -99,7 +99,7 @@ impl Connections {
         self.places[index] = Some(connection);
     }
 
-    /// A connection that was taken out is not put back: it is closed.
+    /// Accounts for closing a connection that was taken out.
     pub fn on_closed(&mut self, connection: &Connection) {
         self.count -= 1;
         self.tunnelled -= usize::from(connection.is_tunnelled());
@@ -111,7 +111,7 @@ impl Connections {
         }
     }
 
-    /// Another core has answered a connection that is not here any more.
+    /// Handles another core's reply to a closed connection.
     pub fn on_late_answer(&mut self, id: ConnId) {
         if let Some(awaited) = self.departed.get_mut(&id) {
             *awaited -= 1;
@@ -121,7 +121,7 @@ impl Connections {
         }
     }
 
-    /// What closed connections wait for does not come any more.
+    /// Stops waiting for replies to closed connections.
     pub fn forget_departed(&mut self) {
         self.departed.clear();
     }
@@ -135,7 +135,7 @@ impl Connections {
         self.places.iter().flatten().map(|connection| &**connection)
     }
 
-    /// The connections at so many places from `first` on, and whether there are further places.
+    /// The connections in `count` slots from `first` on, and whether more slots follow.
     pub fn piece(&self, first: usize, count: usize) -> (impl Iterator<Item = &Connection>, bool) {
         let rest = self.places.get(first..).unwrap_or_default();
         (rest.iter().take(count).flatten().map(|connection| &**connection), rest.len() > count)

@@ -1,16 +1,16 @@
-//! `client-output-buffer-limit`: a client that leaves too much unread is closed. Checked where its
-//! replies leave, and for the limit over time a few times a second.
+//! `client-output-buffer-limit`: disconnects a client with too much unread output. Checked when
+//! replies are sent, and a few times a second for the soft limit.
 
 use base::config::output_limits::OutputLimit;
 use base::limits::UNAUTHENTICATED_UNREAD_BYTES_MAX;
 
 use crate::connection::Connection;
 
-/// Of clients that have yet to give the password.
+/// The limit for unauthenticated clients.
 pub(crate) const UNAUTHENTICATED: OutputLimit =
     OutputLimit { hard_bytes: UNAUTHENTICATED_UNREAD_BYTES_MAX, soft_bytes: 0, soft_s: 0 };
 
-/// Whether a client has passed its limit; notes since when it is over the soft one.
+/// Whether a client has exceeded its limit. Tracks how long it has been over the soft limit.
 pub(crate) fn is_over(connection: &mut Connection, limit: OutputLimit, now_ns: u64) -> bool {
     let unread = connection.replies.unsent_bytes() as u64;
     if limit.hard_bytes > 0 && unread > limit.hard_bytes {

@@ -20,7 +20,7 @@ use crate::connection::tunnel::Until;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
 use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
 
-/// A place in the line for a shard of this core that is away.
+/// Work queued for an own shard that is lent to another core.
 pub enum Parked {
     /// A client of this core; its command is in its connection.
     Client(ConnId),
@@ -30,7 +30,7 @@ pub enum Parked {
         head: ForwardedHead,
         command: OwnedArgs,
     },
-    /// A gathering passing through, holding the shards it has collected.
+    /// A gathering (request to borrow shards) in transit, with the shards collected so far.
     Gather(Box<Gather>),
     /// Clients that gave up waiting, or watching.
     Forget {
@@ -47,13 +47,13 @@ impl Parked {
     }
 }
 
-/// Something that may go on.
+/// An item of the ready queue.
 pub enum Woken {
     /// A client whose reason to wait may be gone.
     Client(ConnId),
-    /// The line of a shard that is back.
+    /// The queue of a shard that has returned.
     Line(u16),
-    /// A trip that has come back to its origin.
+    /// A request to borrow shards that has returned to the requesting core.
     Trip(Box<Gather>),
 }
 
@@ -61,20 +61,20 @@ pub enum Woken {
 pub struct WaitingRoom {
     /// Clients that wait for a key or for nodes, by ticket.
     tickets: HashMap<u64, ConnId>,
-    /// Of those with a timeout, soonest first: monotonic nanoseconds and ticket.
+    /// Timeouts of those tickets, soonest first: monotonic nanoseconds and ticket.
     deadlines: BTreeSet<(u64, u64)>,
     paused: Vec<ConnId>,
     for_leads: Vec<ConnId>,
     /// Delayed logins, by the end of the delay and the client's id.
     logins: BTreeMap<(u64, u64), ConnId>,
-    /// Clients whose reason is looked at in each turn.
+    /// Clients whose wait condition is checked every turn.
     polled: Vec<ConnId>,
-    /// Clients that wait for the next trip, with the shards that they need.
+    /// Clients that wait for the next trip to borrow shards, with the shards that they need.
     pub for_trip: VecDeque<(ConnId, ShardSet)>,
-    /// Those of them that need a shard of a long script.
+    /// Clients moved out of `for_trip` because a long script holds one of their shards.
     pub for_script: Vec<(ConnId, ShardSet)>,
     pub forwards: Forwards,
-    /// Shards that have more waiting clients to serve than a turn does.
+    /// Shards with more blocked clients to serve than fit into one turn.
     pub resting: Vec<Box<Shard>>,
     by_shard: Vec<VecDeque<Parked>>,
     /// Shards with keys whose next client cannot be served until the running trip is over.
@@ -90,7 +90,7 @@ impl WaitingRoom {
         WaitingRoom { by_shard, ..WaitingRoom::default() }
     }
 
-    /// A client waits. The reason decides what wakes it.
+    /// Suspends a client. `reason` determines the event that wakes it.
     pub fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
         let conn = connection.id;
         match &reason {
@@ -109,15 +109,15 @@ impl WaitingRoom {
             Waiting::Release { .. }
             | Waiting::Publishing(_)
             | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
-            // Its job names the client.
+            // The job identifies the client to wake.
             Waiting::Script => {}
-            // The answers that it waits for name the client.
+            // The awaited replies identify the client to wake.
             Waiting::Tunnel { .. } | Waiting::Answer | Waiting::Nothing => {}
         }
         connection.waiting = reason;
     }
 
-    /// A client waits no more. Its place in a line is skipped when the line moves.
+    /// Ends a client's wait. Its entry in a shard's queue stays, and is skipped later.
     pub fn leave(&mut self, connection: &mut Connection) -> Waiting {
         let reason = std::mem::take(&mut connection.waiting);
         match &reason {
@@ -137,7 +137,7 @@ impl WaitingRoom {
         reason
     }
 
-    /// The client's reason is looked at again at the end of a turn.
+    /// Rechecks the client's wait condition at the end of the turn.
     pub fn poll(&mut self, connection: &mut Connection) {
         if !std::mem::replace(&mut connection.polled, true) {
             self.polled.push(connection.id);
@@ -152,7 +152,7 @@ impl WaitingRoom {
         &mut self.by_shard[usize::from(shard)]
     }
 
-    /// Whether something stands in line for a shard: what comes later stands behind it.
+    /// Whether work is queued for a shard. Later work must queue after it.
     pub fn has_line(&self, shard: u16) -> bool {
         !self.by_shard[usize::from(shard)].is_empty()
     }
@@ -161,7 +161,7 @@ impl WaitingRoom {
         self.by_shard[usize::from(shard)].iter().any(|parked| matches!(parked, Parked::Gather(_)))
     }
 
-    /// Keeps the clients out of trips that would wait for a long script, and lets the others in.
+    /// Moves clients whose shards a long script holds to `for_script`, and the others back.
     pub fn set_aside(&mut self, is_occupied: impl Fn(&[u16]) -> bool) {
         self.for_trip.extend(self.for_script.extract_if(.., |(_, needed)| !is_occupied(needed)));
         self.for_trip.retain(|client| {
@@ -170,7 +170,7 @@ impl WaitingRoom {
         });
     }
 
-    /// Whether anything waits for a shard, or is about to go on.
+    /// Whether any work waits for a shard, or is ready to resume.
     pub fn awaits_shards(&self) -> bool {
         self.has_woken()
             || !self.for_trip.is_empty()
@@ -207,13 +207,13 @@ impl WaitingRoom {
         }
     }
 
-    /// Takes a ticket whose time is over.
+    /// Takes the next ticket that has timed out.
     pub fn take_overdue(&mut self, now_ns: u64) -> Option<u64> {
         self.deadlines.first().filter(|(at_ns, _)| *at_ns <= now_ns)?;
         self.deadlines.pop_first().map(|(_, ticket)| ticket)
     }
 
-    /// A ticket whose time is over is looked at again later.
+    /// Postpones a ticket's timeout.
     pub fn defer(&mut self, ticket: u64, until_ns: u64) {
         self.deadlines.insert((until_ns, ticket));
     }
@@ -226,9 +226,9 @@ impl WaitingRoom {
         self.woken.extend(self.paused.drain(..).map(Woken::Client));
     }
 
-    /// The leadership of some shard has changed, or time has passed.
+    /// Wakes work that waits for a shard's leader, after a leader change or periodically.
     pub fn wake_for_leads(&mut self) {
-        // One that was woken otherwise, and waits again, stands there twice.
+        // A client that was woken for another reason and waits again is listed twice.
         self.for_leads.sort_unstable_by_key(|conn| (conn.index, conn.generation));
         self.for_leads.dedup();
         self.woken.extend(self.for_leads.drain(..).map(Woken::Client));
@@ -251,12 +251,12 @@ impl WaitingRoom {
         }
     }
 
-    /// A trip goes first: the others may wait for the shards that it holds.
+    /// A returned trip runs first, since other work may wait for the shards that it holds.
     pub fn wake_trip(&mut self, gather: Box<Gather>) {
         self.woken.push_front(Woken::Trip(gather));
     }
 
-    /// Notes those of these shards in which a key has something for a blocked client.
+    /// Queues each shard in `among` that has data for a blocked client.
     #[inline(always)]
     pub fn wake_keys(&mut self, shards: &Shards, among: &[u16]) {
         for &shard in among {

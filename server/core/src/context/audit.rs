@@ -1,4 +1,4 @@
-//! Events for the audit log. Without one, no line is even made.
+//! Writes events to the audit log. If none is configured, no line is formatted.
 
 use base::machine::audit::Line;
 
@@ -14,7 +14,7 @@ impl Context {
         }
     }
 
-    /// An event that a client has caused, as the user that it is by now.
+    /// Logs an event caused by a client, with the client's current user.
     pub(crate) fn audit_client(
         &self,
         event: &str,

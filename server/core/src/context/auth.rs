@@ -25,7 +25,7 @@ impl Auth {
         }
     }
 
-    /// Whether a client has yet to give the password. As in Redis it need not once there is none.
+    /// Whether a client still has to authenticate. As in Redis, removing the password admits it.
     #[inline]
     pub(crate) fn is_unauthenticated(&self, connection: &Connection) -> bool {
         !connection.login.is_proven && !self.users.is_open()

@@ -18,11 +18,11 @@ pub struct Budget {
     unclocked_forwarded: usize,
     /// Blocked clients that this turn has served.
     pub served: usize,
-    /// The last turn had no place for some clients: they come before what arrives in this one.
+    /// The last turn deferred some clients. They run before this turn's new input.
     pub crowded: bool,
-    /// Shards at home for which more has waited than the last turn had room for.
+    /// Own shards with parked work that did not fit into the last turn.
     pub parked_left: Vec<u16>,
-    /// More keys are due than the last turn deleted.
+    /// More keys have expired than the last turn could delete.
     pub more_expired: bool,
 }
 
@@ -37,14 +37,14 @@ impl Budget {
         self.forwarded_left > 0 && self.answer_bytes_left > 0
     }
 
-    /// A turn begins.
+    /// Resets the budget at the start of a turn.
     pub fn renew(&mut self) {
         self.commands_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
         self.forwarded_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
         (self.answer_bytes_left, self.served) = (ANSWERED_BYTES_PER_TURN_MAX, 0);
     }
 
-    /// Commands of this core's clients have run. `turn_ns` reads the clock, and is seldom called.
+    /// Charges commands of this core's clients. `turn_ns` reads the clock, and is seldom called.
     #[inline]
     pub fn spend_own(&mut self, commands: usize, turn_ns: impl FnOnce() -> u64) {
         spend(&mut self.commands_left, &mut self.unclocked, commands, turn_ns);
@@ -60,7 +60,7 @@ impl Budget {
         self.answer_bytes_left = self.answer_bytes_left.saturating_sub(bytes);
     }
 
-    /// Something took as long as so many commands.
+    /// Charges both budgets for work that took as long as `commands` commands.
     pub fn spend_time(&mut self, commands: usize) {
         self.commands_left = self.commands_left.saturating_sub(commands);
         self.forwarded_left = self.forwarded_left.saturating_sub(commands);
@@ -75,7 +75,7 @@ pub(crate) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Another core takes this core's messages too slowly.
+    /// Whether the message queue to another core is full.
     pub fn is_mesh_full(&self) -> bool {
         self.is_mesh_full
     }
@@ -110,7 +110,7 @@ impl Housekeeping {
         self.due_ns = now_ns + base::limits::HOUSEKEEPING_PERIOD_NS;
     }
 
-    /// The work reached the bound of a turn, and continues in the next one.
+    /// Whether the work hit its per-turn limit and continues in the next turn.
     pub fn has_backlog(&self) -> bool {
         self.has_backlog
     }

@@ -1,4 +1,4 @@
-//! Counting and timing of commands and turns.
+//! Counting and timing of commands and turns (event loop passes).
 
 use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
 use engine::args::Args;
@@ -12,7 +12,7 @@ use crate::metrics::slowlog::{SlowCommand, kept_args};
 use crate::metrics::turns::TurnTimes;
 
 impl Context {
-    /// A command begins: counts it, and tells when that was if it is timed.
+    /// Counts a starting command. Returns its start time if the command is timed.
     #[inline]
     pub(crate) fn start_timing(
         &mut self,
@@ -25,7 +25,7 @@ impl Context {
         (times || sample).then(|| Timing { began_ns: self.host.monotonic_ns(), sample: !times })
     }
 
-    /// Puts a command's time where it belongs; gives it back if it was slow.
+    /// Records a command's duration. Returns a SLOWLOG entry if the command was slow.
     #[cold]
     pub(crate) fn note_command(
         &mut self,
@@ -56,9 +56,9 @@ impl Context {
         })
     }
 
-    /// A command that was counted has to wait. It counts once it runs.
+    /// Uncounts a command that has to wait. It is counted again when it runs.
     pub(crate) fn uncount(&mut self, spec: &'static CommandSpec) {
-        // CONFIG RESETSTAT may have come between.
+        // CONFIG RESETSTAT may have reset the counter meanwhile.
         self.stats.commands = self.stats.commands.saturating_sub(1);
         self.measures.calls.take_back(spec);
     }

@@ -1,6 +1,6 @@
-//! The context of a core's parts: ids, settings, clock, outbox and counters.
+//! State shared by all components of a core: ids, settings, clock, outbox and counters.
 //!
-//! - [`budget`]: the work of a turn. [`counting`]: commands and turns. [`pause`]: CLIENT PAUSE.
+//! - [`budget`]: work per event loop pass. [`counting`]: statistics. [`pause`]: CLIENT PAUSE.
 //! - [`system`]: the copy of users and libraries. [`tokens`]: logins by token.
 //! - [`auth`]: users and refused logins. `audit`: events for the audit log. `lifecycle`: shutdown.
 
@@ -41,10 +41,9 @@ use crate::metrics::measure::Measures;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
 
-/// The environment of all parts of a core.
 pub struct Context {
     pub id: u16,
-    /// The owner of the files; its `core` is of no account.
+    /// The cluster and node that own the data files. The `core` field is ignored.
     pub node: LogIdentity,
     pub config: Config,
     /// The engine's part of the configuration, in its own form.
@@ -56,10 +55,10 @@ pub struct Context {
     pub host: Box<dyn Host>,
     last_ticket: u64,
 
-    /// For the runtime, and for other cores.
+    /// Pending requests to the runtime; `outbox` has the messages to other cores.
     pub outputs: Vec<Output<Message, StorageOperation>>,
     pub outbox: Outbox,
-    /// For this core itself. Its flows take them in the turn of the groups.
+    /// Messages from this core to itself, handled when the Raft groups are next driven.
     own_news: Vec<SpreadNews>,
 
     pub auth: Auth,
@@ -114,12 +113,12 @@ impl Context {
         }
     }
 
-    /// Whether the log copies an entry of this length bit by bit.
+    /// Whether the log copies an entry of this length incrementally.
     pub(crate) fn is_long_entry(&self, bytes: usize) -> bool {
         bytes / base::limits::LONG_ENTRY_FACTOR >= self.settings.shared_bytes_min
     }
 
-    /// Whether a follower applies these effects beside its core. At a stop nothing new begins.
+    /// Whether a follower applies these effects on a worker thread. Never during shutdown.
     pub(crate) fn is_large_entry(&self, effects: &[u8]) -> bool {
         let least = self.config.large.command_elements;
         least > 0
@@ -127,7 +126,7 @@ impl Context {
             && engine::effect::apply::has_elements(effects, least)
     }
 
-    /// Keys or channels that a turn watches, subscribes or forgets for one client.
+    /// Maximum keys or channels watched, subscribed or dropped per client and turn.
     pub(crate) fn piece_names(&self) -> usize {
         match self.config.large.command_elements {
             0 => usize::MAX,
@@ -135,7 +134,7 @@ impl Context {
         }
     }
 
-    /// Clients that a turn serves or lists. Each takes as long as four names.
+    /// Maximum clients served or listed per turn. Each costs as much as four keys or channels.
     pub(crate) fn served_max(&self) -> usize {
         self.piece_names().div_ceil(4)
     }
@@ -170,7 +169,7 @@ impl Context {
         }
     }
 
-    /// The end of a wait of so many milliseconds; 0 waits for ever.
+    /// The deadline for a timeout; `None` for 0, which waits forever.
     pub(crate) fn deadline_after(&self, timeout_ms: u64) -> Option<u64> {
         (timeout_ms > 0)
             .then(|| self.now.mono_ns.saturating_add(timeout_ms.saturating_mul(1_000_000)))
@@ -188,7 +187,7 @@ impl Context {
         });
     }
 
-    /// Ascending.
+    /// The cores that own shards, in ascending order.
     pub(crate) fn cores_with_shards(&self) -> Vec<u16> {
         let mut cores = self.homes.clone();
         cores.sort_unstable();

@@ -1,10 +1,10 @@
-//! The state of CLIENT PAUSE. While it lasts, expired keys are hidden and stay: nothing is written.
+//! The state of CLIENT PAUSE. During a pause, expired keys are hidden but not deleted.
 
 #[derive(Default)]
 pub struct Pause {
     /// Monotonic nanoseconds; 0 while there is no pause.
     pub(crate) until_ns: u64,
-    /// Everything waits, not only what writes.
+    /// All commands are paused, not only writes.
     pub(crate) all: bool,
 }
 
@@ -18,7 +18,7 @@ impl Pause {
         self.is_on().then_some(self.until_ns)
     }
 
-    /// A pause during another: the later end and the stricter kind hold, as in Redis.
+    /// Overlapping pauses take the later end and the stricter mode, as in Redis.
     pub(crate) fn extend(&mut self, until_ns: u64, all: bool) {
         self.until_ns = self.until_ns.max(until_ns);
         self.all |= all;

@@ -1,4 +1,4 @@
-//! A core's read-only copy of the system keyspace.
+//! A core's read-only copy of the system keyspace: users, function libraries and cluster settings.
 
 use base::config::shared::node::NodeSettings;
 use base::machine::io::ConnId;
@@ -8,7 +8,7 @@ use crate::mesh::system::Currency;
 
 #[derive(Default)]
 pub struct SystemCopy {
-    /// Replaced by a message of the coordinator.
+    /// The committed records, as last sent by the coordinator core.
     pub released: Records,
     /// The first shard's own records, during an operation that may change them.
     pub draft: Option<Records>,

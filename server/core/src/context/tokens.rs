@@ -4,11 +4,11 @@ use base::limits::TOKEN_CHECKS_PER_TURN_MAX;
 use base::machine::line_rate::LineRate;
 
 pub struct Tokens {
-    /// No connection's login ends before this. `u64::MAX`: none ever does.
+    /// No login expires before this time. `u64::MAX` if none expires.
     pub next_expiry_ns: u64,
-    /// Lines of the server's log, by user and reason.
+    /// Rate limit for logging refusals, by user and reason.
     pub refusal_lines: LineRate<(Vec<u8>, &'static str)>,
-    /// The number of a turn, and its checks.
+    /// A turn number, and the token checks made in that turn.
     checks: (u64, usize),
 }
 
@@ -19,7 +19,7 @@ impl Default for Tokens {
 }
 
 impl Tokens {
-    /// Counts a check. Returns whether this turn has room for it.
+    /// Counts a token check. Returns whether it is within the per-turn limit.
     pub fn admit_check(&mut self, turn: u64) -> bool {
         let before = if self.checks.0 == turn { self.checks.1 } else { 0 };
         self.checks = (turn, before + 1);

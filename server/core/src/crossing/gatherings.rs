@@ -12,27 +12,27 @@ use crate::mesh::message::Gather;
 #[derive(Default)]
 pub struct Gatherings {
     pub(crate) collecting: Option<Trip>,
-    /// The number of the trip for a cut.
+    /// The id of the trip that takes a cut (a consistent point across shards).
     pub(crate) cut: Option<u64>,
-    /// Trips for one client that is next in line for a key, by their numbers.
+    /// Trips for a single blocked client that is next in line for a key, by trip id.
     pub(crate) errands: HashMap<u64, (ConnId, ShardSet)>,
     /// Shards that the operation now running changed or read, and the entry to wait for.
     pub(crate) foreign: BTreeMap<u16, u64>,
-    /// Whose replies wait until what the trip that now runs did is released at every home.
+    /// Replies held until every owning core has released the running trip's writes.
     pub(crate) replies: Vec<(ConnId, u64)>,
-    /// Trips whose effects are not released everywhere: who is to be told, and how many homes
-    /// have not answered.
+    /// Trips with unreleased writes: their held replies, and how many owning cores have yet to
+    /// confirm.
     pub(crate) unreleased: HashMap<u64, Unreleased>,
     pub(crate) last_id: u64,
-    /// An operation runs here with shards of other cores held here.
+    /// An operation is running on shards borrowed from other cores.
     pub(crate) running: bool,
-    /// The last one was turned back: no other sets out before this time.
+    /// Backoff after a rejected trip: no trip starts before this time.
     pub(crate) not_before_ns: u64,
     /// At a follower: trips of any core that wait here for an entry.
     pub(crate) aligning: Vec<Box<Gather>>,
     /// The shards of the running trip, if a follower has aligned them.
     pub(crate) aligned: ShardSet,
-    /// The first and the last of a series of reads that found their shards unaligned.
+    /// Times of the first and last of consecutive reads that found their shards unaligned.
     unaligned_ns: Option<(u64, u64)>,
 }
 
@@ -42,7 +42,7 @@ impl Gatherings {
         *last = (*last).max(index);
     }
 
-    /// An operation begins to run with shards of other cores held here. Returns the trip's number.
+    /// Marks the start of an operation on borrowed shards. Returns the trip id.
     pub fn begin_run(&mut self) -> u64 {
         self.running = true;
         self.last_id += 1;
@@ -55,7 +55,7 @@ impl Gatherings {
         self.last_id
     }
 
-    /// A read finds its shards unaligned. Returns whether that has lasted too long to wait on.
+    /// Records that a read found its shards unaligned. Returns whether the wait has timed out.
     pub fn note_unaligned(&mut self, now_ns: u64) -> bool {
         let series =
             self.unaligned_ns.filter(|(_, last_ns)| now_ns < last_ns + TUNNEL_PRIMARY_NS_MAX);
@@ -72,12 +72,10 @@ impl Gatherings {
         self.running
     }
 
-    /// Whether the next trip may set out.
     pub fn can_start(&self, now_ns: u64) -> bool {
         self.collecting.is_none() && now_ns >= self.not_before_ns
     }
 
-    /// Nothing is in progress.
     pub fn is_idle(&self) -> bool {
         self.errands.is_empty()
             && self.cut.is_none()
@@ -89,7 +87,7 @@ impl Gatherings {
 /// The trip in progress.
 pub(crate) struct Trip {
     pub(crate) needed: ShardSet,
-    /// So many of the queued operations were there when it set out.
+    /// The number of operations that were queued when the trip started.
     pub(crate) departed_with: usize,
 }
 

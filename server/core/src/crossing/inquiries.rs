@@ -11,13 +11,13 @@ use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::mesh::question::{Answer, Question};
 
-/// What is done with the answers.
+/// How the cores' answers become the client's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Ok,
     /// There is no reply.
     Nothing,
-    /// This, which was made before.
+    /// A reply that was encoded in advance.
     Said(Vec<u8>),
     Info {
         sections: Vec<String>,
@@ -26,9 +26,9 @@ pub enum Purpose {
     },
     ClientList,
     AclLog,
-    /// Answers the sum of counts.
+    /// The sum of the cores' counts.
     Count,
-    /// The same, at most this.
+    /// The sum of the cores' counts, capped at this value.
     CountUpTo(u64),
     /// CLIENT KILL addr:port: OK if one was killed.
     KillOne,
@@ -54,13 +54,13 @@ pub enum Purpose {
     Role,
     Nodes,
     Members,
-    /// The text or the refusal of one core.
+    /// The text or error returned by one core.
     Text,
     /// WAIT, or WAITAOF.
     Wait {
         aof: bool,
     },
-    /// It goes on by itself.
+    /// A status reply for work that continues in the background.
     Started(&'static str),
     Save,
     LastSave,
@@ -73,17 +73,16 @@ pub(crate) struct Pending {
     pub(crate) answers: Vec<Answer>,
 }
 
-/// The questions of this core's clients.
 #[derive(Default)]
 pub struct Inquiries {
-    /// Of the command that runs now.
+    /// The request made by the running command.
     new: Option<(Question, Purpose)>,
-    /// Under way, by ticket.
+    /// Requests in flight, by ticket.
     pub(crate) pending: HashMap<u64, Pending>,
 }
 
 impl Inquiries {
-    /// The reply to the command that runs now is made of the answers of all cores.
+    /// Defers the running command's reply until all cores have answered `question`.
     pub fn ask(&mut self, question: Question, purpose: Purpose) {
         let before = self.new.replace((question, purpose));
         assert!(before.is_none(), "a command asks once");
@@ -94,14 +93,14 @@ impl Inquiries {
     }
 }
 
-/// What of the events a client wants to see.
+/// The reply form of a LATENCY subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum View {
     Latest,
     History(String),
     Graph(String),
     Doctor,
-    /// How many kinds of event were forgotten.
+    /// The number of event types that were reset.
     ResetCount,
 }
 

@@ -1,9 +1,9 @@
-//! This core's share of the memory that all cores share (`maxmemory`), and what it knows of the
-//! others. Plain numbers; lives on its core. See `docs/adr/0007`.
+//! Accounting for `maxmemory`: this core's usage, and the last reports of the other cores. See
+//! `docs/adr/0007`.
 //!
 //! With per-shard leaders a node cannot evict from the shards that it follows. So `maxmemory` is
-//! cut into equal parts, one for each shard of the node that holds most. The shards that a node
-//! leads share their parts, and only they count. A shard may have a loan beyond its part.
+//! split into equal parts, one per shard of the node with the most shards. The shards that a node
+//! leads pool their parts, and only they count. A loan lets a shard exceed its part.
 
 use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 
@@ -11,20 +11,20 @@ use crate::mesh::message::MemoryReport;
 
 #[derive(Debug, Default)]
 pub struct Account {
-    /// `maxmemory`; 0 for none. While there is none, nothing is noted and nobody is told.
+    /// `maxmemory`. 0 means no limit, and disables accounting and reports.
     limit_bytes: u64,
-    /// The part of it that the counted shards and clients may take.
+    /// The share of the limit available to the counted shards and clients.
     room_bytes: u64,
-    /// 0 with a single leader.
+    /// The number of parts of `maxmemory`; 0 with a single leader.
     part_count: u16,
-    /// Shards that this core leads, and that the others do.
+    /// The number of shards led by this core, and by the other cores.
     led: (u16, u16),
     /// By shard: the size up to which it counts as less than its part, and the bytes that do not
     /// count for that reason. Empty with a single leader.
     loans: Vec<(u64, u64)>,
     /// Followed shards, and their part of the clients.
     uncounted_bytes: u64,
-    /// Of each own shard, as last noted: what it takes, and what of that is garbage.
+    /// Per own shard, as last recorded: bytes used, and how many of them are garbage.
     shards: Vec<(u64, u64)>,
     shards_sum: (u64, u64),
     client_bytes: u64,
@@ -69,7 +69,7 @@ impl Account {
         }
     }
 
-    /// Until the shards have reported, each may keep what it has.
+    /// Resets the loans. They are unlimited until the shards have reported their sizes.
     pub fn set_spread(&mut self, is_spread: bool) {
         self.loans = vec![(u64::MAX, 0); if is_spread { self.shards.len() } else { 0 }];
     }
@@ -86,7 +86,7 @@ impl Account {
         }
     }
 
-    /// Notes what one of our shards takes now.
+    /// Records the current size of an own shard.
     #[inline]
     pub fn note_shard(&mut self, shard: usize, bytes: usize, garbage_bytes: usize) {
         let mut now = (bytes as u64, garbage_bytes as u64);
@@ -101,7 +101,7 @@ impl Account {
         self.shards_sum.1 = self.shards_sum.1 + now.1 - before.1;
     }
 
-    /// Notes what there is beside the shards that count.
+    /// Records the number of led shards, and the memory of followed shards and clients.
     pub fn note_rest(&mut self, led: u16, followed_bytes: usize, client_bytes: usize) {
         if std::mem::replace(&mut self.led.0, led) != led {
             self.room_bytes = self.led_part_of(self.limit_bytes);
@@ -124,17 +124,17 @@ impl Account {
         self.room_bytes = self.led_part_of(self.limit_bytes);
     }
 
-    /// What this core's shards and clients take.
+    /// Bytes used by this core's shards and clients.
     pub fn used_bytes(&self) -> u64 {
         self.own_bytes() + self.uncounted_bytes + self.loans.iter().map(|it| it.1).sum::<u64>()
     }
 
-    /// The part of that which counts.
+    /// The part of `used_bytes` that counts against the limit.
     pub fn own_bytes(&self) -> u64 {
         self.shards_sum.0 + self.client_bytes
     }
 
-    /// The most that it ever was, as seen at the ends of turns.
+    /// The highest `used_bytes`, sampled at the end of turns.
     pub fn peak_bytes(&self) -> u64 {
         self.peak_bytes
     }
@@ -143,7 +143,7 @@ impl Account {
         self.shards_sum.1
     }
 
-    /// By how much all cores together are over the limit, without what is about to be freed.
+    /// Bytes by which all cores together exceed the limit, excluding garbage about to be freed.
     #[inline]
     pub fn excess_bytes(&self) -> u64 {
         let used = self.own_bytes() + self.others_bytes;
@@ -151,8 +151,8 @@ impl Account {
         if self.limit_bytes == 0 { 0 } else { (used - garbage).saturating_sub(self.room_bytes) }
     }
 
-    /// The part of the excess that falls to this core: all of it if no other can evict, else by
-    /// its share of what is used.
+    /// This core's share of the excess: proportional to its usage, or all if no other core can
+    /// evict.
     pub fn own_excess_bytes(&self) -> u64 {
         let excess = self.excess_bytes();
         if !self.others_can_evict() {
@@ -166,8 +166,8 @@ impl Account {
         self.others.iter().any(|other| other.can_evict)
     }
 
-    /// What the others have to be told now, if anything: the first time, when it has changed by a
-    /// step, and when there begins or ceases to be something to evict.
+    /// The report to send to the other cores, if due: the first time, after a change of at least
+    /// `step_bytes`, and when `can_evict` or the number of led shards changes.
     pub fn next_report(&mut self) -> Option<MemoryReport> {
         if self.limit_bytes == 0 {
             return None;
@@ -191,7 +191,7 @@ impl Account {
         Some(report)
     }
 
-    /// So little is not worth a message: all cores' steps together are a thousandth of the limit.
+    /// The smallest change worth reporting. All cores' steps add up to 0.1 % of the limit.
     fn step_bytes(&self) -> u64 {
         let cores = self.others.len().max(1) as u64;
         (self.limit_bytes / MEMORY_STEPS / cores).max(MEMORY_STEP_BYTES_MIN)
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!((account.excess_bytes(), account.own_excess_bytes()), (200, 200));
         account.note_other(1, MemoryReport { can_evict: true, ..other });
         assert_eq!(account.own_excess_bytes(), 150);
-        // What is about to be freed is no reason to evict more.
+        // Garbage about to be freed does not cause more eviction.
         account.note_shard(0, 900, 150);
         account.note_other(1, MemoryReport { garbage_bytes: 50, ..other });
         assert_eq!(account.excess_bytes(), 0);

@@ -16,11 +16,10 @@ use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
 
-/// The memory in use, and eviction.
 pub struct Memory {
     pub account: Account,
     evictor: Evictor,
-    /// Keys that may still go in this turn.
+    /// Keys that may still be evicted in this turn.
     left: usize,
     /// Commands are paused until eviction catches up.
     pub pressed: bool,
@@ -33,7 +32,7 @@ impl Memory {
         Memory { account, evictor: Evictor::default(), left: 0, pressed: false }
     }
 
-    /// What a command did to the shards that it needed.
+    /// Updates the sizes of the shards that a command used.
     #[inline]
     pub(crate) fn note_memory(&mut self, context: &Context, store: &Store, needed: &[u16]) {
         if self.account.limit_bytes() == 0 {
@@ -46,7 +45,7 @@ impl Memory {
 
     fn note_shard(&mut self, context: &Context, store: &Store, shard: u16) {
         let place = usize::from(shard);
-        // Elsewhere a shard counts as it was when it left home.
+        // A shard that is lent to another core keeps its last recorded size.
         if context.is_home(place)
             && let Some(held) = store.shards.get(place)
         {
@@ -54,7 +53,7 @@ impl Memory {
         }
     }
 
-    /// Notes everything that is here.
+    /// Updates the sizes of all own shards and of the clients.
     pub(crate) fn note_all_memory(
         &mut self,
         context: &Context,
@@ -75,7 +74,7 @@ impl Memory {
         self.account.note_rest(led, followed_bytes, client_bytes);
     }
 
-    /// Before a command that may need memory, over the limit. False if nothing more can go.
+    /// Evicts before a command that may allocate while over the limit. False means out of memory.
     pub(crate) fn evict_for_command(&mut self, context: &mut Context, store: &mut Store) -> bool {
         self.left += EVICTED_PER_COMMAND;
         self.free_some(store);
@@ -83,16 +82,16 @@ impl Memory {
         !self.is_out_of_memory(context, store)
     }
 
-    /// Over the limit, and there is nothing that could go. While the disk is full nothing goes,
-    /// and writes are refused for that reason.
+    /// Whether usage is over the limit and nothing is evictable. False while the disk is full:
+    /// eviction is then suspended, and writes fail with the disk error.
     fn is_out_of_memory(&self, context: &Context, store: &Store) -> bool {
         let can_evict =
             evictable_shards(context, store).next().is_some() || self.account.others_can_evict();
         self.account.excess_bytes() > 0 && !can_evict && may_evict(context, store)
     }
 
-    /// Deletes keys until at least so many bytes are gone or are about to be freed, no more keys
-    /// may go in this turn, or none is found. Returns how many went.
+    /// Evicts until `bytes` are freed or queued for freeing, the turn's budget is spent, or no key
+    /// is found. Returns the number of evicted keys.
     fn evict(&mut self, context: &mut Context, store: &mut Store, bytes: u64) -> usize {
         if !context.settings.eviction.policy.evicts() || !may_evict(context, store) {
             return 0;
@@ -123,7 +122,7 @@ impl Memory {
         evicted
     }
 
-    /// Garbage goes faster while memory is short.
+    /// Frees extra garbage while memory is short.
     fn free_some(&self, store: &mut Store) {
         if self.account.own_garbage_bytes() == 0 {
             return;
@@ -134,8 +133,7 @@ impl Memory {
         }
     }
 
-    /// The part of a turn's end that keeps memory within its limit. Returns whether more is to be
-    /// done at once.
+    /// Evicts at the end of a turn. Returns whether another turn is needed immediately.
     pub(crate) fn evict_slice(
         &mut self,
         context: &mut Context,
@@ -165,7 +163,7 @@ impl Memory {
         goes_on || was_pressed
     }
 
-    /// Tells the other cores what this one uses, if that has changed enough.
+    /// Reports this core's usage to the other cores, if it has changed enough.
     pub(crate) fn report_memory(&mut self, context: &mut Context) {
         let Some(report) = self.account.next_report() else { return };
         let own = context.id;
@@ -175,12 +173,12 @@ impl Memory {
     }
 }
 
-/// While writes are paused, and while the log has no room for deletions, nothing goes.
+/// Eviction is suspended while writes are paused or the log has no room for deletions.
 fn may_evict(context: &Context, store: &Store) -> bool {
     !context.pause.is_on() && store.refuse_entries().is_none()
 }
 
-/// Own shards with keys that the policy may take; one that is away may have some.
+/// Own shards with keys that the policy may evict. A lent-out shard is assumed to have some.
 fn evictable_shards(context: &Context, store: &Store) -> impl Iterator<Item = u16> {
     let policy = context.settings.eviction.policy;
     (0..store.shards.count() as u16).filter(move |shard| {

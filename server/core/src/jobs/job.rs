@@ -1,4 +1,4 @@
-//! A job: one EVAL, or one EXEC with a script among its commands. Until its end it can be undone.
+//! The state of a job: a script, a long EXEC or a large command. It can be undone until it ends.
 
 use std::net::SocketAddr;
 
@@ -20,13 +20,13 @@ use crate::metrics::slowlog::SlowCommand;
 /// One attempt at a job.
 #[derive(Default)]
 pub struct Job {
-    /// The shards that it has read or changed. Each has an undo log.
+    /// The shards that the job has read or changed. Each has an undo log.
     pub touched: ShardSet,
-    /// The time of all its commands: that of the first.
+    /// The time seen by all commands of the job, fixed at the first one.
     pub unix_ms: i64,
     pub lacks_memory: bool,
     pub has_written: bool,
-    /// The most that the words of its writes can leave in the log.
+    /// An upper bound on the log bytes that the arguments of the job's writes produce.
     pub written_bytes: usize,
     pub publications: Vec<Publication>,
     pub published_bytes: usize,
@@ -44,7 +44,7 @@ pub struct Job {
     pub run: Option<Box<Run>>,
     /// The last error of a command, which is not counted again if the script ends with it.
     pub last_error: Vec<u8>,
-    /// The reply of the large command at which it has halted.
+    /// The reply of the large command at which the job is suspended.
     pub large_reply: Option<Vec<u8>>,
 }
 
@@ -62,7 +62,7 @@ pub struct Running {
     pub db: u16,
 }
 
-/// A job that goes on over several turns.
+/// A job that spans several turns (event loop passes).
 pub struct LongJob {
     pub work: Work,
     pub conn: ConnId,
@@ -70,7 +70,7 @@ pub struct LongJob {
     pub command: OwnedArgs,
     pub job: Box<Job>,
     pub hand: Hand,
-    /// The shards of its hand. No other command finds them between its slices.
+    /// The shards that the job holds. No other command can access them between time slices.
     pub shards: Vec<Box<Shard>>,
     pub period: LeaderEpoch,
     pub was_leader: bool,
@@ -78,22 +78,22 @@ pub struct LongJob {
     pub ran_ns: u64,
     pub is_killed: bool,
     pub is_recalled: bool,
-    /// The log has named it as slow.
+    /// The job has been logged as slow.
     pub is_reported: bool,
-    /// Its shards are with the thread of a large command.
+    /// The job's shards are on the worker thread of a large command.
     pub is_on_thread: bool,
 }
 
 #[derive(Clone, Copy)]
 pub enum Work {
     Script,
-    /// A long EXEC without a script. It has slices, as a script has, and it ends by itself.
+    /// A long EXEC without a script. It runs in time slices like a script, but always terminates.
     Transaction,
     /// A large command of this core's client.
     Command,
-    /// The shards of a job that was given up, while a thread undoes its changes.
+    /// Holds the shards of an aborted job while a worker thread undoes its changes.
     Undo,
-    /// One of another core's client.
+    /// A large command forwarded by another core.
     Forwarded {
         from: u16,
         head: ForwardedHead,
@@ -117,7 +117,7 @@ impl LongJob {
         matches!(self.work, Work::Script)
     }
 
-    /// By the flags that its script began with: a function may have been replaced since.
+    /// Uses the flags from the script's start, since a function may have been replaced meanwhile.
     pub fn may_write(&self) -> bool {
         self.job.has_written || self.job.script.is_some_and(|script| !script.flags.no_writes)
     }
@@ -140,7 +140,7 @@ impl LongJob {
         }
     }
 
-    /// At its end, for the statistics of its command. Returns it if it is for SLOWLOG.
+    /// Records the finished job's duration. Returns a SLOWLOG entry if the job was slow.
     pub fn note_time(&self, context: &mut Context) -> Option<SlowCommand> {
         let timing = Timing { began_ns: self.began_ns, sample: false };
         context.note_command(timing, self.spec, self.command.as_args())

@@ -1,10 +1,10 @@
-//! Operations that take several turns: long scripts, long transactions and large commands.
+//! Jobs that span several event loop passes: long scripts, long transactions and large commands.
 //!
 //! Invariant: no client or log sees half of a job. A job that cannot finish is undone (ADR 37).
 //!
 //! - [`job`]: the state of one job. [`timer`]: the length of its time slices.
 //!
-//! The flows are in `dispatch/scripts.rs`, `dispatch/slice.rs` and `dispatch/large.rs`.
+//! Jobs are run by `dispatch/scripts.rs`, `dispatch/slice.rs` and `dispatch/large.rs`.
 
 pub mod job;
 pub mod timer;
@@ -30,19 +30,19 @@ use crate::mesh::scripts::{Occupation, RunningFunction};
 /// The long jobs of this core, and the shards that jobs of any core occupy.
 #[derive(Default)]
 pub struct LongJobs {
-    /// The first that can run has the next slice.
+    /// The first runnable job gets the next time slice.
     pub jobs: VecDeque<LongJob>,
-    /// Trips in progress for them, also for those that are gone.
+    /// Ids of the trips (requests to borrow shards) in flight, including those of ended jobs.
     trips: Vec<u64>,
     occupations: Vec<Occupation>,
-    /// No trip sets out for them earlier: those who have waited go first.
+    /// No trip starts before this time, so that waiting commands run first.
     not_before_ns: u64,
     last_slice_end_ns: u64,
     /// The clients of CLIENT PAUSE that wait for large writes.
     pub pausers: Vec<Asker>,
     /// With `busy-blocks-node`: the cores that have a script over the threshold.
     blocking: Vec<u16>,
-    /// The next turn has work here.
+    /// There is work for the next turn.
     pub(crate) is_active: bool,
     pub(crate) large_commands: u64,
 }
@@ -52,7 +52,7 @@ impl LongJobs {
         self.jobs.is_empty() && self.trips.is_empty()
     }
 
-    /// Whether a large command of its own writes. CLIENT PAUSE undoes the other jobs.
+    /// Whether a standalone large command writes. CLIENT PAUSE undoes the other jobs.
     pub fn has_large_write(&self) -> bool {
         self.jobs.iter().any(|long| !long.has_slices() && long.spec.has(WRITE))
     }
@@ -65,14 +65,14 @@ impl LongJobs {
         is_occupied(&self.occupations, shards)
     }
 
-    /// The shards whose waiters get an error.
+    /// Shards held for so long that commands waiting for them get an error.
     pub fn busy_shards(&self, context: &Context) -> ShardSet {
         let busy =
             self.occupations.iter().filter(|one| busy_from_ns(context, one) <= context.now.mono_ns);
         busy.flat_map(|one| one.shards.iter().copied()).collect()
     }
 
-    /// The next job that has held its shards for long.
+    /// Marks and returns the next job that has held its shards long enough to be announced.
     pub fn next_occupation(&mut self, context: &Context) -> Option<Occupation> {
         let after_ns = buggify::limit(Point::ScriptAnnouncedSoon, SCRIPT_HURRIED_NS, 0);
         self.jobs.iter_mut().find_map(|long| match &mut long.hand {
@@ -92,7 +92,7 @@ impl LongJobs {
         })
     }
 
-    /// The trip of the next job that wants shards. `last_id` numbers the trips of this core.
+    /// Starts a trip for the next job that needs shards. `last_id` is this core's trip counter.
     pub fn next_trip(&mut self, context: &Context, last_id: &mut u64) -> Option<Box<Gather>> {
         if context.now.mono_ns < self.not_before_ns {
             return None;
@@ -111,7 +111,7 @@ impl LongJobs {
         self.trips.contains(&id)
     }
 
-    /// A trip is back. Its job takes the shards if they are usable, and if it is still there.
+    /// Handles a returned trip: its job, if it still exists, takes the shards or retries later.
     pub fn on_trip(&mut self, context: &Context, gather: &mut Gather, is_usable: bool) {
         self.trips.retain(|trip| *trip != gather.id);
         for long in &mut self.jobs {
@@ -134,8 +134,8 @@ impl LongJobs {
         }
     }
 
-    /// Takes the job that has the next slice, and says how long that is. A young job hurries, as
-    /// others may wait for its shards. An older one gets a fifth of a core that has other work.
+    /// Dequeues the next runnable job, with its slice length. A new job gets full slices, since
+    /// commands may be waiting for its shards. An older job gets a fifth of a busy core.
     pub fn take_next(&mut self, now_ns: u64) -> Option<(LongJob, u64)> {
         let long = self.jobs.remove(self.jobs.iter().position(LongJob::can_run)?)?;
         let share_ns = now_ns.saturating_sub(self.last_slice_end_ns) / 4;
@@ -163,7 +163,7 @@ impl LongJobs {
         self.last_slice_end_ns = now_ns;
     }
 
-    /// SCRIPT KILL. It spares the jobs that have only just begun, or wait for another.
+    /// SCRIPT KILL. Spares jobs that have just started or are waiting for shards.
     pub fn kill(&mut self, context: &Context) -> u64 {
         let age_ns =
             SCRIPT_GRACE_NS.min(context.config.busy_reply_threshold_ms.saturating_mul(1_000_000));
@@ -215,7 +215,7 @@ impl LongJobs {
         self.has_scripts()
     }
 
-    /// Applies news here and sends it to all other cores.
+    /// Applies a job update on this core and sends it to all other cores.
     pub(crate) fn broadcast(&mut self, context: &mut Context, news: JobNews) {
         for core in context.other_cores() {
             context.outbox.send(core, Message::Jobs(Box::new(news.clone())));

@@ -1,4 +1,4 @@
-//! The end of a script's slice, and of the time for which it may hold up its core.
+//! Times a script: when its time slice ends, and when it has stalled its core for too long.
 
 use base::limits::SCRIPT_SLICE_QUESTIONS_MAX;
 use lua::Pace;
@@ -8,10 +8,10 @@ use crate::context::Context;
 
 pub struct Timer {
     slice_ns: u64,
-    /// From the first question on: most scripts end without a reading of the clock.
+    /// Set at the first `pace` call, so that most scripts finish without reading the clock.
     ends_ns: Option<u64>,
     questions_left: u32,
-    /// Since when the script owes a pause, by the clock and by this thread's processor time.
+    /// When the script first failed to pause: monotonic time, and this thread's CPU time.
     overdue: Option<(u64, u64)>,
 }
 
@@ -33,7 +33,7 @@ impl Timer {
         let (since_ns, cpu_ns) =
             *self.overdue.get_or_insert_with(|| (now_ns, context.host.thread_cpu_ns()));
         let limit_ns = context.config.script_stall_limit_ms.saturating_mul(1_000_000);
-        // A busy machine is not the script's fault.
+        // Check CPU time too, so that an overloaded host does not get the script stopped.
         let stalls =
             now_ns - since_ns > limit_ns && context.host.thread_cpu_ns() - cpu_ns > limit_ns;
         if stalls { Pace::Stop } else { Pace::Pause }

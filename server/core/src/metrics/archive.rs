@@ -1,4 +1,4 @@
-//! The figures of the archive in INFO.
+//! Statistics of the backup archive, for INFO.
 
 use archive::archiver::Written;
 use archive::catalogue::{Catalogue, End};
@@ -10,16 +10,16 @@ pub struct ArchiveFigures {
     pub is_leader: bool,
     pub makes_base: bool,
     pub rehearses: bool,
-    /// The end of the last rehearsal.
+    /// The end time and result of the last restore rehearsal.
     pub rehearsed: Option<(i64, Result<(), String>)>,
-    /// Of the last step.
+    /// The error of the last archiving step.
     pub error: Option<String>,
     pub errors: u64,
-    /// The reason why the last cut was left out.
+    /// Why the last cut (a restorable point across all shards) was skipped.
     pub obstacle: Option<&'static str>,
-    /// The node that caused it.
+    /// The node that caused `obstacle`.
     pub obstacle_node: Option<u64>,
-    /// The age at which the newest restorable moment is too old.
+    /// The age of the newest restorable point above which the archive is reported as behind.
     pub lag_ms_max: u64,
 }
 

@@ -1,27 +1,27 @@
-//! Calls, refusals, failures and time of each command: INFO commandstats. One for each core;
-//! counting a call is a look into a table that is a few lines of the cache long.
+//! Per-core calls, rejections, failures and time of each command, for INFO commandstats. Counting a
+//! call is one lookup in a fixed-size hash table.
 //!
-//! Small commands are not timed (`measure`), so one of [`SAMPLED_EVERY`] is, for what is shown here
-//! alone: the time of those that were not timed is taken to be the samples' mean.
+//! Small commands are normally not timed (see `measure`). For these statistics only, one call in
+//! [`SAMPLED_EVERY`] is, and the others are assumed to take the samples' mean.
 
 use std::collections::BTreeMap;
 
 use engine::command::spec::CommandSpec;
 
-/// Calls of a command of which one is timed. Reading the clock twice costs about a tenth of a small
-/// command, so this is a five-hundredth of its time.
+/// One in this many calls is timed. Two clock reads cost about 10 % of a small command, so sampling
+/// costs about 0.2 %.
 pub(super) const SAMPLED_EVERY: u64 = 64;
 
-/// Places of the table: a power of two, at least twice the number of commands and subcommands.
+/// Table slots: a power of two, at least twice the number of commands and subcommands.
 const PLACES: usize = 1024;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallCounts {
     pub calls: u64,
-    /// Not run: wrong words, no memory, a transaction that takes none.
+    /// Rejected before execution: bad arguments, out of memory, or not allowed in a transaction.
     pub rejected: u64,
     pub failed: u64,
-    /// Timed because they may take long, and their time.
+    /// Calls timed because they may be slow, and their total time.
     heavy: u64,
     heavy_ns: u64,
     sampled: u64,
@@ -29,7 +29,7 @@ pub struct CallCounts {
 }
 
 impl CallCounts {
-    /// Microseconds of all calls.
+    /// The estimated total time of all calls, in microseconds.
     pub fn usec(&self) -> u64 {
         let light = u128::from(self.calls.saturating_sub(self.heavy));
         let light_ns = match self.sampled {
@@ -50,7 +50,7 @@ impl CallCounts {
     }
 }
 
-/// By the place of the command's row, so that counting a call needs no name.
+/// Keyed by the address of the `CommandSpec`, so that counting a call needs no name.
 pub struct Calls(Box<[(Option<&'static CommandSpec>, CallCounts)]>);
 
 impl Default for Calls {
@@ -76,7 +76,7 @@ impl Calls {
         }
     }
 
-    /// A call begins. Returns whether it is to be timed as a sample.
+    /// Counts a call. Returns whether to time it as a sample.
     #[inline]
     pub fn begin(&mut self, spec: &'static CommandSpec) -> bool {
         let counts = self.of(spec);
@@ -84,19 +84,19 @@ impl Calls {
         counts.calls % SAMPLED_EVERY == 1
     }
 
-    /// A call that began waits, and is one once it runs.
+    /// Uncounts a call that has to wait. It is counted again when it runs.
     pub fn take_back(&mut self, spec: &'static CommandSpec) {
         let counts = self.of(spec);
         counts.calls = counts.calls.saturating_sub(1);
     }
 
-    /// A call that began was refused after all.
+    /// Reclassifies a counted call as rejected.
     pub fn refuse(&mut self, spec: &'static CommandSpec) {
         self.take_back(spec);
         self.reject(spec);
     }
 
-    /// A command was refused before it began.
+    /// Counts a command that was rejected before `begin`.
     pub fn reject(&mut self, spec: &'static CommandSpec) {
         self.of(spec).rejected += 1;
     }
@@ -122,7 +122,6 @@ impl Calls {
     }
 }
 
-/// The section of INFO.
 pub fn info_commandstats(calls: &BTreeMap<String, CallCounts>) -> String {
     let mut text = String::from("# Commandstats\r\n");
     for (name, counts) in calls {
@@ -173,7 +172,7 @@ mod tests {
             }
         }
         assert_eq!(sampled, 10);
-        // Two of them were large and timed for that.
+        // Two of the calls were timed because they were large.
         calls.add_time(get, false, 50_000);
         calls.add_time(get, false, 70_000);
         calls.fail(get);

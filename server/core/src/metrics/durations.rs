@@ -1,7 +1,7 @@
-//! The histograms of commands at the metrics port. They are filled from the commands that are timed
-//! anyway: a sample stands for all the calls that were not.
+//! Command latency histograms for the metrics port. They use only the calls that are timed anyway;
+//! a sample is weighted to stand for the untimed calls.
 
-/// The last duration that each bucket counts. One more bucket holds what is beyond.
+/// Inclusive upper bounds of the buckets. One more bucket counts longer durations.
 pub const ENDS_NS: [u64; 14] = [
     1_000,
     2_500,

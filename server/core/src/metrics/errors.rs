@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Scripts can invent any number of codes. Beyond so many, new ones count as [`OVERFLOW`].
+/// Scripts can invent any number of codes. Beyond this limit, new ones count as [`OVERFLOW`].
 const CODES_MAX: usize = 128;
 const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 
@@ -11,7 +11,7 @@ const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT INVALI
     MASTERDOWN MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED \
     UNKILLABLE WRONGPASS WRONGTYPE";
 
-/// Redis looks for the space behind a code within so many bytes.
+/// Redis looks for the space after a code within this many bytes.
 const CODE_BYTES_MAX: usize = 31;
 
 #[derive(Clone, Debug, Default)]

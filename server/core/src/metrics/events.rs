@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Moments kept of each event, as in Redis.
+/// Samples kept per event, as in Redis.
 pub(crate) const SAMPLES_MAX: usize = 160;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,7 +11,7 @@ pub struct Sample {
     pub ms: u64,
 }
 
-/// What is known of one kind of event, oldest first.
+/// The samples of one event type, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Event {
     pub samples: VecDeque<Sample>,
@@ -45,7 +45,7 @@ impl Events {
         self.0.iter().map(|(name, event)| (*name, event.clone())).collect()
     }
 
-    /// Forgets these events, all where none is named; returns what was forgotten.
+    /// Removes and returns the named events, or all if `names` is empty.
     pub fn reset(&mut self, names: &[String]) -> Vec<(&'static str, Event)> {
         let gone = |name: &str| names.is_empty() || names.iter().any(|wanted| wanted == name);
         let forgotten = self.0.iter().filter(|(name, _)| gone(name));

@@ -1,4 +1,4 @@
-//! The figures of a core's groups.
+//! Statistics of a core's Raft groups (one per shard), for INFO and NODES.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,27 +6,27 @@ use replication::group::NodeId;
 use replication::group::fetch::CatchUpWay;
 use replication::version::Version;
 
-/// The groups of a core, or of all.
+/// Totals over the groups of one core, or of all cores.
 #[derive(Clone, Debug, Default)]
 pub struct GroupsSeen {
-    /// How far they are together, in entries.
+    /// Log indexes, summed over the groups.
     pub(crate) last: u64,
     pub(crate) committed: u64,
     pub(crate) applied: u64,
-    /// By node: how many entries it is known to have.
+    /// Per node: the sum of its match indexes.
     pub(crate) matched: BTreeMap<u64, u64>,
-    /// By node: in how many it votes.
+    /// Per node: the number of groups in which it votes.
     pub(crate) votes: BTreeMap<u64, usize>,
     /// Per follower: the catch-up method and totals.
     pub(crate) ways: BTreeMap<u64, CatchUpWay>,
     pub(crate) caught: BTreeMap<u64, Caught>,
     /// Unresponsive peers, according to the coordinator.
     pub(crate) silent: BTreeSet<u64>,
-    /// A line each.
+    /// One INFO line per shard.
     pub(crate) shards: BTreeMap<u16, String>,
-    /// How far a planned hand-over is, and how the last one went, as the coordinator sees it.
+    /// The state of a leadership transfer and the last result, from the coordinator core.
     pub(crate) failover: Option<(&'static str, &'static str)>,
-    /// The version of the cluster that all of them have.
+    /// The lowest cluster version among the groups.
     pub(crate) version: Option<Version>,
 }
 
@@ -62,7 +62,7 @@ impl GroupsSeen {
         self.votes.get(&node.0) == Some(&self.shards.len())
     }
 
-    /// How many entries a node lacks, by what the leader of all knows.
+    /// How many entries a node lacks, as known to the leader.
     pub(crate) fn lag_of(&self, node: NodeId) -> Option<u64> {
         let matched = self.matched.get(&node.0)?;
         Some(self.last.saturating_sub(*matched))

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use engine::command::spec::CommandSpec;
 
-/// The first bucket ends at 1 µs, each further one at twice the one before; the last holds what is
-/// beyond.
+/// The first bucket ends at 1 µs, and each further bound doubles. The last bucket is unbounded.
 pub(crate) const BUCKETS: usize = 32;
 
-/// A percentile is rounded up behind so many bits, which adds at most 1/32.
+/// Durations are rounded up to this many significant bits, which adds at most 1/32.
 const SIGNIFICANT_BITS: u32 = 6;
 
 #[derive(Clone, Debug, Default)]
@@ -48,13 +47,13 @@ impl Histogram {
     }
 }
 
-/// Where Redis's histogram, which rounds to two digits, has its buckets' ends: 1,031 ns, 2,063 ns …
+/// Bucket bounds as in Redis's histogram, which has two significant digits: 1,031 ns, 2,063 ns …
 pub(crate) fn bucket_end_ns(bucket: usize) -> u64 {
     let power = 1024 << bucket;
     power + (power >> 7) - 1
 }
 
-/// By the place of the command's row, so that counting a call needs no name.
+/// Keyed by the address of the `CommandSpec`, so that counting a call needs no name.
 #[derive(Default)]
 pub struct Histograms(HashMap<usize, (String, Histogram)>);
 
@@ -75,7 +74,6 @@ impl Histograms {
     }
 }
 
-/// The section of INFO.
 pub fn info_latencystats(histograms: &BTreeMap<String, Histogram>, percents: &[f64]) -> String {
     let mut text = String::from("# Latencystats\r\n");
     for (name, histogram) in histograms.iter().filter(|_| !percents.is_empty()) {

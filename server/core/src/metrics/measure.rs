@@ -25,7 +25,7 @@ use super::stages::{BatchNews, Outcome, SlowPassage, Stages, TurnEnd};
 /// Below this threshold of SLOWLOG every command is timed.
 const TIME_ALL_BELOW_US: i64 = 1_000;
 
-/// Words and bytes from which on a command is large: what takes some 20 µs.
+/// The argument count and size from which a command counts as large: about 20 µs of work.
 const LARGE_WORDS_MIN: usize = 64;
 const LARGE_BYTES_MIN: usize = 64 * 1024;
 
@@ -41,7 +41,7 @@ enum Timed {
 #[derive(Default)]
 pub struct Measures {
     timed: Timed,
-    /// Negative: nothing is slow.
+    /// A negative value disables SLOWLOG.
     slower_than_us: i64,
     /// 0: no event is recorded.
     latency_threshold_ms: u64,
@@ -66,7 +66,6 @@ impl Measures {
         measures
     }
 
-    /// Counts the time of a command.
     #[inline]
     pub fn add_time(&mut self, spec: &'static CommandSpec, sample: bool, ns: u64) {
         self.calls.add_time(spec, sample, ns);
@@ -84,7 +83,7 @@ impl Measures {
         self.durations.iter_mut().for_each(BTreeMap::clear);
     }
 
-    /// Takes what CONFIG says; called at the start and after every CONFIG SET.
+    /// Applies the settings, at startup and after every CONFIG SET.
     pub fn configure(&mut self, config: &Config) {
         self.slower_than_us = config.slowlog_slower_than_us;
         self.latency_threshold_ms = config.latency_threshold_ms;
@@ -112,7 +111,7 @@ impl Measures {
         }
     }
 
-    /// The commands that run next have waited so long for their turn.
+    /// Sets the queueing delay of the commands that run next.
     #[inline]
     pub fn begin_waited(&mut self, ns: u64, unix_us: i64) {
         self.stages.waited_ns = ns;
@@ -125,13 +124,13 @@ impl Measures {
         self.stages.waited_ns = 0;
     }
 
-    /// Passes the batches that a turn has ended on to LATENCY and SLOWLOG STAGES.
+    /// Reports the write batches completed in this turn to LATENCY and SLOWLOG STAGES.
     pub fn end_stages(&mut self, turn: TurnEnd, news: &[BatchNews], core: u16, unix_us: i64) {
         let (slower_than_us, threshold_ms) = (self.slower_than_us, self.latency_threshold_ms);
         let Measures { stages, events, slow_passages, slowlog, .. } = self;
         stages.end_turn(turn, news, |sample, passage| {
             if threshold_ms > 0 && passage.outcome != Outcome::NoChange {
-                // The queue has had its event, as it has for reads.
+                // Skip the queue stage: `begin_waited` has recorded it, as for reads.
                 let stages = STAGES.iter().zip(passage.stages_ns.map(|ns| ns / 1_000_000)).skip(1);
                 for ((_, event), ms) in stages.filter(|(_, ms)| *ms >= threshold_ms) {
                     events.add(event, unix_us / 1_000_000, ms);
@@ -172,8 +171,8 @@ impl Measures {
     }
 }
 
-/// Whether a command can take long: Redis's FAST says that it does not, and writing one string
-/// does not either, unless what comes with it is large.
+/// Whether a command can be slow. FAST commands and string writes cannot, unless their arguments
+/// are large.
 #[inline]
 fn is_heavy(spec: &CommandSpec, args: Args<'_>) -> bool {
     let light = spec.has(FAST | SKIP_SLOWLOG) || spec.has(WRITE) && spec.categories & STRING != 0;
@@ -184,7 +183,7 @@ fn is_heavy(spec: &CommandSpec, args: Args<'_>) -> bool {
 #[derive(Clone, Copy)]
 pub struct Timing {
     pub(crate) began_ns: u64,
-    /// Only as one of many, for INFO commandstats.
+    /// Timed only as a sample, for INFO commandstats.
     pub(crate) sample: bool,
 }
 

@@ -1,5 +1,4 @@
-//! Figures of memory, for INFO, MEMORY STATS and MEMORY DOCTOR alike. In bytes where nothing else
-//! is said.
+//! Memory statistics for INFO, MEMORY STATS and MEMORY DOCTOR, in bytes unless noted.
 
 use base::config::Config;
 use base::machine::host::Host;
@@ -8,25 +7,25 @@ use engine::limits::DATABASE_COUNT;
 use super::snapshot::Snapshot;
 
 pub struct Figures {
-    /// What data and clients take, as `maxmemory` counts it, and the log's buffers.
+    /// Data and clients, as `maxmemory` counts them, plus the log's buffers.
     pub used: u64,
-    /// The sum of each core's own peak, so at least the highest sum.
+    /// The sum of the per-core peaks, an upper bound of the true peak.
     pub used_peak: u64,
-    /// Before there is a key or a client.
+    /// Usage without any key or client.
     pub at_start: u64,
     pub clients: u64,
-    /// Effects and entries on their way to the disk: not counted for eviction, which makes some.
+    /// Log data not yet written. Not counted for eviction, which itself produces log data.
     pub log: u64,
     /// The tables of each database.
     pub tables: [u64; DATABASE_COUNT],
     pub keys_count: u64,
     pub clients_count: u64,
     pub unfreed_count: u64,
-    /// Of the process. How much of it the allocator has, it does not say.
+    /// The process's RSS. The allocator does not report its share.
     pub resident: u64,
     system: u64,
     max: u64,
-    /// What counts for the limit, and the limit, of the shards that this node leads.
+    /// Counted usage and limit of the shards that this node leads.
     led: (u64, u64),
     policy: &'static str,
 }
@@ -61,7 +60,7 @@ impl Figures {
         self.used.saturating_sub(self.overhead())
     }
 
-    /// Data beside all that came after the start.
+    /// The dataset as a percentage of the memory allocated since startup.
     pub fn dataset_percent(&self) -> f64 {
         ratio(self.dataset(), self.used.saturating_sub(self.at_start)) * 100.0
     }

@@ -3,9 +3,9 @@
 //! - [`stats`], [`rates`], [`calls`], [`errors`], [`turns`], [`groups`]: counters. [`snapshot`]:
 //!   all at one moment.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
-//! - [`stages`]: the way of writes from the queue to their replies. [`stage_times`]: its figures.
+//! - [`stages`]: write latency by stage. [`stage_times`]: its histograms.
 //! - [`memory_figures`]: memory, as INFO and MEMORY show it.
-//! - For the metrics port: [`probe`] asks a core, [`prometheus`] makes metrics of INFO, and
+//! - For the metrics port: [`probe`] queries a core, [`prometheus`] converts INFO, and
 //!   [`durations`] has the histograms of commands.
 
 pub mod archive;

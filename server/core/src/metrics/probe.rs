@@ -4,7 +4,7 @@ use super::snapshot::Snapshot;
 
 pub struct Probe {
     pub asked: Asked,
-    /// Called once, on the core; it does not wait.
+    /// Called once, on the core's thread. Must not block.
     pub reply: Box<dyn FnOnce(Told) + Send>,
 }
 

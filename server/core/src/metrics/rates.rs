@@ -1,4 +1,4 @@
-//! A core's rates per second, for INFO: over the last second and a half, as Redis reckons it.
+//! A core's per-second rates for INFO, averaged over the last 1.6 seconds as in Redis.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use super::stats::CoreStats;
 
 const SPAN_NS: u64 = 1_600_000_000;
 
-/// Commands, and bytes that came and went: of clients, and of other nodes.
+/// Commands, client bytes in and out, and peer bytes in and out.
 type Counts = [u64; 5];
 
 /// A second's worth of [`Counts`].
@@ -15,14 +15,14 @@ pub struct PerSecond(pub [f64; 5]);
 
 #[derive(Default)]
 pub struct Rates {
-    /// When, and what had been counted until then.
+    /// Timestamps, each with the counters at that time.
     samples: VecDeque<(u64, Counts)>,
 }
 
 impl Rates {
-    /// Some times a second, as long as the core has turns.
+    /// Takes a sample. Called several times a second while the core is active.
     pub fn note(&mut self, now_ns: u64, stats: &CoreStats) {
-        // One that is older than the span stays, for a core that rests between two questions.
+        // Keep one sample older than the span, for a core that is idle between queries.
         while self.samples.get(1).is_some_and(|(at_ns, _)| now_ns - at_ns > SPAN_NS) {
             self.samples.pop_front();
         }
@@ -36,7 +36,7 @@ impl Rates {
         };
         let seconds = (now_ns - at_ns).max(1_000_000) as f64 / 1e9;
         let now = counts(stats);
-        // CONFIG RESETSTAT sets them back.
+        // CONFIG RESETSTAT may have reset the counters.
         PerSecond(std::array::from_fn(|at| now[at].saturating_sub(before[at]) as f64 / seconds))
     }
 }
@@ -64,7 +64,7 @@ mod tests {
         let PerSecond([commands, bytes_in, bytes_out, ..]) = rates.per_second(5 * second, &stats);
         assert!((commands - 100.0).abs() < 1.0 && (bytes_in - 1_000.0).abs() < 1.0);
         assert_eq!(bytes_out, 0.0);
-        // It has rested since.
+        // The core has been idle since.
         let PerSecond([commands, ..]) = rates.per_second(100 * second, &stats);
         assert!(commands < 1.0, "{commands}");
     }

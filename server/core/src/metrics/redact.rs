@@ -1,4 +1,4 @@
-//! The secret words of a command, which must not be kept or shown.
+//! Identifies secret command arguments, which must not be stored or shown.
 
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
@@ -16,7 +16,6 @@ const SECRET_SETTINGS: &[&str] = &[
     "tls-client-key-file-pass",
 ];
 
-/// Whether the word at `at` is a secret.
 pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
     match spec.run {
         Run::Server(ServerCommand::Auth) => at > 0,
@@ -31,7 +30,7 @@ pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
             at >= 3 && at % 2 == 1 && SECRET_SETTINGS.iter().any(|name| args.is(at - 1, name))
         }
         _ if matches!(spec.full_name, "acl|setuser" | "acl|getuser" | "acl|deluser") => at > 1,
-        // The command that is tried may be any of these.
+        // The tested command may itself contain secrets.
         _ if spec.full_name == "acl|dryrun" => at > 3,
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! The figures of scripts in INFO.
+//! Script statistics for INFO.
 
 use super::memory_figures::human;
 
@@ -6,7 +6,7 @@ use super::memory_figures::human;
 pub struct ScriptFigures {
     pub cached: usize,
     pub cached_bytes: usize,
-    /// Their count, their functions and their bytes.
+    /// The number of libraries, of their functions, and of their bytes.
     pub libraries: [usize; 3],
     pub evicted: u64,
     pub sandbox_bytes: usize,

@@ -8,18 +8,18 @@ use engine::command::spec::CommandSpec;
 use super::redact::is_secret;
 use crate::connection::Connection;
 
-/// Words of a command that are kept, and bytes of each: Redis's.
+/// Arguments kept per command, and bytes per argument, as in Redis.
 const WORDS_MAX: usize = 32;
 
 const WORD_BYTES_MAX: usize = 128;
 
-/// A slow command, before it is known whose it was.
+/// A slow command, without its client's details yet.
 pub struct SlowCommand {
     pub unix_s: i64,
-    /// Monotonic: the order of the entries of all cores.
+    /// Monotonic time, to order the entries of all cores.
     pub ended_ns: u64,
     pub duration_us: u64,
-    /// Cut to what is kept.
+    /// Truncated and redacted.
     pub command: OwnedArgs,
 }
 
@@ -51,7 +51,7 @@ impl Slowlog {
         self.entries_max
     }
 
-    /// Ids rise on every core and are unique over all, as each counts on its own residue.
+    /// Ids increase per core, and are unique because `id % cores` is the core.
     pub fn push(&mut self, slow: SlowCommand, client: &Connection, core: u16, cores: usize) {
         let SlowCommand { unix_s, ended_ns, duration_us, command } = slow;
         self.entries.push_front(SlowEntry {
@@ -84,7 +84,7 @@ impl Slowlog {
     }
 }
 
-/// What is kept of a command: the first words, the beginning of each, and no secrets.
+/// Truncates a command's arguments for SLOWLOG, and redacts secrets.
 pub fn kept_args(spec: &CommandSpec, args: Args<'_>) -> OwnedArgs {
     let shown = if args.len() > WORDS_MAX { WORDS_MAX - 1 } else { args.len() };
     let mut kept = OwnedArgs::default();

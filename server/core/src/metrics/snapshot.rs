@@ -1,4 +1,4 @@
-//! The figures of a core at one moment. INFO shows their sum over all cores.
+//! A snapshot of a core's statistics. INFO shows the sum over all cores.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,6 @@ use super::stage_times::StageFigures;
 use super::stats::{CheckpointStats, CoreStats};
 use super::turns::TurnTimes;
 
-/// A core's state at one moment, as INFO shows the sum of.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     pub stats: CoreStats,
@@ -31,23 +30,22 @@ pub struct Snapshot {
     pub pubsub_clients: usize,
     /// Keys in the tracking tables, and pairs of a key and a reader.
     pub tracked: (usize, usize),
-    /// Keys and keys with an expiry, a database each.
+    /// Per database: keys, and keys with an expiry.
     pub databases: [(usize, usize); DATABASE_COUNT],
     pub log_records: u64,
     pub log_durable: u64,
     /// Bytes of log writes begun, and of the effects in them.
     pub log_written_bytes: u64,
     pub log_payload_bytes: u64,
-    /// What data and clients take now, and the most that they ever took.
+    /// Current and peak memory of data and clients.
     pub used_bytes: u64,
     pub used_peak_bytes: u64,
-    /// What counts for `maxmemory`, and how much of that the node may have.
+    /// Usage counted against `maxmemory`, and this node's share of that limit.
     pub counted_bytes: u64,
     pub room_bytes: u64,
-    /// What shards without a key take.
+    /// The memory that the shards use when empty.
     pub empty_bytes: u64,
-    /// What clients, the log with the effects on their way to it, and the tables of each database
-    /// take.
+    /// Memory of clients, of log buffers with pending effects, and of each database's tables.
     pub client_bytes: u64,
     pub log_bytes: u64,
     pub table_bytes: [u64; DATABASE_COUNT],

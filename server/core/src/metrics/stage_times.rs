@@ -1,10 +1,10 @@
-//! The histograms of the stages of writes, for INFO and the metrics port. They never allocate.
+//! Histograms of write latency by stage, for INFO and the metrics port. Recording never allocates.
 
 use super::turns::{BUCKET_COUNT, PARTS, bucket_of, end_of_ns, percentile_ns};
 
 pub const STAGE_COUNT: usize = 5;
 
-/// In their order: the name of each, and its event of LATENCY.
+/// The stages in order: name, and LATENCY event.
 pub const STAGES: [(&str, &str); STAGE_COUNT] = [
     ("queue", "stage-queue"),
     ("run", "stage-run"),
@@ -42,7 +42,7 @@ impl StageTimes {
 #[derive(Clone, Debug, Default)]
 pub struct StageFigures {
     pub times: [StageTimes; STAGE_COUNT],
-    /// For how long the oldest batch in each of these stages has been there; 0 without one.
+    /// How long the oldest batch has waited in each of these stages; 0 if there is none.
     pub log_wait_ns: u64,
     pub quorum_wait_ns: u64,
 }

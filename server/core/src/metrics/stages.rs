@@ -1,7 +1,7 @@
-//! The stages of a write: queue, run, log, quorum, send. One meter for each core.
+//! Measures write latency per core, by stage: queue, run, log, quorum, send.
 //!
-//! The writes of a turn go through the last four together, as one batch. So batches are timed, by
-//! the times at which turns begin and end. No clock is read for them (`docs/adr/0052`).
+//! The writes of a turn (event loop pass) go through the last four stages as one batch. So batches
+//! are timed from the start and end of turns, without extra clock reads (`docs/adr/0052`).
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use super::stage_times::{STAGE_COUNT, StageFigures};
 /// Bytes that are kept of a key.
 const KEY_BYTES_MAX: usize = 64;
 
-/// What has become of the commit gate's batches, which are numbered in the order of their closing.
+/// A state change of a batch in the commit gate. Batches are numbered in closing order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchNews {
     Closed(u64),
@@ -23,11 +23,11 @@ pub enum BatchNews {
         number: u64,
         is_awaited: bool,
     },
-    /// This node leads no more: none of those in progress is released here.
+    /// Leadership was lost: no batch in flight will be released here.
     AllDropped,
 }
 
-/// The command that stands for a batch, and how many writes this core ran for it.
+/// The command that represents a batch, and how many writes this core ran for it.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub writes: u64,
@@ -36,7 +36,7 @@ pub struct Sample {
     key: [u8; KEY_BYTES_MAX],
     key_len: usize,
     queue_ns: u64,
-    /// Its own time, if it is in SLOWLOG.
+    /// The command's own duration, if it is in SLOWLOG.
     slow_ns: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ impl Default for Sample {
 }
 
 impl Sample {
-    /// Its first key, cut as SLOWLOG cuts a word.
+    /// The command's first key, truncated in SLOWLOG's format.
     pub fn key(&self) -> Vec<u8> {
         match self.key_len.saturating_sub(KEY_BYTES_MAX) {
             0 => self.key[..self.key_len].to_vec(),
@@ -56,7 +56,7 @@ impl Sample {
         }
     }
 
-    /// The bytes of the key stay: nothing reads beyond its length.
+    /// Leaves `key` as it is, since nothing reads past `key_len`.
     fn clear(&mut self) {
         (self.writes, self.name, self.key_len, self.queue_ns, self.slow_ns) = (0, "", 0, 0, None);
     }
@@ -74,7 +74,7 @@ impl Sample {
     }
 }
 
-/// A batch that has come to its end, or a turn with a slow command and no batch.
+/// The stage times of a finished batch, or of a turn with a slow command and no batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Passage {
     pub stages_ns: [u64; STAGE_COUNT],
@@ -95,7 +95,7 @@ pub struct SlowPassage {
     pub passage: Passage,
     pub core: u16,
     pub unix_s: i64,
-    /// Monotonic: the order of the entries of all cores.
+    /// Monotonic time, to order the entries of all cores.
     pub ended_ns: u64,
 }
 
@@ -120,18 +120,18 @@ struct Pending {
 
 #[derive(Default)]
 pub struct Stages {
-    /// How long the commands that run now have waited for their turn.
+    /// The queueing delay of the commands now running.
     pub(crate) waited_ns: u64,
     open: Sample,
-    /// As many as the gate has, oldest first.
+    /// One per batch in the commit gate, oldest first.
     pending: VecDeque<Pending>,
-    /// The log's, as last seen.
+    /// The log's durable position, as last seen.
     durable: Lsn,
     pub(crate) figures: StageFigures,
 }
 
 impl Stages {
-    /// The first write of a turn stands for its batch, or a later one that has waited longer.
+    /// Counts a write. The batch's sample is its first write, or a later one that queued longer.
     #[inline]
     pub fn note_write(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
         self.open.writes += 1;
@@ -140,7 +140,7 @@ impl Stages {
         }
     }
 
-    /// The slowest command of a turn that is in SLOWLOG goes before those.
+    /// The turn's slowest SLOWLOG command takes precedence as the sample.
     pub fn note_slow(&mut self, spec: &'static CommandSpec, args: Args<'_>, ns: u64) {
         if self.open.slow_ns < Some(ns) {
             self.open.slow_ns = Some(ns);
@@ -148,13 +148,13 @@ impl Stages {
         }
     }
 
-    /// Whether the end of a turn has something to note, even without news.
+    /// Whether `end_turn` has work even if no batch changed state.
     #[inline]
     pub fn is_busy(&self) -> bool {
         !self.open.name.is_empty() || !self.pending.is_empty()
     }
 
-    /// Notes what a turn has done to the batches. `ended` is told of each that is over.
+    /// Records the turn's batch changes, and calls `ended` for each finished batch.
     #[inline]
     pub fn end_turn(
         &mut self,
@@ -169,7 +169,7 @@ impl Stages {
         if let [BatchNews::Closed(_), BatchNews::Released { is_awaited, .. }] = *news
             && self.pending.is_empty()
         {
-            // The usual turn where replies do not wait for the log.
+            // Fast path: the usual turn when replies do not wait for the log.
             if is_awaited || !self.open.name.is_empty() {
                 self.figures.add(&at_once);
                 ended(&self.open, Passage { stages_ns: at_once, outcome: Outcome::Released });
@@ -230,7 +230,7 @@ impl Stages {
         }
     }
 
-    /// A batch that nobody waits for, such as one of expired keys, is not counted.
+    /// A batch without waiters, such as one of expired keys, is not counted.
     #[inline]
     fn release(
         &mut self,
@@ -250,14 +250,14 @@ impl Stages {
         let _ = if is_first { self.pending.pop_front() } else { self.pending.remove(at) };
     }
 
-    /// Batches become durable in their order.
+    /// The index of the first batch that is not durable. Batches become durable in order.
     fn first_in_log(&self) -> usize {
         self.pending.partition_point(|batch| batch.durable_ns.is_some())
     }
 }
 
 impl Pending {
-    /// One that ends before it is durable here has spent all its wait in the log.
+    /// If the batch ends before it is locally durable, its whole wait counts as the log stage.
     fn end(&self, turn: TurnEnd, outcome: Outcome) -> Passage {
         let released_ns = turn.began_ns.max(self.closed_ns);
         let durable_ns = self.durable_ns.unwrap_or(released_ns).clamp(self.closed_ns, released_ns);

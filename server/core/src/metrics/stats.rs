@@ -21,7 +21,7 @@ pub struct CoreStats {
     pub logins_delayed: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// The same for links with other nodes.
+    /// Bytes received from and sent to other nodes.
     pub link_bytes_in: u64,
     pub link_bytes_out: u64,
     /// Receives from clients, and sends to them.
@@ -32,9 +32,9 @@ pub struct CoreStats {
     pub gathered: u64,
     /// Messages of other nodes for shards that have no group here.
     pub group_messages_unknown: u64,
-    /// Clients' commands that were passed on to the leader.
+    /// Client commands proxied to the leader.
     pub tunnelled_commands: u64,
-    /// Deleted elements that were freed beside the commands.
+    /// Deleted elements that were freed lazily.
     pub freed: u64,
 }
 
@@ -42,22 +42,22 @@ pub struct CoreStats {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckpointStats {
     pub in_progress: u64,
-    /// Of those in progress: keys written or announced, of the keys that there were.
+    /// Progress of the running checkpoints: keys written or announced, out of `keys_total`.
     pub keys_taken: u64,
     pub keys_total: u64,
-    /// Seconds since 1970 when the last one was there.
+    /// Unix time of the last completed checkpoint.
     pub last_unix_s: i64,
     pub done: u64,
-    /// Those that came from other nodes.
+    /// Checkpoints received from other nodes.
     pub received: u64,
     pub failed: u64,
     pub last_failed: bool,
     pub bytes: u64,
     /// Bytes of the log's segments.
     pub log_bytes: u64,
-    /// What there is too little of to take writes.
+    /// The missing resource for which writes are refused.
     pub refused_for: Option<Lack>,
-    /// The disk has not answered for long.
+    /// The disk has been unresponsive for a long time.
     pub disk_hangs: bool,
 }
 

@@ -1,40 +1,39 @@
-//! The durations of this core's turns (event loop passes), for INFO: a histogram of fixed size,
-//! filled once a turn with one clock reading. Lives on its core; never allocates.
+//! A fixed-size histogram of the durations of this core's turns (event loop passes), for INFO.
+//! Recording takes one clock read per turn, and never allocates.
 //!
-//! A turn can take long because the core did much, or because the machine ran something else
-//! meanwhile. The thread's CPU time tells the two apart, but reading it is a system call. So it is
-//! read at the begin of a turn only if the last reading is a millisecond old, and at the end only
-//! of a turn that was long. What a long turn used of the processor is then known to within that
-//! millisecond, and never told too low.
+//! A turn can be long because the core did much work, or because the thread was descheduled. Thread
+//! CPU time distinguishes the two, but reading it is a system call. So it is read at the start of a
+//! turn only if the last reading is a millisecond old, and at the end only of a long turn. A long
+//! turn's CPU time is thus accurate to a millisecond, and never underestimated.
 
 use base::limits::TURN_LONG_NS;
 
-/// Buckets to a power of two: a bucket's end is at most a quarter beyond what it counts.
+/// Four buckets per power of two, so a bucket's bound overstates by at most 25 %.
 const PARTS_BITS: u32 = 2;
 pub(super) const PARTS: usize = 1 << PARTS_BITS;
 
-/// The first power of two, 1,024 ns: what is shorter counts as that.
+/// The smallest power of two, 1,024 ns. Shorter times are rounded up to it.
 const FIRST_BITS: u32 = 10;
 
 /// Powers of two: the last bucket begins at two minutes.
 const POWERS: usize = 28;
 pub(super) const BUCKET_COUNT: usize = POWERS * PARTS;
 
-/// Turns by the power of two of microseconds that each is shorter than.
+/// Turn counts; element `n` has the turns whose smallest upper bound is 2^n µs.
 type Powers = [u64; POWERS];
 
 #[derive(Clone, Debug)]
 pub struct TurnTimes {
     buckets: [u64; POWERS * PARTS],
-    /// For who reads them: by the clock, and by the thread's CPU time. What a turn of up to a
-    /// millisecond used is not asked: it counts as its whole time.
+    /// Coarser histograms for display, by elapsed time and by CPU time. A turn of up to a
+    /// millisecond counts its elapsed time as CPU time.
     powers: Powers,
     powers_cpu: Powers,
     pub sum_ns: u64,
     pub longest_ns: u64,
-    /// Turns longer than the promise that none is.
+    /// Turns longer than `TURN_LONG_NS`.
     pub long: u64,
-    /// The same by the thread's CPU time.
+    /// As `longest_ns` and `long`, in thread CPU time.
     pub longest_cpu_ns: u64,
     pub long_cpu: u64,
 }
@@ -67,7 +66,7 @@ impl TurnTimes {
         self.longest_ns = self.longest_ns.max(ns);
     }
 
-    /// What a turn of `ns`, counted already, used of the processor.
+    /// Records the CPU time of a turn of `ns` that `add` has already counted.
     pub(crate) fn add_cpu(&mut self, ns: u64, cpu_ns: u64) {
         self.powers_cpu[power_of(ns)] -= 1;
         self.powers_cpu[power_of(cpu_ns)] += 1;
@@ -97,8 +96,7 @@ impl TurnTimes {
         self.buckets.iter().sum()
     }
 
-    /// The time that so many of a million turns do not exceed: the end of a bucket, at most the
-    /// longest.
+    /// A percentile, as a bucket's upper bound, capped at the longest turn.
     fn percentile_ns(&self, per_million: u64) -> u64 {
         percentile_ns(&self.buckets, per_million).min(self.longest_ns)
     }
@@ -124,7 +122,7 @@ impl TurnTimes {
     }
 }
 
-/// The end of the bucket that so many of a million times do not exceed.
+/// The upper bound of the bucket that contains a percentile.
 pub(super) fn percentile_ns(buckets: &[u64; BUCKET_COUNT], per_million: u64) -> u64 {
     let count: u64 = buckets.iter().sum();
     let wanted = (u128::from(count) * u128::from(per_million)).div_ceil(1_000_000);
@@ -145,7 +143,7 @@ fn histogram(powers: &Powers) -> String {
     (first..end).map(part).collect::<Vec<_>>().join(",")
 }
 
-/// The power of two of microseconds that a time is shorter than; the last one knows no end.
+/// The smallest `n` for which a time is below 2^n µs. The last bucket is unbounded.
 #[inline]
 fn power_of(ns: u64) -> usize {
     let us = ns / 1_000;
@@ -160,7 +158,7 @@ pub(super) fn bucket_of(ns: u64) -> usize {
     ((power - FIRST_BITS) as usize * PARTS + part).min(POWERS * PARTS - 1)
 }
 
-/// The longest time that a bucket counts; the last one knows no end.
+/// A bucket's inclusive upper bound. The last bucket is unbounded.
 pub(super) fn end_of_ns(bucket: usize) -> u64 {
     if bucket + 1 == POWERS * PARTS {
         return u64::MAX;
@@ -169,14 +167,13 @@ pub(super) fn end_of_ns(bucket: usize) -> u64 {
     ((PARTS as u64 + part + 1) << (power - PARTS_BITS)) - 1
 }
 
-/// This core's measuring.
 #[derive(Default)]
 pub struct TurnMeter {
     pub times: TurnTimes,
     /// The thread's CPU time as last read, and when that was (monotonic).
     pub(crate) cpu_ns: u64,
     pub(crate) cpu_read_ns: u64,
-    /// A warning waits until then.
+    /// Rate limit for the stall warning.
     pub(crate) no_warning_before_ns: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The stage of a turn that turns the notices of shards into notifications and invalidations.
+//! Converts notices (key changes and reads recorded by shards) to notifications and invalidations.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::mesh::news::News;
 use crate::store::Store;
 
 impl Pubsub {
-    /// Runs once a turn, behind its entries and releases.
+    /// Runs once per turn, after log entries are created and released.
     #[inline]
     pub(crate) fn announce(&mut self, context: &mut Context, store: &mut Store, to: &mut Clients) {
         if self.is_announcing || store.shards.has_notices {
@@ -25,7 +25,7 @@ impl Pubsub {
         }
     }
 
-    /// Takes the notices of an own shard: at the end of a turn, and when it leaves or returns.
+    /// Drains an own shard's notices: at the end of a turn, and when it is lent out or returns.
     #[cold]
     pub(crate) fn collect(&mut self, context: &mut Context, shard: &mut Shard, hasher: &Hasher64) {
         let (id, classes) = (shard.id(), self.wanted_classes());
@@ -57,7 +57,7 @@ impl Pubsub {
                 self.set_listener(context, shards, client, listener)
             }
             News::Pushes(pushes) => {
-                // At once: a client may have heard of the write, and sent its next command.
+                // Deliver now: a client may know of the write and have sent its next command.
                 self.pushes.receive(from, pushes);
                 self.deliver_pushes(clients);
             }
@@ -68,7 +68,7 @@ impl Pubsub {
         self.want_stage();
     }
 
-    /// Changes what a client listens to, on every core.
+    /// Updates a client's tracking, MONITOR or notification state on every core.
     pub(crate) fn change_listener(
         &mut self,
         context: &mut Context,
@@ -103,7 +103,7 @@ impl Pubsub {
         connection.listening.is_redirect_broken = false;
     }
 
-    /// Follows a change of the settings or of the listeners.
+    /// Recomputes derived state after a change of the settings or listeners.
     pub(crate) fn configure(&mut self, context: &Context, shards: &mut Shards) {
         let has_trackers = self.listeners.tracker_count() > 0;
         if !has_trackers {
@@ -116,7 +116,7 @@ impl Pubsub {
         self.is_announcing = true;
     }
 
-    /// Something is to be announced, in the next turn if this one's stage is over.
+    /// Schedules `announce`, for the next turn if it has already run in this one.
     pub(super) fn want_stage(&mut self) {
         (self.is_announcing, self.has_unannounced) = (true, true);
     }
@@ -157,7 +157,7 @@ impl Pubsub {
             self.has_unannounced || self.holds_clients || self.unreleased.bytes > 0;
     }
 
-    /// Clients of any core may write to this one's shards, so all of them have to wait.
+    /// Reports backpressure to all cores, since any core's clients may write to these shards.
     fn report_congestion(&mut self, context: &mut Context) {
         let bytes_max = buggify::limit(Point::DeliversLittle, ANNOUNCED_BYTES_MAX, 1);
         let is_congested = self.undelivered_bytes + self.unreleased.bytes > bytes_max;

@@ -1,5 +1,5 @@
-//! Channels by their names. A tree has no moment at which it moves all of them, as a hash table
-//! has. It is ordered by a hash of the names, so a search compares numbers.
+//! A map keyed by channel name. It is a tree, which avoids the rehashing pause of a hash table,
+//! ordered by the names' hashes, so that a lookup compares integers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,7 +15,7 @@ pub struct Channels<T> {
     len: usize,
 }
 
-/// The same in every process. Each further name of one hash takes billions of tries to find.
+/// Deterministic across processes. Each further collision takes billions of tries to find.
 fn hash(name: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(name);

@@ -9,7 +9,7 @@ use super::directory::Topic;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 
-/// What a bulk string of up to 999 bytes takes beside them.
+/// The RESP framing overhead of a bulk string of up to 999 bytes.
 const SHORT_FRAME_BYTES: usize = 8;
 
 impl Pubsub {
@@ -38,14 +38,14 @@ impl Pubsub {
                 names.iter().map(|name| name.len() + SHORT_FRAME_BYTES).sum::<usize>() + 32,
             );
             for some in names.chunks(PREFETCHED_KEYS_MAX) {
-                // These reads wait for memory together.
+                // Prefetch the names, so that their cache misses overlap.
                 std::hint::black_box(some.iter().filter_map(|name| name.first()).max());
                 some.iter().for_each(|name| reply.bulk(name));
             }
         });
     }
 
-    /// Those who listen to the channel by its name.
+    /// Replies with each channel's subscriber count, excluding pattern subscriptions.
     fn count_subscribers(&self, connection: &mut Connection, kind: Kind, args: Args<'_>) {
         let count = |name: &[u8]| self.directory.topic(kind, name).map_or(0, Topic::count);
         let counts: Vec<_> = args.iter_from(2).map(|name| (name, count(name))).collect();

@@ -1,8 +1,8 @@
-//! Messages become bytes of the clients that listen, in the order in which they came to this core,
-//! and no more of them in a turn than it can bear: the rest waits for the next.
+//! Writes published messages to subscribers' output buffers, in arrival order. The work per turn
+//! (event loop pass) is bounded; the rest stays queued.
 //!
-//! A send costs as much as many messages. So the first messages of the queue make a round, which
-//! goes through the connections window by window: each window gets all of them before the next.
+//! One socket send costs as much as many messages. So the head of the queue is batched into a
+//! round, and each window (a range of connections) gets the whole round before the next window.
 //!
 //! Invariant: a client is in one window of a round, so it gets its messages in order.
 
@@ -29,26 +29,26 @@ use crate::connection::tunnel::words::PUSH;
 #[derive(Debug)]
 pub struct Delivery {
     publication: Arc<Publication>,
-    /// The core whose client published it.
+    /// The publisher's core.
     from: u16,
     number: u64,
-    /// What it meets here: its channel, and patterns.
+    /// The matching channel and patterns that have subscribers on this core.
     topics: SmallVec<[(Kind, Name); 1]>,
-    /// How many of these have it in this window, and of the next one the last client that has.
+    /// Progress in this window: the topics completed, and the last client served of the next topic.
     done: usize,
     after: Option<ConnId>,
-    /// The index of its first subscriber behind the windows that have it.
+    /// The connection index of the first subscriber after the windows already served.
     next_index: Option<u32>,
 }
 
-/// The messages that go through the connections together.
+/// A batch of messages that is delivered window by window.
 #[derive(Default)]
 pub(super) struct Round {
     /// Indexes of connections.
     window: Range<u32>,
-    /// So many messages at the front of the queue are yet to come to this window. 0: no round.
+    /// Messages at the front of the queue still to deliver to this window; 0 between rounds.
     left: usize,
-    /// Those that this window has, with subscribers behind it.
+    /// Messages delivered to this window that have subscribers in later windows.
     later: Vec<Delivery>,
 }
 
@@ -64,7 +64,7 @@ impl Pubsub {
     }
 }
 
-/// What a turn may still give.
+/// The delivery budget left in this turn.
 pub(super) struct Allowance {
     clients: usize,
     bytes: usize,
@@ -82,12 +82,12 @@ impl Allowance {
         self.clients == 0 || self.bytes == 0
     }
 
-    /// A client that gets a send anyway may have more.
+    /// A client that already has output pending does not count against the client limit.
     fn allows(&self, alone: bool) -> bool {
         self.bytes > 0 && (self.clients > 0 || !alone)
     }
 
-    /// Spends a message to a client, to whom nothing else is sent in this turn if `alone`.
+    /// Charges one message. `alone`: the client has no other output in this turn.
     pub fn spend(&mut self, bytes: usize, alone: bool) {
         self.clients -= usize::from(alone);
         self.bytes = self.bytes.saturating_sub(bytes.max(DELIVERY_BYTES_MIN));
@@ -95,7 +95,7 @@ impl Allowance {
 }
 
 impl Pubsub {
-    /// Gives subscribers what there is for them, as much as a turn may.
+    /// Delivers queued messages to subscribers, within the turn's budget.
     pub(crate) fn deliver_publications(&mut self, clients: &mut Clients) {
         let mut allowance = Allowance::of_a_turn();
         if self.deliveries.is_empty() {
@@ -136,7 +136,7 @@ impl Pubsub {
         later.drain(..).rev().for_each(|delivery| self.deliveries.push_front(delivery));
     }
 
-    /// Goes on with a message until the window has it. False if the turn may give no more.
+    /// Continues delivering a message to the current window. False if the budget ran out.
     fn deliver(
         &mut self,
         clients: &mut Clients,
@@ -150,7 +150,7 @@ impl Pubsub {
         }
         while let Some((kind, name)) = delivery.topics.get(delivery.done) {
             self.encoded.iter_mut().for_each(Vec::clear);
-            // Whoever was there may be gone.
+            // The subscribers may have left since the message was queued.
             let topic = self.directory.topic(*kind, name);
             let first = Bound::Included(ConnId { index: window.start, generation: 0 });
             let begin = delivery.after.map_or(first, Bound::Excluded);
@@ -191,7 +191,7 @@ impl Pubsub {
     }
 }
 
-/// The buffer for one message. The client is told, whatever it has asked of replies.
+/// The output buffer for one push message, which is sent regardless of CLIENT REPLY.
 pub(crate) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
     let tunnelled = connection.is_tunnelled();
     let (out, _) = connection.replies.begin();

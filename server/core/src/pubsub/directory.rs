@@ -14,9 +14,9 @@ use crate::connection::subscriptions::{Kind, Name};
 /// The subscriber to add or remove.
 #[derive(Clone, Copy, Debug)]
 pub enum Who {
-    /// A client of this core, and the number of the last message before it came.
+    /// A client of this core, and the sequence number of the last message before it subscribed.
     Own(ConnId, u64),
-    /// One of another core.
+    /// A client of another core.
     Core(u16),
 }
 
@@ -24,7 +24,7 @@ pub enum Who {
 #[derive(Debug, Default)]
 pub struct Topic {
     pub own: BTreeMap<ConnId, u64>,
-    /// How many clients each other core has, where it has some.
+    /// Subscriber counts of the other cores, where not zero.
     elsewhere: SmallVec<[(u16, u64); 2]>,
 }
 
@@ -64,10 +64,10 @@ impl Topic {
     }
 }
 
-/// So many channels are listed in the order of their names, for people.
+/// Channel lists up to this length are sorted by name, for readability.
 const SORTED_MAX: usize = 1024;
 
-/// Patterns are in order, for they are gone through; channels are looked up.
+/// Patterns are scanned in order; channels are looked up by name.
 #[derive(Default)]
 pub struct Directory {
     channels: Channels<Topic>,
@@ -75,12 +75,12 @@ pub struct Directory {
     patterns: BTreeMap<Name, Topic>,
 }
 
-/// Where a message goes.
+/// The recipients of a message.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Reach {
-    /// Subscriptions that it meets: a client counts once for each of its own.
+    /// Matching subscriptions. A client counts once per subscription.
     pub count: u64,
-    /// Other cores with any.
+    /// Other cores with a matching subscription.
     pub cores: SmallVec<[u16; 4]>,
     pub own: bool,
 }
@@ -128,7 +128,7 @@ impl Directory {
         }
     }
 
-    /// Whom a message to this channel reaches. Patterns are over plain channels.
+    /// The recipients of a message to this channel. Patterns do not match shard channels.
     pub fn reach(&self, kind: Kind, channel: &[u8]) -> Reach {
         let mut reach = Reach::default();
         if let Some(topic) = self.topic(kind, channel) {
@@ -145,7 +145,7 @@ impl Directory {
         self.patterns.iter().filter(move |(pattern, _)| glob::matches(pattern, channel))
     }
 
-    /// What a message to this channel meets of this core's clients.
+    /// The channel and the matching patterns, where they have subscribers on this core.
     pub fn own_topics(&self, kind: Kind, channel: &[u8]) -> impl Iterator<Item = (Kind, Name)> {
         let named = match kind {
             Kind::Shard => self.shards.get_key_value(channel),
@@ -170,8 +170,7 @@ impl Directory {
         self.of_kind(kind).len()
     }
 
-    /// The channels with subscribers that match a pattern; those that clients have by
-    /// pattern alone do not count.
+    /// Subscribed channels that match `pattern`. Pattern subscriptions do not count.
     pub fn channels_like(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<&Name> {
         let fits = |name: &&Name| pattern.is_none_or(|pattern| glob::matches(pattern, name));
         let mut names: Vec<&Name> = self.of_kind(kind).names().filter(fits).collect();

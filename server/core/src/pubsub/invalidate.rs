@@ -1,7 +1,7 @@
-//! Invalidations: the changes of a home's shards, matched with their readers and prefixes.
+//! Invalidations for CLIENT TRACKING: matches changed keys with their readers and BCAST prefixes.
 //!
-//! Invariant: a key leaves a table only with an invalidation for its readers, except for NOLOOP.
-//! An invalidation does not wait for the release: the read that it causes does.
+//! Invariant: a key leaves a table only with an invalidation for its readers, except for NOLOOP. An
+//! invalidation does not wait for the write to be durable; the read that it triggers does.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl Pubsub {
         }
     }
 
-    /// Every shard notes a flush. The first one speaks for all.
+    /// Every shard records a flush. Only shard 0 notifies clients, unless leaders are per shard.
     pub(super) fn on_flush(&mut self, context: &mut Context, shard: u16) {
         self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
         if shard == 0 || self.spans_nodes {
@@ -46,14 +46,14 @@ impl Pubsub {
         }
     }
 
-    /// Tells the trackers of this core.
+    /// Sends a full invalidation to this core's tracking clients.
     pub(super) fn invalidate_everything(&mut self, core: u16) {
         for (client, tracking) in self.listeners.trackers().filter(|(it, _)| it.core == core) {
             self.pushes.invalidate(client, tracking, None);
         }
     }
 
-    /// One message for each prefix and client.
+    /// Sends BCAST invalidations, one per prefix and client.
     pub(super) fn broadcast_changes(&mut self) {
         for (prefix, changed) in std::mem::take(&mut self.tables.broadcast) {
             let all: Arc<[Name]> = changed.keys().cloned().collect();

@@ -1,4 +1,4 @@
-//! The trackers and monitors of the whole node, as each core knows them.
+//! One core's copy of the list of all tracking and MONITOR clients on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub struct Listeners {
     /// The clients of each BCAST prefix, by the prefix's length.
     prefixes: BTreeMap<usize, BTreeMap<Name, BTreeSet<Client>>>,
     pub(super) monitors: BTreeSet<Client>,
-    /// The subscribers of followers, by the setting of their node.
+    /// Subscribers proxied by followers, grouped by their node's `notify-keyspace-events`.
     by_classes: Vec<(Classes, BTreeSet<Client>)>,
 }
 

@@ -1,22 +1,21 @@
-//! Publishing and subscribing: what a client publishes reaches the clients of all cores, and of all
-//! nodes, for those that follow pass their clients on to the primary (`docs/adr/0023`).
+//! Pub/sub. A message reaches subscribers on all cores, and on all nodes, because followers proxy
+//! their clients to the leader (`docs/adr/0023`).
 //!
-//! Every core knows what is subscribed to on the whole node: its own clients one by one, those of
-//! other cores as counts. So a message goes only to cores that have somebody for it, and PUBLISH
-//! knows at once how many it reaches. Who subscribes is answered once all cores know.
+//! Every core knows all subscriptions on the node: its own clients individually, other cores' as
+//! counts. So a message goes only to cores with subscribers, and PUBLISH can return the count
+//! immediately. SUBSCRIBE replies once all cores have recorded the subscription.
 //!
-//! # Layout
-//! - [`directory`]: the subscriptions, as a core knows them.
-//! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their kin; clients that go.
-//! - [`publish`]: PUBLISH, and what waits until it may be heard. [`command`]: PUBSUB.
-//! - [`deliver`]: messages become bytes of clients, a bounded part in each turn.
-//! - `nodes`: messages between nodes, where leaders are spread.
+//! - [`directory`]: a core's index of subscriptions.
+//! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their variants; cleanup on disconnect.
+//! - [`publish`]: PUBLISH, and its wait for earlier writes. [`command`]: PUBSUB.
+//! - [`deliver`]: writes messages to subscribers, a bounded amount per event loop pass.
+//! - `nodes`: messages between nodes, with per-shard leaders.
 //!
 //! Keyspace notifications, tracking and MONITOR (`docs/adr/0038`):
-//! - [`announce`]: their stage of a turn. [`listeners`]: trackers and monitors of the node.
-//! - [`notify`]: events that wait for a release. [`monitor`]: the lines of MONITOR.
-//! - [`tracking`]: the commands. [`tracked`]: a table. [`invalidate`]: changes meet readers.
-//! - [`pushes`]: messages for single clients. [`queues`]: those that wait.
+//! - [`announce`]: collects the shards' changes. [`listeners`]: tracking and MONITOR clients.
+//! - [`notify`]: events held until their write is durable. [`monitor`]: MONITOR output.
+//! - [`tracking`]: the commands. [`tracked`]: readers by key. [`invalidate`]: invalidations.
+//! - [`pushes`]: messages for single clients. [`queues`]: pending events and pushes.
 
 pub mod announce;
 mod channels;
@@ -58,25 +57,25 @@ pub struct Pubsub {
     /// Each node has its own subscribers, since there is no single leader to proxy them to.
     spans_nodes: bool,
     pub directory: Directory,
-    /// What this core's subscribers are yet to be given, in the order in which it came.
+    /// Messages queued for this core's subscribers, in arrival order.
     deliveries: VecDeque<Delivery>,
     round: Round,
-    /// The subscriptions of clients that have gone, as far as the directory still has them.
+    /// Subscriptions of disconnected clients that are still to be removed from the directory.
     departed: Vec<(ConnId, Box<Subscriptions>)>,
     /// Message sequence number, so that no client gets a message from before it subscribed.
     last_number: u64,
     /// Bytes that were published here and are not delivered on every core.
     undelivered_bytes: usize,
-    /// This turn has made room for publishers that wait; they go on in the next.
+    /// Backpressure ended in this turn; waiting publishers resume in the next.
     has_room_again: bool,
-    /// What the transaction that runs has published so far.
+    /// Messages published by the running transaction.
     pub(crate) in_transaction: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.
     delivered_bytes: Vec<usize>,
-    /// Push messages of the subscription at hand, as each protocol has them; kept for their room.
+    /// Reused buffers for the message being delivered, in RESP2 and RESP3.
     encoded: [Vec<u8>; 2],
 
-    /// This turn's publications for other nodes; their links have no room.
+    /// This turn's messages for other nodes. `awaits_links`: the links to them are full.
     pub(crate) outgoing: Vec<u8>,
     pub(crate) awaits_links: bool,
 
@@ -88,13 +87,13 @@ pub struct Pubsub {
     pushes: Pushes,
     /// This turn's lines for monitors.
     monitored: Vec<u8>,
-    /// Commands take the longer way at their shards, and at their client's core.
+    /// Whether commands take the slower, observed path: at their shards, and at the client's core.
     pub observes_keys: bool,
     pub observes_commands: bool,
-    /// The stage of [`announce`] runs; it needs a turn even if nothing else happens.
+    /// Whether [`announce`] has to run, and whether it needs a turn even on an idle core.
     is_announcing: bool,
     has_unannounced: bool,
-    /// Cores with too much to deliver, and whether the last stage saw any.
+    /// Cores with a delivery backlog, and whether the last `announce` saw any.
     congested: Vec<u16>,
     pub holds_clients: bool,
 }
@@ -104,17 +103,17 @@ impl Pubsub {
         Pubsub { delivered_bytes: vec![0; cores], ..Pubsub::default() }
     }
 
-    /// Whether publishers have to wait: cores have much to deliver.
+    /// Whether publishers have to wait because of a delivery backlog.
     pub fn is_full(&self) -> bool {
         self.undelivered_bytes + self.outgoing.len() > PUBLISHED_BYTES_MAX || self.awaits_links
     }
 
-    /// Whether any client of the node listens to anything.
+    /// Whether any client of this node has a subscription.
     pub fn has_subscribers(&self) -> bool {
         !self.directory.is_empty()
     }
 
-    /// Whether something is left to do here: to deliver, or to publish.
+    /// Whether work is left for another turn.
     pub fn has_rest(&self) -> bool {
         !self.deliveries.is_empty()
             || self.has_room_again

@@ -1,4 +1,4 @@
-//! MONITOR: each core describes the commands of its clients, and sends the lines once a turn.
+//! MONITOR: each core formats its clients' commands, and sends the lines once per event loop pass.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl Pubsub {
         }
     }
 
-    /// The same for a command of this core's client.
+    /// `feed_monitors` for a command of this core's client.
     #[inline]
     pub(crate) fn show_command(
         &mut self,
@@ -68,7 +68,7 @@ impl Pubsub {
         self.feed_monitors(context, Origin::Client(of.peer), of.db, spec, args);
     }
 
-    /// Addresses the lines so far to the monitors that there are now.
+    /// Queues the buffered lines for the current monitors.
     pub(super) fn push_commands(&mut self) {
         if self.monitored.is_empty() {
             return;

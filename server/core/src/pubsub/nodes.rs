@@ -2,8 +2,8 @@
 //! goes to all nodes, and a shard channel belongs to the leader of its slot.
 //!
 //! A message between nodes has any number of publications: the lengths of the channel and of the
-//! payload (u32 each, little-endian), then both. One without any says that the sender has dropped
-//! some.
+//! payload (u32 each, little-endian), then both. An empty message means that the sender has dropped
+//! publications.
 
 use base::limits::ANNOUNCED_BYTES_MAX;
 use engine::reply::Reply;
@@ -18,7 +18,7 @@ use crate::mesh::news::News;
 use crate::mesh::question::Question;
 
 impl Pubsub {
-    /// A client's publication. Returns how many subscriptions of this node it meets.
+    /// Publishes a client's message. Returns the number of matching subscriptions on this node.
     pub(super) fn send_everywhere(
         &mut self,
         context: &mut Context,
@@ -32,14 +32,14 @@ impl Pubsub {
         self.send_publication(context, publication)
     }
 
-    /// Publishers wait while the links have much to send.
+    /// Publishers wait while the links to other nodes have a backlog.
     pub(crate) fn set_links_busy(&mut self, are_busy: bool) {
         self.has_room_again |= !are_busy;
         self.awaits_links = are_busy;
     }
 
-    /// Clients of another node have published. They cannot be held, so a backlog drops it. False
-    /// if any are lost.
+    /// Handles messages from another node. Remote publishers cannot be paused, so messages are
+    /// dropped under a backlog. Returns false if any were lost.
     pub(crate) fn on_node_published(&mut self, context: &mut Context, mut rest: &[u8]) -> bool {
         let is_notice = rest.is_empty();
         while let Some((channel, payload)) = take_publication(&mut rest) {
@@ -51,8 +51,8 @@ impl Pubsub {
         !is_notice
     }
 
-    /// This node leads an own shard no more. Its open events may never have happened, and nothing
-    /// will invalidate what clients have cached of it.
+    /// Handles losing a shard's leadership. Drops its unreleased events, which may be rolled back,
+    /// and invalidates client caches, since this node no longer tracks the shard's keys.
     pub(crate) fn forget_shard(&mut self, context: &mut Context, shard: u16, released: &[u64]) {
         self.publish_released(context, released);
         let dropped = self.unreleased.queues.remove(&shard).unwrap_or_default();
@@ -65,7 +65,7 @@ impl Pubsub {
         }
     }
 
-    /// Ends a client's subscriptions to shard channels that have moved, and tells it.
+    /// Unsubscribes a client from shard channels that have moved, and notifies it.
     pub(crate) fn end_shard_channels(
         &mut self,
         context: &mut Context,

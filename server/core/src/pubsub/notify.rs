@@ -1,4 +1,4 @@
-//! Keyspace notifications that wait for the release of their entries.
+//! Keyspace notifications, held until their log entries are released (durable and decided).
 //!
 //! Invariant: the events of a shard are published in the order in which they happened.
 
@@ -12,12 +12,12 @@ use crate::connection::publication::Publication;
 use crate::context::Context;
 
 impl Pubsub {
-    /// The events that anybody may hear now.
+    /// The event classes to publish; none without subscribers.
     pub(crate) fn wanted_classes(&self) -> Classes {
         if self.has_subscribers() { self.classes } else { Classes::default() }
     }
 
-    /// The leadership is gone: what is not released may never have happened.
+    /// Drops unreleased events on loss of leadership, since their writes may be rolled back.
     pub(crate) fn forget_unreleased(&mut self) {
         self.unreleased = Unreleased::default();
     }

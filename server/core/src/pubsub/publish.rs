@@ -34,7 +34,7 @@ impl Pubsub {
         connection.reply(|reply| reply.integer(count as i64));
     }
 
-    /// Within EXEC: it is heard once the transaction is released.
+    /// PUBLISH within EXEC. The message is delivered once the transaction is released.
     pub(crate) fn publish_in_transaction(
         &mut self,
         connection: &mut Connection,
@@ -47,8 +47,8 @@ impl Pubsub {
         connection.reply(|reply| reply.integer(reach.count as i64));
     }
 
-    /// A transaction has run: what it published is heard, and its client goes on, once that may be
-    /// and there is room.
+    /// Publishes a finished transaction's messages. The client waits until its writes are released
+    /// and there is no backlog.
     pub(crate) fn publish_behind(
         &mut self,
         context: &mut Context,
@@ -77,8 +77,7 @@ impl Pubsub {
         }
     }
 
-    /// Sends a message to all cores that have somebody for it. Returns how many subscriptions it
-    /// meets.
+    /// Sends a message to all cores with subscribers. Returns the number of matching subscriptions.
     pub(super) fn send_publication(
         &mut self,
         context: &mut Context,
@@ -100,20 +99,20 @@ impl Pubsub {
         reach.count
     }
 
-    /// Another core's clients have published something that clients here listen to.
+    /// Queues messages from another core for this core's subscribers.
     pub(crate) fn on_published(&mut self, from: u16, publications: Vec<Arc<Publication>>) {
         for publication in publications {
             self.begin_delivery(from, publication);
         }
     }
 
-    /// Another core has delivered so much of what was published here.
+    /// Records that a core has delivered `bytes` of the messages published here.
     pub(crate) fn on_delivered(&mut self, bytes: usize) {
         self.undelivered_bytes -= bytes;
         self.has_unannounced |= self.holds_clients;
     }
 
-    /// Tells the cores of publishers how much this turn has delivered.
+    /// Reports the bytes delivered in this turn to the publishers' cores.
     pub(crate) fn confirm_deliveries(&mut self, context: &mut Context) {
         let was_full = self.is_full();
         for core in 0..context.config.cores as u16 {

@@ -30,7 +30,7 @@ impl Pubsub {
         }
     }
 
-    /// Gives this core's clients their pushes, as many as a turn may.
+    /// Delivers queued pushes to this core's clients, within the turn's budget.
     pub(super) fn deliver_pushes(&mut self, clients: &mut Clients) {
         let mut allowance = Allowance::of_a_turn();
         while !allowance.is_spent()
@@ -54,7 +54,7 @@ impl Pubsub {
     }
 }
 
-/// A client gets nothing that it has switched off meanwhile.
+/// Drops the push if the client has since turned tracking or MONITOR off.
 fn write_push(connection: &mut Connection, own: Client, body: Body) {
     let tracking = connection.listening.tracking();
     match body {
@@ -80,7 +80,7 @@ fn write_push(connection: &mut Connection, own: Client, body: Body) {
     }
 }
 
-/// RESP2 has a form for it only while the client is a subscriber.
+/// A RESP2 client gets invalidations only as a subscribed REDIRECT target.
 fn write_invalidation(connection: &mut Connection, keys: Option<&[Name]>) {
     let protocol = connection.protocol;
     let is_redirected = connection.listening.is_target && connection.is_subscribed();

@@ -20,9 +20,9 @@ pub(super) struct Unreleased {
 
 #[derive(Default)]
 pub(super) struct Pushes {
-    /// Made in this turn, by the core of their client.
+    /// Pushes created in this turn, by the recipient's core.
     pub outgoing: BTreeMap<u16, Vec<Push>>,
-    /// For this core's clients, each with the core that made it.
+    /// Pushes for this core's clients, each with the sending core.
     pub incoming: VecDeque<(u16, Push)>,
 }
 

@@ -1,5 +1,5 @@
-//! SUBSCRIBE, UNSUBSCRIBE and related commands. A client's subscriptions lie on its core; the other
-//! cores know how many each core has.
+//! SUBSCRIBE, UNSUBSCRIBE and related commands. A client's subscriptions are stored on its core;
+//! the other cores keep only counts.
 
 use base::limits::DEFERRED_ENDS_MAX;
 use base::machine::io::ConnId;
@@ -24,8 +24,8 @@ pub fn refused_while_subscribed(full_name: &str) -> CommandError {
 }
 
 impl Pubsub {
-    /// Any of the six. Each name has a confirmation of its own; they come once every core knows.
-    /// Returns the news for the other cores, and the confirmations.
+    /// Runs (P|S)SUBSCRIBE or (P|S)UNSUBSCRIBE. Returns the update for the other cores, and the
+    /// confirmations (one per name) to send once every core has applied it.
     pub(crate) fn subscribe(
         &mut self,
         context: &Context,
@@ -33,7 +33,7 @@ impl Pubsub {
         (spec, period): (&'static CommandSpec, u32),
         args: Args<'_>,
     ) -> (Option<Question>, Vec<u8>) {
-        // The commands of the Sentinel port take another way.
+        // Commands on the Sentinel port take another path, and are not split across turns.
         let names_max = if connection.is_sentinel { usize::MAX } else { context.piece_names() };
         let args = connection.first_piece((spec, period), args, names_max);
         let (kind, comes) = meaning_of(spec.name);
@@ -52,7 +52,7 @@ impl Pubsub {
             text.extend_from_slice(if own.is_empty() { UNSUBSCRIBED } else { SUBSCRIBED });
         }
         connection.subscriptions = (!own.is_empty()).then_some(own);
-        // The channels of that port are apart from those of the data.
+        // Sentinel channels are separate from ordinary channels.
         let changed = if connection.is_sentinel { Vec::new() } else { changed };
         let change = self.change_own(context, connection.id, kind, comes, changed);
         (change.map(Question::Subscriptions), text)
@@ -65,7 +65,7 @@ impl Pubsub {
         }
     }
 
-    /// A client goes. If it has very many subscriptions, they end over the next turns.
+    /// On disconnect, spreads the removal of very many subscriptions over the next turns.
     pub(crate) fn defer_departure(&mut self, context: &Context, connection: &mut Connection) {
         let may_defer = !connection.is_sentinel && self.departed.len() < DEFERRED_ENDS_MAX;
         let has_many = |own: &mut Box<Subscriptions>| {
@@ -75,7 +75,7 @@ impl Pubsub {
         self.departed.extend(own.map(|own| (connection.id, own)));
     }
 
-    /// Ends a piece of those.
+    /// Removes one batch of a disconnected client's subscriptions.
     #[inline]
     pub(crate) fn end_departures(&mut self, context: &mut Context) {
         let Some((conn, mut own)) = self.departed.pop() else { return };
@@ -98,7 +98,7 @@ impl Pubsub {
         }
     }
 
-    /// Changes this core's directory; returns what the others have to hear, if anything.
+    /// Updates this core's directory. Returns the change to send to the other cores, if any.
     pub(super) fn change_own(
         &mut self,
         context: &Context,
@@ -118,7 +118,7 @@ impl Pubsub {
         told.then(|| Change { core: context.id, kind, comes, names: names.into() })
     }
 
-    /// Another core's clients have changed what they listen to.
+    /// Applies another core's subscription changes.
     pub(crate) fn note_subscriptions(&mut self, change: &Change) {
         let who = Who::Core(change.core);
         for name in change.names.iter() {
@@ -166,7 +166,7 @@ fn remove_named(
     removed
 }
 
-/// Without any there is one confirmation all the same, of nothing.
+/// UNSUBSCRIBE without names. With no subscription, it still confirms once, with a null name.
 fn remove_any(
     own: &mut Subscriptions,
     saying: &mut Confirmations<'_>,
@@ -185,7 +185,7 @@ fn remove_any(
     removed
 }
 
-/// What a client is told, a message for each name.
+/// Builds the confirmations for a client, one per name.
 struct Confirmations<'a> {
     connection: &'a Connection,
     verb: &'static str,

@@ -1,5 +1,5 @@
-//! The tracking table of one shard: the clients that may have cached each key. It stays at the
-//! shard's home. As in Redis, a name stands for the keys of all databases.
+//! The tracking table of one shard: the clients that may have cached each key. It stays on the core
+//! that owns the shard. As in Redis, a name stands for the keys of all databases.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::connection::subscriptions::Name;
 #[derive(Default)]
 pub struct Tables {
     pub(super) by_shard: BTreeMap<u16, Tracked>,
-    /// To be freed in slices.
+    /// Dropped tables, to be freed incrementally.
     pub(super) discarded: Vec<Tracked>,
     /// By BCAST prefix: the keys that this turn changed, each with its writer if it had only one.
     pub(super) broadcast: BTreeMap<Name, BTreeMap<Name, Option<Client>>>,
@@ -38,7 +38,7 @@ pub(super) struct Tracked {
     table: Table<TrackedKey>,
     /// Pairs of a key and a reader.
     pub items: usize,
-    /// Of the entries, without their readers.
+    /// Memory of the entries, excluding their reader lists.
     key_bytes: usize,
 }
 
@@ -65,7 +65,7 @@ impl Tracked {
         self.table.len()
     }
 
-    /// A list of readers may be half empty.
+    /// Estimated memory. A reader list may be only half full.
     pub fn bytes(&self) -> usize {
         self.key_bytes + self.items * 2 * size_of::<Client>()
     }
@@ -103,7 +103,7 @@ impl Tracked {
         self.remove(&key)
     }
 
-    /// Frees so many keys of a table that is used no more. True once none is left.
+    /// Frees up to `max` keys of a discarded table. Returns true once it is empty.
     pub fn free_slice(&mut self, max: usize) -> bool {
         self.table.drain_slice(max, drop)
     }

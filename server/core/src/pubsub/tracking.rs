@@ -50,7 +50,7 @@ impl Pubsub {
         });
     }
 
-    /// All cores have answered a client's question. If that was for REDIRECT, tracking begins.
+    /// Called once all cores have answered a request. Starts tracking if it was a REDIRECT lookup.
     pub(crate) fn on_answered(
         &mut self,
         context: &mut Context,
@@ -131,7 +131,7 @@ struct Options<'a> {
     prefixes: Vec<&'a [u8]>,
 }
 
-/// The new options, which are `None` for OFF, and the id behind REDIRECT.
+/// The new options, which are `None` for OFF, and the id after REDIRECT.
 fn parse_tracking(
     args: Args<'_>,
     old: Option<&Tracking>,

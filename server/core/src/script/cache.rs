@@ -1,4 +1,4 @@
-//! The scripts that a core knows, and what it has learnt of each.
+//! A core's script cache, with hints from each script's earlier runs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use crate::mesh::scripts::{Load, Script};
 #[derive(Default)]
 pub struct Cache {
     scripts: BTreeMap<Sha, Cached>,
-    /// Those that may be evicted, the next one first.
+    /// Evictable scripts, in eviction order.
     unpinned: VecDeque<Sha>,
-    /// Functions of scripts that are gone, for the sandbox to free.
+    /// Functions of removed scripts, for the sandbox to free.
     pub(super) retired: Vec<Function>,
     pub(super) bytes: usize,
     pub(super) evicted: u64,
-    /// Counts loads and flushes. Other nodes get them in this order.
+    /// Sequence number of loads and flushes. Other nodes receive them in this order.
     position: u64,
     noticed: u64,
     by_position: BTreeMap<u64, Sha>,
@@ -28,21 +28,21 @@ pub struct Cache {
 
 pub struct Cached {
     pub script: Arc<Script>,
-    /// From its first run on this core.
+    /// Set at the script's first run on this core.
     pub(super) function: Option<Function>,
-    /// It has run again since eviction last looked at it.
+    /// The script has run since eviction last considered it.
     pub(super) was_used: bool,
     pub habits: Habits,
     pub(super) load: Load,
     pub(super) position: u64,
 }
 
-/// What a core has learnt from the runs of a script or function.
+/// Scheduling hints from earlier runs of a script or function.
 #[derive(Clone, Copy, Default)]
 pub struct Habits {
-    /// It has needed a shard that none of its keys names: it starts with all.
+    /// A run needed a shard outside its declared keys, so later runs start with all shards.
     pub roams: bool,
-    /// Its last run took more than one slice: it starts as a long job.
+    /// The last run took more than one time slice, so the next starts as a long job.
     pub is_long: bool,
 }
 
@@ -59,7 +59,7 @@ impl Cache {
         self.scripts.get_mut(sha)
     }
 
-    /// Whether a script has come or a flush has happened since the last call.
+    /// Whether a load or flush has happened since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.noticed, self.position) != self.position
     }
@@ -68,7 +68,7 @@ impl Cache {
         self.position
     }
 
-    /// Its position and stamp.
+    /// The position and timestamp of the last flush.
     pub(super) fn last_flush(&self) -> (u64, u64) {
         self.last_flush
     }

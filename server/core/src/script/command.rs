@@ -29,7 +29,7 @@ impl Scripts {
         }
     }
 
-    /// A follower caches the scripts that it passes on: the leader may fail before it shares them.
+    /// A follower caches the scripts that it proxies: the leader may fail before sharing them.
     pub fn note_passed_on(
         &mut self,
         context: &mut Context,
@@ -87,7 +87,7 @@ impl Scripts {
                     ScriptNews::Cached { script, .. } => reply.bulk(&script.sha),
                     _ => reply.ok(),
                 });
-                // The other cores hear of it before the reply leaves.
+                // The update is sent to the other cores before the reply.
                 self.tell(context, news);
             }
             (_, "kill") => inquiries.ask(Question::KillScripts, Purpose::KillScripts),

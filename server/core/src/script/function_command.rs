@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::{Answer, Question};
 
-/// The fate of the libraries that are there.
+/// How existing libraries are treated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Policy {
     Append,
@@ -27,10 +27,10 @@ enum Policy {
 }
 
 impl Scripts {
-    /// Returns the edits of the system keyspace. The reply holds only if they are made.
+    /// Returns the edits of the system keyspace. The reply is valid only if they are applied.
     ///
     /// Cluster clients send a change to each master, and the ports of a node's cores share their
-    /// libraries. So a change that `may_repeat` is no error if it is there already.
+    /// libraries. So a change that `may_repeat` is no error if it is already applied.
     pub fn function_command(
         &mut self,
         context: &Context,
@@ -133,7 +133,7 @@ impl Scripts {
         self.plan(context, sources.iter().map(|source| &source[..]), policy)
     }
 
-    /// Whether a library with just this source is loaded.
+    /// Whether a library with exactly this source is loaded.
     fn has_source(&self, source: &[u8]) -> bool {
         let record =
             split_head(source).ok().and_then(|(name, _)| self.libraries.records.get(&name));
@@ -150,7 +150,7 @@ impl Scripts {
         }
     }
 
-    /// Runs each top level for its declarations, and checks all names.
+    /// Runs each library's top-level code to get its functions, and checks all names.
     fn plan<'a>(
         &mut self,
         context: &Context,

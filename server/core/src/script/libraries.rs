@@ -1,6 +1,6 @@
-//! The functions of a core. They follow the system keyspace.
+//! A core's function libraries, mirrored from the replicated system keyspace.
 //!
-//! A library's top level runs on a core at the first call of one of its functions there.
+//! A library's top-level code runs on a core when one of its functions is first called there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ pub(super) const NOT_FOUND: CommandError = CommandError::new("ERR Function not f
 #[derive(Default)]
 pub struct Libraries {
     pub(super) records: Table,
-    /// By their names in lower case.
+    /// Keyed by lowercase name.
     functions: BTreeMap<Vec<u8>, Callable>,
-    /// For the sandbox to free.
+    /// Removed functions, for the sandbox to free.
     pub(super) retired: Vec<Function>,
 }
 
@@ -52,7 +52,7 @@ impl Libraries {
         self.functions.get_mut(&lower_case(name)[..])
     }
 
-    /// Libraries that have not changed keep their state.
+    /// Synchronizes with `records`. Unchanged libraries keep their state.
     pub fn follow(&mut self, records: &Records) {
         let new = records.table(Section::Libraries);
         if Arc::ptr_eq(new, &self.records) {

@@ -1,4 +1,4 @@
-//! The lines of `redis.log`, at a bounded rate.
+//! Rate-limited output of `redis.log`.
 
 use base::limits::SCRIPT_LOG_LINES_PER_S_MAX;
 

@@ -1,10 +1,10 @@
 //! The scripts of a core: their cache and their sandbox. They run as [`crate::jobs`].
 //!
 //! - [`source`]: shebang and compilation. [`cache`]: known scripts. [`command`]: SCRIPT.
-//! - [`sharing`]: the cache on its way to other nodes.
+//! - [`sharing`]: copies the cache to other nodes.
 //! - `libraries`: known functions. `top_level`: their registration. `function_command`: FUNCTION.
 //!
-//! The flows are in `dispatch/scripts.rs` and `dispatch/slice.rs`.
+//! Scripts are run by `dispatch/scripts.rs` and `dispatch/slice.rs`.
 
 pub mod cache;
 pub mod command;
@@ -49,9 +49,9 @@ pub struct Scripts {
     pub cache: Cache,
     pub sharing: sharing::Sharing,
     libraries: Libraries,
-    /// Made for the first script. A slice takes it out.
+    /// Created for the first script. Taken out while a script runs.
     pub sandbox: Option<Box<Sandbox>>,
-    /// A turn has something to do here.
+    /// `end_turn` has work to do.
     pub is_active: bool,
     spare: Option<Box<Job>>,
     undone: u64,
@@ -66,7 +66,7 @@ impl Scripts {
         }
     }
 
-    /// The script of an EVAL or related commands if it is cached, or the function of an FCALL.
+    /// Flags and hints of the cached script or function that a command calls.
     pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, Habits)> {
         match calls_function(spec) {
             true => self.libraries.get(args.at(1)).map(|known| (known.flags, known.habits)),
@@ -77,13 +77,13 @@ impl Scripts {
         }
     }
 
-    /// The libraries may have changed.
+    /// Synchronizes the libraries with the system keyspace.
     pub fn follow(&mut self, context: &Context) {
         self.libraries.follow(context.system.records());
         self.is_active |= self.sandbox.is_some();
     }
 
-    /// Whether a command is a script that has promised not to write.
+    /// Whether a command is a script with the `no-writes` flag.
     pub fn only_reads(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.is_script()
             && match self.find(spec, args) {
@@ -98,8 +98,8 @@ impl Scripts {
         job
     }
 
-    /// Gives a job the run of a command's script, if `admit` takes its flags. Returns whether the
-    /// script was long the last time.
+    /// Starts a command's script in `job`, if `admit` accepts its flags. Returns whether the
+    /// script's last run was long.
     pub fn start(
         &mut self,
         context: &mut Context,
@@ -148,7 +148,7 @@ impl Scripts {
         Ok(habits.is_long)
     }
 
-    /// Notes something about the script that a job ran last.
+    /// Updates the hints of the script that a job ran last.
     pub fn learn(&mut self, job: &Job, note: impl FnOnce(&mut Habits)) {
         let habits = job.callee.as_ref().and_then(|callee| match callee {
             Callee::Script(sha) => Some(&mut self.cache.get_mut(sha)?.habits),
@@ -159,7 +159,7 @@ impl Scripts {
         }
     }
 
-    /// An attempt was undone: the job is as new.
+    /// Resets a job after an attempt was undone.
     pub fn reset(&mut self, job: &mut Job, db: u16) {
         self.undone += u64::from(!job.touched.is_empty());
         if let (Some(sandbox), Some(run)) = (&mut self.sandbox, job.run.take()) {
@@ -169,7 +169,7 @@ impl Scripts {
         self.is_active = true;
     }
 
-    /// Keeps a job that has ended for the next one.
+    /// Keeps a finished job's allocation for reuse.
     pub fn keep(&mut self, mut job: Box<Job>) {
         let mut replies = std::mem::take(&mut job.replies);
         replies.clear();
@@ -180,7 +180,7 @@ impl Scripts {
         self.is_active |= self.has_garbage();
     }
 
-    /// News for this core and all others.
+    /// Applies a cache update on this core and sends it to all other cores.
     pub fn tell(&mut self, context: &mut Context, news: ScriptNews) {
         for core in context.other_cores() {
             context.outbox.send(core, Message::Scripts(Box::new(news.clone())));
@@ -193,7 +193,7 @@ impl Scripts {
         match news {
             ScriptNews::Cached { script, load } => {
                 let spared = self.cache.insert(script, load);
-                // Other nodes do not see that these are in use, and evict them now.
+                // Share these scripts again: other nodes do not see their use, and evict them now.
                 for script in if context.config.is_member() { spared } else { Vec::new() } {
                     if self.cache.get(&script.sha).is_some() {
                         self.tell(context, self.loaded(context, script, false, Source::Client));
@@ -204,7 +204,7 @@ impl Scripts {
         }
     }
 
-    /// Frees a slice of what scripts have left.
+    /// Frees removed functions and runs one step of Lua garbage collection.
     pub fn end_turn(&mut self, jobs: &LongJobs) {
         let collects = jobs.is_idle() && self.has_garbage();
         if let Some(sandbox) = &mut self.sandbox {

@@ -16,9 +16,9 @@ use super::Scripts;
 use crate::context::Context;
 use crate::mesh::scripts::{Load, ScriptNews, Source};
 
-/// Sources in one message. The receiver compiles them in one turn, in about 3 ms.
+/// Source bytes per message. The receiver compiles them in one turn, in about 3 ms.
 const MESSAGE_BYTES: usize = 32 << 10;
-/// A longer script stays at its node: compiling it would stall every other one.
+/// A longer script is not shared: compiling it would stall the other nodes.
 const SOURCE_BYTES_MAX: usize = 4 << 20;
 
 const PINNED: u8 = 1;
@@ -32,12 +32,12 @@ pub struct Sharing {
 }
 
 struct Peer {
-    /// A restart empties its cache.
+    /// Identifies the peer's process, since a restart empties its cache.
     start: Start,
-    /// The position when this start was first seen. It gets all scripts up to here.
+    /// The cache position when this process was first seen. The peer gets all scripts up to here.
     first_seen: u64,
     received: u64,
-    /// The position of the message in progress, and the time to repeat it.
+    /// The position of the message in flight, and when to resend it.
     sent: Option<(u64, u64)>,
 }
 
@@ -95,7 +95,7 @@ impl Scripts {
         Some([&through.to_le_bytes()[..], &flush_stamp.to_le_bytes(), &body].concat())
     }
 
-    /// Takes a message of another node. Returns the receipt for it, if it needs one.
+    /// Handles a message from another node. Returns the receipt to send, if any.
     pub fn on_shared(
         &mut self,
         context: &mut Context,
@@ -120,7 +120,7 @@ impl Scripts {
             let length = u32::from_le_bytes(take(rest)?) as usize;
             let source = if flags & RELAYED == 0 { Source::Node(from) } else { Source::Relay };
             let load = Load { stamp, is_pinned: flags & PINNED != 0, source };
-            // Another release may compile what this one does not.
+            // Skip scripts that the sender's version compiles but this one does not.
             if let Ok(script) = self.compile(rest.split_off(..length)?) {
                 self.tell(context, ScriptNews::Cached { script, load });
             }

@@ -1,4 +1,4 @@
-//! The text of a script and the words of EVAL.
+//! Parses script sources (the shebang line) and EVAL arguments, and compiles scripts.
 
 use engine::args::Args;
 use engine::error::CommandError;
@@ -16,7 +16,7 @@ pub fn count_keys(args: Args<'_>, no_number: CommandError) -> Result<usize, Comm
     }
 }
 
-/// A script's name, in either case.
+/// Parses a script's SHA-1 digest, ignoring case.
 pub fn parse_sha(word: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(word).ok()?;
     sha.make_ascii_lowercase();
@@ -30,7 +30,7 @@ pub fn compile(sha: Sha, source: &[u8]) -> Result<Script, CommandError> {
     Ok(Script { sha, source: source.into(), flags, code })
 }
 
-/// The body begins with the end of the first line, so that its lines keep their numbers.
+/// The body keeps the shebang's newline, so that line numbers stay correct.
 pub fn split_shebang(source: &[u8]) -> Result<(Flags, &[u8]), CommandError> {
     if !source.starts_with(b"#!") {
         return Ok((Flags::default(), source));

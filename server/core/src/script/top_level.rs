@@ -1,4 +1,4 @@
-//! The run of a library's top-level code. That run cannot pause.
+//! Runs a function library's top-level code, which cannot pause.
 
 use engine::args::Args;
 use engine::error::CommandError;
@@ -12,7 +12,7 @@ use super::log::Log;
 use crate::context::Context;
 use crate::jobs::timer::Timer;
 
-/// The host of the top levels that one command runs. Together they get `script-stall-limit`.
+/// The sandbox host for the libraries that one command loads. They share one `script-stall-limit`.
 pub(super) struct TopLevel<'a> {
     context: &'a Context,
     log: &'a mut Log,
@@ -34,7 +34,7 @@ impl<'a> TopLevel<'a> {
 }
 
 impl Host for TopLevel<'_> {
-    /// A top level has no way to a command.
+    /// Top-level code cannot call commands.
     fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Vec<u8>, _: bool) -> Pace {
         Pace::Stop
     }
@@ -46,7 +46,7 @@ impl Host for TopLevel<'_> {
         }
     }
 
-    /// This and the seed are fixed, so that every core gets the same functions.
+    /// The clock and the seed are fixed, so that every core gets the same functions.
     fn clock_s(&mut self) -> f64 {
         0.0
     }

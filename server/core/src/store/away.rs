@@ -12,7 +12,7 @@ pub struct Figures {
     pub effect_bytes: u64,
     pub unfreed: usize,
     pub blocking_keys: [usize; 2],
-    /// Keys, keys with an expiry, and what the table takes, a database each.
+    /// Per database: keys, keys with an expiry, and table bytes.
     pub databases: [(usize, usize, u64); DATABASE_COUNT],
 }
 
@@ -34,7 +34,7 @@ impl Figures {
 
 #[derive(Default)]
 pub struct Away {
-    /// By shard, as it was when it left last.
+    /// Per shard, as of when it was last lent out.
     pub(crate) figures: Vec<Figures>,
     /// Shards that missed an expiry pass.
     pub(crate) unexpired: Vec<u16>,

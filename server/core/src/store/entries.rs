@@ -18,15 +18,15 @@ use crate::mesh::message::Message;
 use crate::metrics::stages::TurnEnd;
 
 impl Store {
-    /// Notes that a shard of this core has something for its entry.
+    /// Marks an own shard as having content for its open entry.
     pub(crate) fn touch(&mut self, shard: u16) {
         if !self.touched.contains(&shard) {
             self.touched.push(shard);
         }
     }
 
-    /// The entry that must be released before what was read or changed in a shard may be shown,
-    /// and whether that is the one being collected. Notes the shard as touched.
+    /// The entry that must be released before a shard's reads or writes may be shown, and whether
+    /// that is the open entry. Marks a changed own shard as touched.
     pub(crate) fn fence_of(&mut self, context: &Context, shard: u16) -> Option<(u64, bool)> {
         let held = self.shards.get_mut(usize::from(shard))?;
         let (changed, wrote) = (!held.effects.is_empty(), held.wrote());
@@ -55,8 +55,8 @@ impl Store {
         held.is_some_and(|held| held.effects.len() > context.config.entry.closed_bytes)
     }
 
-    /// Whether an operation that needs one of these shards should find new entries.
-    /// A script may have linked others with them.
+    /// Whether open entries should be closed before an operation on these shards. Includes the
+    /// shards that a script may have linked with them.
     pub(crate) fn holds_large_entry(&self, context: &Context, shards: &[u16]) -> bool {
         shards
             .iter()
@@ -83,7 +83,7 @@ impl Store {
         }
     }
 
-    /// The linked open entries become a transaction: its list is final.
+    /// Turns the linked open entries into a transaction, whose participants are then final.
     pub(crate) fn seal_linked(&mut self, context: &Context) -> Option<Arc<Transaction>> {
         if self.transactions.linked.is_empty() {
             return None;
@@ -105,8 +105,7 @@ impl Store {
         Some(transaction)
     }
 
-    /// Whether a shard that is not this core's is linked: the entries have to be sealed before it
-    /// goes home.
+    /// Whether a borrowed shard is linked. If so, the entries must be sealed before it is returned.
     pub(crate) fn links_foreign(&self, context: &Context) -> bool {
         self.transactions.linked.iter().any(|shard| !context.is_home(usize::from(*shard)))
     }
@@ -140,7 +139,7 @@ impl Store {
         }
     }
 
-    /// Gives the times of the turn that ends to the batches that it has moved on.
+    /// Records stage times for the batches that advanced in this turn.
     #[inline(never)]
     pub(crate) fn time_batches(&mut self, context: &mut Context, ended_ns: u64) {
         let (appended, durable) =
@@ -163,7 +162,7 @@ impl Store {
         self.log.as_ref().is_some_and(|log| log.durable() >= lsn)
     }
 
-    /// Whether memory has what is not decided.
+    /// Whether a shard's memory may contain unreleased changes.
     pub(crate) fn is_ahead(&self, shard: ShardId) -> bool {
         let ahead = |held: &Shard| {
             held.open_index() > self.release.point(shard).0 + 1 || !held.effects.is_empty()

@@ -16,14 +16,14 @@ pub enum Waiter {
     Connection(ConnId),
     /// Answers for connections of another core.
     Answers { core: u16, answers: Box<Answers> },
-    /// A gathering of another core that touched a shard of this core.
+    /// A gathering (cross-core command) of another core that used a shard of this core.
     Gathering { core: u16, id: u64 },
 }
 
-/// A core; with per-shard leaders, with the shard that its answers rest on.
+/// The receiving core and, with per-shard leaders, the shard that the answers depend on.
 pub type Destination = (u16, u16);
 
-/// The entries closed in one turn, and who waits for them.
+/// The entries closed in one turn, and their waiters.
 #[derive(Debug, Default)]
 struct Batch {
     number: u64,
@@ -35,7 +35,7 @@ struct Batch {
     waiters: Vec<Waiter>,
     /// Replies for other cores' connections, batched by [`Destination`].
     answers: Vec<(Destination, Box<Answers>)>,
-    /// Its waiters were told before it was durable.
+    /// The waiters were notified without waiting for durability.
     told: bool,
 }
 
@@ -43,12 +43,12 @@ struct Batch {
 pub struct Gate {
     /// Closed batches whose write is in progress, oldest first.
     closed: VecDeque<Batch>,
-    /// Durable ones, of which something waits for a transaction's other parts.
+    /// Durable batches that await release, for example of a transaction's other entries.
     durable: VecDeque<Batch>,
     open: Batch,
     spare: Vec<Batch>,
     last_number: u64,
-    /// What this turn has done to the batches, until they are timed at its end.
+    /// This turn's batch state changes, consumed by the stage timing at its end.
     pub news: Vec<BatchNews>,
 }
 
@@ -69,8 +69,8 @@ impl Gate {
         Ok(())
     }
 
-    /// As [`Gate::wait`] for the answer to a command of another core's connection. False if nothing
-    /// is in progress: then it may leave at once.
+    /// As [`Gate::wait`], for the reply to another core's client. Returns false if no batch is in
+    /// flight, so that the reply can be sent immediately.
     pub fn wait_with_answer(
         &mut self,
         core: Destination,
@@ -101,7 +101,7 @@ impl Gate {
         }
     }
 
-    /// Notes an entry that was appended to the log under this number.
+    /// Records an entry that was appended to the log at `lsn`.
     pub fn add_entry(&mut self, shard: u16, index: u64, lsn: Lsn) {
         self.open.entries.push((shard, index));
         self.open.lsn = lsn;
@@ -120,7 +120,7 @@ impl Gate {
         self.closed.push_back(std::mem::replace(&mut self.open, fresh));
     }
 
-    /// Takes every batch that is durable: `commit` is told of each entry.
+    /// Advances the batches that are now durable, and calls `commit` for each of their entries.
     pub fn on_durable(&mut self, durable: Lsn, mut commit: impl FnMut(u16, u64)) {
         while self.closed.front().is_some_and(|batch| batch.lsn <= durable) {
             let Some(batch) = self.closed.pop_front() else { break };
@@ -129,7 +129,7 @@ impl Gate {
         }
     }
 
-    /// Opens every durable batch of which nothing is unreleased any more. `released` gives a
+    /// Collects the waiters of every durable batch that is fully released. `released` gives a
     /// shard's highest released index.
     pub fn tell_released(&mut self, tell: &mut Vec<Waiter>, released: impl Fn(u16) -> u64) {
         let mut at = 0;
@@ -221,7 +221,7 @@ impl Batch {
     }
 }
 
-/// Batches kept for use again: a few more than writes in flight.
+/// Batches kept for reuse: a few more than the writes in flight.
 const SPARE_BATCHES_MAX: usize = 8;
 
 #[cfg(test)]
@@ -269,7 +269,7 @@ mod tests {
             gate.add_entry(shard, u64::from(lsn), Lsn(u64::from(lsn)));
             gate.close();
         }
-        // It has seen shard 0's entry, and waits with the last batch.
+        // This client has read shard 0's entry, and waits with the last batch.
         gate.wait(conn(4), &[(0, 1)], false).unwrap();
         let mut told = Vec::new();
         gate.on_durable(Lsn(3), |_, _| {});

@@ -1,4 +1,4 @@
-//! The shards that a command needs, and the keys that serve a blocked one.
+//! Determines the shards that a command needs, and whether a blocked command can be served.
 
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
@@ -49,7 +49,7 @@ impl Store {
         needed
     }
 
-    /// With per-shard leaders: those that this node leads.
+    /// With per-shard leaders, only the shards that this node leads.
     pub(crate) fn all_shards(&self) -> ShardSet {
         (0..self.shards.count() as u16).filter(|it| !self.shards.is_hidden((*it).into())).collect()
     }
@@ -59,14 +59,14 @@ impl Store {
         needed.iter().all(|shard| self.shards.holds(usize::from(*shard)))
     }
 
-    /// The shards of a command that was routed before. A scan goes on to others that are here now.
+    /// The held shards of an already routed command. A scan continues into further held shards.
     pub(crate) fn shards_in_hand(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
         let mut needed = self.shards_needed(spec, args);
         needed.retain(|shard| self.shards.holds(usize::from(*shard)));
         needed
     }
 
-    /// Shards that EXEC or WATCH needs, which no key specification tells.
+    /// The shards that EXEC or WATCH needs, which no key specification describes.
     pub(crate) fn shards_of_session_command(
         &self,
         connection: &Connection,
@@ -89,7 +89,7 @@ impl Store {
         needed
     }
 
-    /// A woken reader has found nothing, so the lines of its keys go on without it.
+    /// A woken reader found nothing, so the next waiters on its keys are resumed.
     pub(crate) fn signal_keys(&mut self, db: u16, blocked: &BlockedCommand) -> ShardSet {
         let mut signalled = ShardSet::new();
         for key in blocked.keys.iter().map(|at| blocked.command.as_args().at(*at)) {
@@ -112,8 +112,8 @@ impl Store {
         Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
     }
 
-    /// What a waiting client runs with the shards that are held here: of several keys, any of which
-    /// it waits for, those that are here. `None` if it needs more than is here.
+    /// Rewrites a command that blocks on any of several keys to name only the keys held by this
+    /// core. `None` if the command needs other shards.
     pub(super) fn command_in_hand(&self, blocked: &BlockedCommand) -> Option<OwnedArgs> {
         let ServedBy::AnyKey { count_at } = blocked.served_by else { return None };
         let args = blocked.command.as_args();
@@ -146,8 +146,8 @@ impl Store {
             .then(|| self.command_in_hand(blocked).unwrap_or_else(|| blocked.command.clone()))
     }
 
-    /// Whether a blocked command can do with the shards held here. A pop takes from the first of
-    /// its keys that has something, so no key before that one may be elsewhere.
+    /// Whether the shards held here suffice for a blocked command. A pop takes from its first
+    /// non-empty key, so no earlier key may be on another core.
     pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
         let serves = |at: &usize| {
             let (_, value) = self.look_at(context, db, blocked.command.as_args().at(*at))?;
@@ -159,14 +159,14 @@ impl Store {
             && (!blocked.readings.is_empty() || before_served.all(|seen| seen.is_some()))
     }
 
-    /// Whether clients of other cores are served first, which they are once these shards are home.
+    /// Whether blocked clients of other cores must be served first, once these shards are returned.
     pub(crate) fn owes_waiters(&self, shards: &[u16]) -> bool {
         let held = shards.iter().filter_map(|shard| self.shards.get(usize::from(*shard)));
         held.into_iter().any(|held| held.waiters.has_ready())
     }
 }
 
-/// Where the key stands of a command that has just one, whatever its arguments: the usual case.
+/// The key's position, for the usual command that always has exactly one key.
 fn single_key_at(spec: &CommandSpec) -> Option<usize> {
     match spec.keys {
         [KeySpec { begin: Begin::Index(at), find: Find::Range { last: 0, .. }, .. }]

@@ -33,7 +33,7 @@ impl Store {
         if outgrown && lack == Lack::Space { OUTGROWN } else { refusal(lack) }
     }
 
-    /// Why not even deletions may be written to it.
+    /// The error to report if the log cannot accept even deletions.
     pub(crate) fn refuse_entries(&self) -> Option<&'static str> {
         self.log.as_ref()?.spent_for().map(refusal)
     }

@@ -30,15 +30,15 @@ use crate::mesh::spread::LocalLeadState;
 pub struct Store {
     /// This core's shards that are not lent out, and any that it has borrowed.
     pub shards: Shards,
-    /// Highest released index of each own shard. Kept here too, as the shard may be away when its
-    /// log write ends.
+    /// Highest released index of each own shard. Duplicated here, since the shard may be lent out
+    /// when its log write completes.
     pub released: Vec<u64>,
     pub away: Away,
-    /// By shard: nothing may change it now. Empty with a single leader.
+    /// Per shard: whether changes are forbidden now. Empty with a single leader.
     pub frozen: Vec<bool>,
-    /// The newest export without a client. It is kept for shards that were away at the time.
+    /// The newest export whose client is gone. Kept for shards that were lent out at the time.
     abandoned_export: Option<i64>,
-    /// Shards that were thrown away, to be freed in slices.
+    /// Discarded shards, to be freed incrementally.
     pub graves: Vec<Box<Shard>>,
 
     /// Own shards whose entry has effects, in the order in which they were first touched.
@@ -46,11 +46,11 @@ pub struct Store {
     pub transactions: Transactions,
     /// `None` with `--durability none`.
     pub log: Option<LogWriter>,
-    /// The last record of the log that this start had to write before anything else.
+    /// The last of the log records that had to be written first at startup.
     pub start_lsn: Lsn,
     pub next_segment_retry_ns: u64,
 
-    /// Up to where each own shard is decided.
+    /// The release point of each own shard.
     pub release: Release,
     pub gate: Gate,
     /// Waiters that the gate has let through, until they are notified.
@@ -86,14 +86,14 @@ impl Store {
         }
     }
 
-    /// What is known of this core's shards, be they here or away.
+    /// Statistics of this core's own shards, including lent-out ones.
     pub(crate) fn figures(&self, context: &Context) -> impl Iterator<Item = Figures> {
         let own = (0..self.shards.count()).filter(|shard| context.is_home(*shard));
         own.filter_map(|shard| {
             let away = || self.away.figures.get(shard).cloned();
             let mut figures = self.shards.get(shard).map(Figures::of).or_else(away)?;
             if self.shards.is_hidden(shard) {
-                // Its leader counts these keys.
+                // The shard's leader counts these keys.
                 figures.databases.iter_mut().for_each(|db| (db.0, db.1) = (0, 0));
             }
             Some(figures)
@@ -105,7 +105,7 @@ impl Store {
         (self.frozen, self.shards.hidden) = (vec![true; count], vec![true; count]);
     }
 
-    /// Only while leaders are spread.
+    /// Used only with per-shard leaders.
     pub(crate) fn set_access(&mut self, shard: u16, here: LocalLeadState) {
         self.frozen[usize::from(shard)] = here != LocalLeadState::Serves;
         self.shards.hidden[usize::from(shard)] = here == LocalLeadState::No;
@@ -146,7 +146,7 @@ impl Store {
         self.graves.push(shard);
     }
 
-    /// Frees a slice of what was deleted. Returns whether there is more.
+    /// Frees a bounded amount of deleted data. Returns whether more remains.
     pub(crate) fn free_slice(&mut self, context: &mut Context) -> bool {
         let mut budget = buggify::limit(Point::FreesLittle, FREED_PER_TURN_MAX, 1);
         let mut free = |shard: &mut Shard| {

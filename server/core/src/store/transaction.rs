@@ -1,9 +1,9 @@
-//! Open entries that belong together: what an operation wrote in one shard may rest on what it
-//! wrote or read in another, and after a crash both are there or neither is.
+//! Groups log entries of several shards into atomic transactions. A write in one shard may depend
+//! on a read or write in another, so after a crash either both entries survive or neither.
 //!
-//! Operations of one turn, or of one gathering's trip, that share no shard still become one
-//! transaction: they are in the same writes anyway, and it costs one entry a shard instead of one
-//! for each operation. An entry belongs to one transaction at most.
+//! Multi-shard operations of one event loop pass, or on one set of borrowed shards, become one
+//! transaction even if they share no shard: they are in the same log writes anyway, and this costs
+//! one entry per shard instead of one per operation. An entry is in at most one transaction.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use replication::release::Transaction;
 
 /// The transactions of a core's open entries.
 pub struct Transactions {
-    /// By shard of this core: the transaction of a gathering that its open entry is a part of.
+    /// Per own shard: the sealed transaction that its open entry belongs to.
     open: Vec<Option<Arc<Transaction>>>,
     /// Shards held here whose open entries will be one transaction.
     pub(crate) linked: ShardSet,
@@ -24,7 +24,7 @@ pub struct Transactions {
 }
 
 impl Transactions {
-    /// Names are unique by the start's `incarnation`.
+    /// `incarnation` makes transaction ids unique across restarts.
     pub fn new(core: u16, node: u64, incarnation: Incarnation, shards: usize) -> Transactions {
         Transactions {
             open: vec![None; shards],
@@ -54,7 +54,7 @@ impl Transactions {
         self.linked.clear();
     }
 
-    /// A shard came home with an open entry that is part of this.
+    /// Records that an own shard's open entry belongs to `transaction`.
     pub fn put(&mut self, shard: u16, transaction: Arc<Transaction>) {
         let before = self.open[usize::from(shard)].replace(transaction);
         assert!(before.is_none(), "an entry belongs to one transaction");

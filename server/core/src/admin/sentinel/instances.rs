@@ -1,4 +1,4 @@
-//! The nodes in the fields of a Sentinel. Times of pings and offsets are 0.
+//! Describes the nodes in Sentinel's reply format. Ping times and offsets are 0.
 
 use std::fmt::Display;
 

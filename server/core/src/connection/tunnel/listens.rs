@@ -1,7 +1,7 @@
-//! A follower's knowledge of what its client tracks or monitors at the leader.
+//! A follower's record of whether its proxied client uses tracking or MONITOR at the leader.
 //!
-//! It is taken from the commands that are passed on, whatever their replies. A client that is
-//! wrongly counted in is only disconnected at a failover.
+//! It is inferred from the proxied commands, regardless of their replies. A false positive only
+//! disconnects the client at a failover.
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
@@ -10,9 +10,9 @@ use engine::command::spec::CommandSpec;
 pub struct Listens {
     tracks: bool,
     pub monitors: bool,
-    /// The leader has said that invalidations are redirected to this client.
+    /// The leader has reported that invalidations are redirected to this client.
     pub is_target: bool,
-    /// CLIENT CACHING holds for the next command that the leader gets.
+    /// CLIENT CACHING applies to the next command sent to the leader.
     pub is_caching_given: bool,
 }
 

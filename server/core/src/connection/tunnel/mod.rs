@@ -25,16 +25,16 @@ pub struct Tunnel {
     pub(crate) listens: Listens,
     /// An incomplete push, buffered so that no local reply lands in the middle of it.
     pub(crate) message: Vec<u8>,
-    /// That message is a resolved command, and not for the client.
+    /// `message` is a blocked command as rewritten by the leader, not output for the client.
     pub(crate) is_resolving: bool,
     /// The session state last queued for the leader, and whether it may have changed since.
     pub(crate) session: Vec<u8>,
     pub(crate) session_stale: bool,
     /// Commands of an answered EXEC that change the session here too.
     pub(crate) session_changes: Vec<OwnedArgs>,
-    /// To be sent before commands.
+    /// Bytes to send before any command.
     pub(crate) preface: Vec<u8>,
-    /// The leader's hello, as far as it has come.
+    /// The part of the leader's handshake received so far.
     pub(crate) welcome: Vec<u8>,
     pub(crate) sending: bool,
     /// The connection to the leader is half-closed.
@@ -48,7 +48,7 @@ pub struct Tunnel {
     /// Since when the connected node has no longer been the leader.
     pub(crate) strays_since_ns: Option<u64>,
     pub(crate) marked: bool,
-    /// It waits for its turn to connect.
+    /// The tunnel is queued for a connection attempt.
     pub(crate) is_in_line: bool,
 }
 
@@ -77,7 +77,7 @@ pub(crate) enum Upstream {
         conn: ConnId,
         node: NodeId,
         own: Box<Hello>,
-        /// It has not proven yet that it has the cluster's token.
+        /// Present until the leader has proven that it has the cluster token.
         caller: Option<Box<Caller>>,
     },
     Open {
@@ -99,14 +99,14 @@ impl Upstream {
     }
 }
 
-/// What a client's next command waits for, beside a tunnel.
+/// The condition that a proxied client's next command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// Everything that was passed on is answered.
+    /// All proxied commands are answered.
     Empty,
     /// The queue has room again.
     Room,
-    /// Replies of this node have left.
+    /// Locally generated replies have been sent.
     Local,
 }
 

@@ -13,7 +13,7 @@ use replication::fault::{Fault, is_planted};
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
 
-/// What a command means for keys that are watched.
+/// How a command affects watches and subscriptions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     #[default]
@@ -22,17 +22,17 @@ pub enum Kind {
     Unwatch,
     /// SUBSCRIBE or related commands.
     Subscribe,
-    /// MULTI, what was queued, and EXEC: replies to all but the last are not the client's.
+    /// MULTI, the queued commands, and EXEC. Only the last reply goes to the client.
     Exec,
 }
 
-/// One command, or a reply that was made here and has its place in line.
+/// A proxied command, or a local reply that keeps its place in the order.
 #[derive(Debug, Default)]
 pub struct Passed {
     pub kind: Kind,
     /// CLIENT REPLY OFF or SKIP.
     pub silent: bool,
-    /// It changes nothing: may be run twice.
+    /// The command changes nothing, so it is safe to repeat.
     pub harmless: bool,
     /// A read, which might overload the leader.
     pub reads: bool,
@@ -41,11 +41,11 @@ pub struct Passed {
     pub is_blocked: bool,
     /// The blocking timeout, if any.
     pub patience: Option<Box<BlockingTimeout>>,
-    /// Replies before the one that is the client's.
+    /// The number of replies to discard before the client's reply.
     pub hidden: usize,
     /// The protocol for locally generated replies.
     pub protocol: Protocol,
-    /// What a transaction changes of the session, once it has run.
+    /// A transaction's session changes, applied locally once it has run.
     pub after: Vec<OwnedArgs>,
     /// A local reply that replaces the leader's.
     pub(crate) instead: Option<Box<[u8]>>,
@@ -70,7 +70,7 @@ pub struct Queue {
     begun: bool,
 }
 
-/// Used bytes in front are given up from here on.
+/// Answered bytes at the front of `text` are discarded beyond this size.
 const USED_BYTES_MAX: usize = 64 * 1024;
 
 impl Queue {
@@ -82,7 +82,7 @@ impl Queue {
         self.passed.len()
     }
 
-    /// Text that is kept.
+    /// The size of the unanswered commands.
     pub fn bytes(&self) -> usize {
         self.text.len() - self.used
     }
@@ -105,13 +105,13 @@ impl Queue {
         self.passed.iter().any(|passed| passed.blocking)
     }
 
-    /// The next command waits for a key, and no leader has heard of it.
+    /// Whether the first command is a blocking write that has not been sent.
     pub fn will_wait_for_key(&self) -> bool {
         let waits = |passed: &Passed| passed.blocking && !passed.harmless;
         !self.is_under_way() && self.passed.front().is_some_and(waits)
     }
 
-    /// Something of what is here was sent to the leader.
+    /// Whether any queued command is in flight.
     pub fn is_under_way(&self) -> bool {
         self.sent > self.used
     }
@@ -198,7 +198,7 @@ impl Queue {
         self.passed.push_back(Passed { instead: Some(bytes.into()), ..Passed::default() });
     }
 
-    /// The next bytes for the leader, not more than so many.
+    /// Takes up to `bytes_max` unsent bytes for the leader.
     pub fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
         let end = self.text.len().min(self.sent.saturating_add(bytes_max));
         let bytes = self.text[self.sent..end].to_vec();
@@ -206,8 +206,8 @@ impl Queue {
         bytes
     }
 
-    /// A piece of the first one's reply. False if there is none that it can be of: what a
-    /// transaction queues is answered while the rest of it is still to be sent.
+    /// Handles part of the first command's reply. False if no reply is expected. A transaction's
+    /// queued commands may be answered while the rest is still unsent.
     pub fn on_piece(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> bool {
         if !self.is_asked() {
             return false;
@@ -220,7 +220,7 @@ impl Queue {
         true
     }
 
-    /// Whether the first one can be answered: all of it is sent, or a part of a transaction.
+    /// Whether the first command can get a reply: it is fully sent, or a partly sent transaction.
     pub fn is_asked(&self) -> bool {
         self.passed.front().is_some_and(|first| match first.hidden_left {
             0 => first.bytes > 0 && self.used + first.bytes <= self.sent,
@@ -233,7 +233,7 @@ impl Queue {
         self.begun = true;
     }
 
-    /// That reply has ended. Returns what a transaction has changed of the session.
+    /// Handles the end of a reply. Returns a transaction's session changes.
     pub fn on_reply_end(&mut self, array: bool, out: &mut Vec<u8>) -> Vec<OwnedArgs> {
         let Some(first) = self.passed.front_mut() else { return Vec::new() };
         if first.hidden_left > 0 {
@@ -407,7 +407,7 @@ pub fn write_transaction(out: &mut Vec<u8>, commands: &[OwnedArgs]) {
     write_command(out, [EXEC].into_iter());
 }
 
-/// The command whose reply is the client's, at the end of a text.
+/// The length of the trailing command whose reply the client gets; `usize::MAX` for all.
 fn last_bytes(passed: &Passed) -> usize {
     if passed.kind != Kind::Exec {
         return usize::MAX;

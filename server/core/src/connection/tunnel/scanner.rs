@@ -4,18 +4,18 @@ use memchr::memchr;
 
 use super::words::{PUSH_LETTER, RESOLVED_LETTER};
 
-/// What a piece of the stream belongs to.
+/// The kind of a scanned part of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// A reply that goes on.
+    /// An incomplete reply.
     Part,
-    /// A reply that ends here. `array`: it is one, no null and no error.
+    /// The end of a reply. `array`: the reply is an array, not a null or an error.
     Reply { array: bool },
     /// An out-of-band message, or a part of one: no command's reply.
     Push,
     /// An internal message of the leader, with its type letter once complete.
     Inner(Option<u8>),
-    /// No reply begins like this.
+    /// A protocol error.
     Broken,
 }
 
@@ -32,7 +32,7 @@ enum State {
     },
     /// In a line without a length.
     Line,
-    /// In bytes, so many more with their line end.
+    /// In a bulk string, with `left` bytes to go, including the CRLF.
     Bytes {
         left: u64,
     },
@@ -46,7 +46,7 @@ enum State {
 #[derive(Debug, Default)]
 pub struct Scanner {
     state: State,
-    /// Values of this reply that are not over; 0 between replies.
+    /// Unfinished values of this reply; 0 between replies.
     left: u64,
     /// How this reply began.
     push: bool,
@@ -58,7 +58,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// Whether what was looked at ended with the end of a reply, a message or a word.
+    /// Whether the input so far ends at the boundary of a reply or message.
     pub fn is_between(&self) -> bool {
         self.state == State::Kind && self.left == 0
     }
@@ -157,14 +157,14 @@ impl Scanner {
         }
         match kind {
             b'$' | b'=' | b'!' => self.state = State::Bytes { left: value.saturating_add(2) },
-            // An attribute stands before the value that it is of.
+            // An attribute is followed by the value that it describes.
             b'|' => self.go_on(value.saturating_mul(2).saturating_add(1)),
             b'%' => self.go_on(value.saturating_mul(2)),
             _ => self.go_on(value),
         }
     }
 
-    /// An aggregate has begun: so many values follow.
+    /// Starts an aggregate of `values` elements.
     fn go_on(&mut self, values: u64) {
         self.left = self.left.saturating_add(values);
         self.end_value();
@@ -180,7 +180,7 @@ impl Scanner {
 mod tests {
     use super::*;
 
-    /// What comes of a stream, given in pieces of this length.
+    /// Scans a stream in chunks of `piece` bytes.
     fn scan(stream: &[u8], piece: usize) -> Vec<(Vec<u8>, What)> {
         let (mut scanner, mut all, mut open) = (Scanner::default(), Vec::new(), Vec::new());
         for bytes in stream.chunks(piece) {

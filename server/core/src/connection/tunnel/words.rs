@@ -51,10 +51,10 @@ pub const PUSH_LETTER: u8 = b'P';
 pub const SUBSCRIBED_LETTER: u8 = b'S';
 pub const UNSUBSCRIBED_LETTER: u8 = b'U';
 
-/// Said of XREAD alone, which programs that lack this word never pass on.
+/// Sent only for XREAD, which older binaries that lack this message never proxy.
 pub const RESOLVED_LETTER: u8 = b'R';
 
-/// Said of the target of CLIENT TRACKING REDIRECT, unless it is a subscriber.
+/// Sent for the target of CLIENT TRACKING REDIRECT, unless it is a subscriber.
 pub const TARGETED: &[u8] = b"\0T\n";
 pub const TARGETED_LETTER: u8 = b'T';
 
@@ -75,7 +75,7 @@ pub fn write_command<'a>(
     words.for_each(|word| write_word(out, word));
 }
 
-/// Tells a follower that its client's read waits, and the ids that `$` stands for.
+/// Reports to a follower that its client's read is blocked, with `$` resolved to ids.
 pub fn write_resolved(out: &mut Vec<u8>, command: Args<'_>) {
     out.extend_from_slice(&[0, RESOLVED_LETTER, b'\n']);
     write_command(out, command.iter_from(0));
@@ -87,7 +87,7 @@ pub fn write_word(out: &mut Vec<u8>, word: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Where a word stands, as [`write_word`] wrote it, in what [`write_command`] wrote.
+/// The byte range of an argument, including its framing, in the output of [`write_command`].
 pub fn find_word(command: &[u8], place: usize) -> Option<Range<usize>> {
     let line_end = |from: usize| {
         let rest = command.get(from..)?;

@@ -1,9 +1,9 @@
-//! The text of INFO as metrics of Prometheus. Pure; it runs beside the cores.
+//! Converts INFO text to Prometheus metrics. Pure functions, run outside the core threads.
 //!
-//! - `names`: the metric of each field. `page`: the format.
+//! - `names`: the metric of each field. `page`: the exposition format.
 //!
-//! Invariant: a label's value is a name in this program or a number. No text of a client, a script
-//! or a file gets into one.
+//! Invariant: a label value is a name defined in this program, or a number. Text from a client,
+//! script or file never becomes one.
 
 mod names;
 mod page;
@@ -19,7 +19,7 @@ use super::errors::is_own_code;
 use super::snapshot::Snapshot;
 use super::stage_times::STAGES;
 
-/// Adds all that INFO says.
+/// Adds a metric for each field of INFO.
 pub fn add_info(page: &mut Page, info: &str) {
     let (mut description, mut other_errors) = (Vec::new(), 0);
     let add_errors = |page: &mut Page, code: &str, count: u64| {
@@ -32,7 +32,7 @@ pub fn add_info(page: &mut Page, info: &str) {
             add_state(page, name, &[], words, value);
         } else if let Some(code) = field.strip_prefix("errorstat_") {
             let count = value.trim_start_matches("count=").parse().unwrap_or(0);
-            // A script may make a code of a value.
+            // A script may put user data into an error code.
             match is_own_code(code) {
                 true => add_errors(page, code, count),
                 false => other_errors += count,
@@ -49,7 +49,7 @@ pub fn add_info(page: &mut Page, info: &str) {
     page.add("server_info", "Version and main settings", &description, 1);
 }
 
-/// Adds the histograms, of which INFO has percentiles alone.
+/// Adds the histograms, for which INFO has only percentiles.
 pub fn add_histograms(page: &mut Page, sum: &Snapshot) {
     for (command, durations) in &sum.durations {
         let family = ("command_duration_seconds", "Time that a command ran, from samples");

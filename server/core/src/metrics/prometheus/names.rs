@@ -1,7 +1,7 @@
-//! The metrics that fields of INFO become. A number without a row here is shown all the same, as
+//! Maps INFO fields to metric names. A numeric field without a row here is exported as
 //! `quoring_info_field`. A metric whose name ends with `_total` is a counter.
 
-/// Field, metric, meaning. INFO says -1 for "none": there is no sample then.
+/// Field, metric, help text. A value of -1 in INFO means "none", and yields no sample.
 pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("uptime_in_seconds", "uptime_seconds", "Time since the start"),
     ("cores", "cores", "Threads with shards"),
@@ -104,7 +104,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("used_cpu_user", "cpu_user_seconds_total", "Processor time outside the kernel"),
 ];
 
-/// Field, metric, and the words that it can be: each has a sample, 1 for the present one.
+/// Field, metric, possible states. Each state has a sample, which is 1 for the current state.
 pub const STATES: &[(&str, &str, &str)] = &[
     ("writes_refused", "writes_refused", "no disk_full too_many_files log_removed disk_hangs"),
     ("rdb_last_bgsave_status", "checkpoint_status", "ok err"),
@@ -126,12 +126,12 @@ pub const DESCRIPTIONS: &[(&str, &str)] = &[
     ("maxmemory_policy", "maxmemory_policy"),
 ];
 
-/// Lines of several parts: the beginning of the field, and the label that tells them apart. Its
-/// value is the part of that name, or else the rest of the field.
+/// Fields with `key=value` lists: the field's prefix, and the label that distinguishes them. The
+/// label's value is the list item of that name, or else the rest of the field name.
 pub const LISTS: &[(&str, &str)] =
     &[("db", "db"), ("cmdstat_", "command"), ("quoring_peer", "node"), ("quoring_shard", "shard")];
 
-/// Line, part, metric, meaning.
+/// Field prefix, list item, metric, help text.
 pub const PARTS: &[(&str, &str, &str, &str)] = &[
     ("db", "keys", "keys", "Keys of a database"),
     ("db", "expires", "keys_expiring", "Keys with an expiry"),
@@ -150,7 +150,7 @@ pub const PARTS: &[(&str, &str, &str, &str)] = &[
     ("quoring_shard", "applied", "shard_entries_applied", "Entries that readers see"),
 ];
 
-/// Line, part, metric, and the words that it can be.
+/// Field prefix, list item, metric, possible states.
 pub const PART_STATES: &[(&str, &str, &str, &str)] = &[
     ("quoring_peer", "link", "peer_link", "up down"),
     ("quoring_peer", "catch_up", "peer_catch_up", "none memory log checkpoint"),
@@ -159,8 +159,7 @@ pub const PART_STATES: &[(&str, &str, &str, &str)] = &[
 
 const STANDINGS: &str = "following elected serving away aside rebuilding";
 
-/// Beginnings of fields that are names or texts, though they may consist of digits; and those
-/// that the port has without INFO.
+/// Prefixes of fields to skip: text that may look numeric, and values that are exported directly.
 pub const NO_NUMBERS: &[&str] = &[
     "quoring_ready",
     "stage_",

@@ -24,7 +24,7 @@ impl Page {
         write_sample(self.family(name, kind, help), name, labels, value);
     }
 
-    /// `counts` has one more than `ends_ns`, for what is beyond.
+    /// `counts` has one more element than `ends_ns`, for the `+Inf` bucket.
     pub fn add_histogram(
         &mut self,
         (name, help): (&str, &str),

@@ -21,7 +21,7 @@ fn push_exec(queue: &mut Queue, commands: &[&str]) {
     queue.push(passed, None, |text| write_transaction(text, &commands));
 }
 
-/// Whole replies come; what the client gets of them.
+/// Feeds complete replies, and returns the client's output.
 fn answer(queue: &mut Queue, replies: &[&str]) -> String {
     let mut out = Vec::new();
     for reply in replies {
