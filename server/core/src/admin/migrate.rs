@@ -1,11 +1,11 @@
-//! MIGRATE. Only its own client waits for the target (`docs/adr/0041`).
+//! MIGRATE. Only the calling client waits for the target (`docs/adr/0041`).
 //!
-//! The command runs three times, each time with the shards of its keys in hand:
-//! 1. It reads and watches the keys, and waits until their values are released.
-//! 2. It orders the exchange with the target, and waits for its end.
+//! The command runs three times, each time while this core holds the shards of its keys:
+//! 1. It reads and watches the keys, and waits until the values are released (durable and decided).
+//! 2. It starts the exchange with the target, and waits for the result.
 //! 3. It deletes the keys that the target has confirmed and that have not changed.
 //!
-//! Large values are packed beside the core, before the run that needs them.
+//! Large values are serialized on a worker thread, before the run that needs them.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,12 @@
-//! The flow of a cut where leaders are spread (`docs/adr/0058`). The first shard's leader asks.
+//! Takes an archive cut (a consistent point across shards) with per-shard leaders, coordinated by
+//! shard 0's leader (`docs/adr/0058`). A note reports one shard's log position.
 //!
 //! ```text
-//! hold → each core notes its shards → all are noted: release → the notes are committed: confirmed
+//! hold replies → cores send notes → all received: release → noted entries committed: confirmed
 //! ```
 //!
-//! Invariant: when the last note arrives, no client has heard of an entry behind any note. So the
-//! cut has no write without those that were answered before it was sent.
+//! Invariant: when the last note arrives, no client has seen an entry after any noted position. So
+//! a write is in the cut only with all writes that were acknowledged before it was sent.
 
 use archive::spread::MadeCut;
 use base::placement::add_shard;

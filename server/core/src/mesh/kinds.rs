@@ -1,36 +1,34 @@
-//! The kinds of messages between nodes.
+//! Message types between nodes. The last byte of a message is its kind. Integers are little-endian.
 //!
-//! Messages between nodes end with a byte that says what they are. Little-endian:
-//!
-//! | kind | what | bytes before it |
+//! | kind | meaning | payload |
 //! | --- | --- | --- |
-//! | 0 | of the group | the `raft` crate's |
-//! | 1 | piece of a checkpoint | index, the file's length and stamp, offset: u64 each; the piece |
-//! | 2 | how far that has come | index u64, next offset u64; `NAMED` and `DAMAGED`: the file is |
-//! | 3 | the node that hears it was removed from the cluster | nothing |
-//! | 4 | who is in the cluster, for those that were away | roster |
-//! | 5 | a machine has asked to join, elsewhere than at the leader | its directory, its address |
-//! | 6 | the sender's disk is full: it is not to lead | nothing |
-//! | 7 | a node is elsewhere than its cluster has it | its number u64, its address |
-//! | 8 | where clients reach the sender | see `Entrance` |
-//! | 9 | what cluster and Sentinel clients are told of the sender | see `Announcement` |
-//! | 10 | the leader is asked to hand over | u8: 1 to the sender, 0 to any node |
+//! | 0 | Raft message | as encoded by the `raft` crate |
+//! | 1 | checkpoint chunk | index, file length, stamp, offset: u64 each; the data |
+//! | 2 | checkpoint transfer progress | index u64; next offset, `NAMED` (done) or `DAMAGED`: u64 |
+//! | 3 | the receiver was removed from the cluster | none |
+//! | 4 | current membership, for a node that was offline | roster |
+//! | 5 | join request, relayed to the leader | the new node's directory id and address |
+//! | 6 | the sender's disk is full, so it must not lead | none |
+//! | 7 | a node's address has changed | node id u64, address |
+//! | 8 | the sender's client address | see `Entrance` |
+//! | 9 | the sender's endpoint for Cluster and Sentinel clients | see `Announcement` |
+//! | 10 | request to transfer leadership | u8: 1 to the sender, 0 to any node |
 //! | 11 | a follower's system records | revision, time, partly fetched revision, count: u64 each |
-//! | 12 | a lease on them | the report's time u64 |
+//! | 12 | lease on the system records | the report's time u64 |
 //! | 13 | the leader's system records | revision, position: u64 each; records of a checkpoint |
-//! | 15 | the sender's TLS port, ahead of an announcement that has one | u16 |
-//! | 16 | the ports of its cores, ahead of an announcement that has them | cores, step: u16 each |
-//! | 17 | the sender's status, and reports of its shards | see `super::spread` |
-//! | 18 | where the frame's shard is to be | the same |
-//! | 19 | publications of the sender's clients | see `pubsub/nodes.rs` |
-//! | 20 | whether a follower has the frame's shard in memory | u8: 0 asks, 1 says that it has |
-//! | 21 | a step of a cut for the archive | see `super::cuts` |
-//! | 22 | the sender's answer to a split | the roster's revision u64; why not, or nothing |
-//! | 23 | a node's settings and order, or the order's confirmation | JSON |
+//! | 15 | the sender's TLS port, if any, sent before kind 9 | u16 |
+//! | 16 | the sender's per-core ports, if any, sent before kind 9 | cores, step: u16 each |
+//! | 17 | the sender's status and shard reports | see `super::spread` |
+//! | 18 | target placement of the frame's shard | see `super::spread` |
+//! | 19 | pub/sub messages | see `pubsub/nodes.rs` |
+//! | 20 | whether a follower has loaded the frame's shard | u8: 0 query, 1 loaded |
+//! | 21 | a step of an archive cut | see `super::cuts` |
+//! | 22 | the sender's vote on a shard split | roster revision u64; the objection, if any |
+//! | 23 | a node's settings and change request, or its confirmation | JSON |
 //! | 24 | cached scripts, or their receipt | see `script/sharing.rs` |
-//! | 25 | a question for the shard's commit index | a time u64; in the answer also the index u64 |
+//! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
 //! | 28 | the sender's fitness to lead | `Unfit` or 0: u8; its log's latency in µs: u32 |
-//! | 29 | the core of the shard's leader may stall | nothing |
+//! | 29 | the core of the shard's leader may stall | none |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;

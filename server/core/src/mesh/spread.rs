@@ -1,6 +1,6 @@
-//! Messages of a cluster whose leaders are spread, between cores and between nodes.
+//! Messages between cores and between nodes in spread mode, where each shard has its own leader.
 //!
-//! Little-endian, and u64 unless said. A list of nodes is its length (u8) and their numbers.
+//! Integers are little-endian, and u64 unless noted. A node list is a length (u8) and the node ids.
 //!
 //! | message | bytes |
 //! | --- | --- |

@@ -1,5 +1,5 @@
-//! Cached scripts on their way to the other nodes, so that EVALSHA outlives a change of leader
-//! (ADR 61). It lives on the first core, and does no I/O.
+//! Copies cached scripts to the other nodes, so that EVALSHA survives a leader change (ADR 61).
+//! Runs on the coordinator core, and does no I/O.
 //!
 //! | message | bytes, little-endian |
 //! | --- | --- |

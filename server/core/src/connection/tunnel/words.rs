@@ -1,35 +1,35 @@
-//! Words between nodes, among a client's commands: words that no client can send, since they name
-//! no command and are taken from another node, or from this one itself, alone.
+//! Internal messages in the stream of a client that a follower proxies to the leader. Clients
+//! cannot send them: they name no command, and are accepted only from a peer or this node itself.
 //!
-//! | command | what |
+//! | command | meaning |
 //! | --- | --- |
-//! | `\0client id peer local age_ms` | whose commands follow; once, first |
-//! | `\0session db protocol name lib-name lib-ver flags` | how they are to be run from here on |
+//! | `\0client id peer local age_ms` | identifies the client; sent once, first |
+//! | `\0session db protocol name lib-name lib-ver flags` | session state for the next commands |
 //!
-//! The flags are `e` (NO-EVICT), `t` (NO-TOUCH) or `-`. Those of a subscriber end with the bits of
+//! The flags are `e` (NO-EVICT), `t` (NO-TOUCH) or `-`. A subscriber's flags end with the bits of
 //! its node's `notify-keyspace-events` as a decimal number.
 //!
-//! The user's name and generation follow the flags, except for a `default` that may do everything.
-//! A program without users disconnects such a client, whose rights it could not check.
+//! The user's name and generation follow the flags, except for an unrestricted `default` user.
+//! An older binary without ACLs disconnects such a client, whose rights it could not check.
 //!
-//! Neither has a reply. Where a node has become the primary itself, what its clients had waiting is
-//! read again from their own input, with these beside `\0session`:
+//! Neither command has a reply. When the follower itself becomes the leader, it replays its
+//! clients' queued commands as local input, using `\0session` and:
 //!
-//! | command | what |
+//! | command | meaning |
 //! | --- | --- |
-//! | `\0mode on` or `off` | whether replies are wanted |
-//! | `\0say bytes` | a reply that was made already |
-//! | `\0end on`, `off` or `skip` | it was all; CLIENT REPLY as it is now |
+//! | `\0mode on` or `off` | enables or suppresses replies |
+//! | `\0say bytes` | emits an already generated reply |
+//! | `\0end on`, `off` or `skip` | ends the replay, and restores the CLIENT REPLY mode |
 //!
-//! Between replies the primary says
+//! Between replies, the leader may send:
 //!
-//! | word | what |
+//! | message | meaning |
 //! | --- | --- |
-//! | `\0B\n` | what has no reply was not run: ask the new primary |
-//! | `\0C\n` | this client is to be closed |
-//! | `\0P\n` | a message that is no reply follows, though it may look like one |
-//! | `\0R\n` | a command follows that replaces the blocked one, should the next primary be asked |
-//! | `\0S\n` or `\0U\n` | SUBSCRIBE or its kin is done: the client listens to something, or not |
+//! | `\0B\n` | unanswered commands were not run: resend them to the new leader |
+//! | `\0C\n` | disconnect this client |
+//! | `\0P\n` | the next value is a push, even if it looks like a reply |
+//! | `\0R\n` | the next value replaces the blocked command on a resend |
+//! | `\0S\n` or `\0U\n` | a subscription command is done; the client is subscribed, or not |
 //! | `\0T\n` | invalidations are redirected to this client |
 
 use std::ops::Range;

@@ -1,15 +1,15 @@
-//! A lone server becomes the only node of a cluster while it runs (`docs/adr/0043`).
+//! Converts a running standalone server into a one-node cluster (`docs/adr/0043`).
 //!
 //! ```text
-//! prepare beside the first core → hold commands → drain, and end each shard with an empty entry
-//!     → all cores idle for a whole round → node.toml → groups of one → commands go on
+//! prepare in the background → pause commands → drain, and end each shard with an empty entry
+//!     → all cores idle for a whole round → write node.toml → start Raft groups → resume commands
 //! ```
 //!
-//! An idle core can get work from one that is not. So each reports to all others, in rounds. A
-//! report follows whatever its core has sent before. After a round in which no core was busy,
-//! nothing is under way anywhere.
+//! An idle core can still receive work from a busy one, so each core reports to all others, in
+//! rounds. A report arrives after its core's earlier messages. After a round in which no core was
+//! busy, no work is in flight.
 //!
-//! Invariant: when `node.toml` changes, each shard's log calls all its effects decided.
+//! Invariant: when `node.toml` changes, each shard's log marks all its writes as decided.
 
 use std::net::SocketAddr;
 

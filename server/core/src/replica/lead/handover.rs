@@ -1,19 +1,18 @@
-//! A planned hand-over of the lead, for FAILOVER and for the stop of a node that leads: clients'
-//! commands wait, what was executed is committed and its replies leave, another node is told to
-//! stand for election, and clients hear from then on that this node follows. No write is lost, and
-//! of none that was executed the client does not know.
+//! Planned leadership transfer, for FAILOVER and a leader's shutdown. New commands are paused,
+//! executed ones are committed and answered, and the target is asked to campaign. This node then
+//! acts as a follower. No write is lost, and every executed write gets its reply.
 //!
 //! ```text
-//! Approaching ─ a follower lacks little → Draining ─ all is out, it lacks nothing → Transferring
-//! Transferring ─ another node leads → done; for a stop: Lingering → the node stops
-//!              └ not in time → TakingBack: this node gets itself elected, and goes on
+//! Approaching ─ target nearly caught up → Draining ─ replies sent, target caught up → Transferring
+//! Transferring ─ another node leads → done; at shutdown: Lingering → the node stops
+//!              └ timeout → TakingBack: this node is re-elected, and resumes
 //! ```
 //!
-//! The first core decides, the others do as it says ([`Step`]): all groups of the node go to one
-//! node, at once, when every core has nothing under way any more. Until then the leases hold, and
-//! giving up costs nothing; once the word to stand for election is given there is none in this term
-//! (`Group::hand_over`). A core that has said that it is drained begins nothing until the first one
-//! lets it.
+//! The coordinator core decides, and sends each [`Step`] to the other cores. All Raft groups move
+//! to one node together, once no core has work in flight. Until then the leases stay valid and
+//! aborting is free; once the target is asked to campaign, this term has no lease
+//! (`Group::hand_over`). A core that has reported itself drained starts no work until the
+//! coordinator allows it.
 
 use base::limits::{
     HANDOVER_CLOSE_ENTRIES, HANDOVER_DRAIN_NS_MAX, HANDOVER_LINGER_NS_MAX, HANDOVER_QUIET_NS,

@@ -1,13 +1,13 @@
-//! A replica follows, is elected, serves, loses its term.
+//! State transitions of a shard's replica as it gains and loses leadership.
 //!
 //! ```text
-//! Following ─ elected → Elected ─ all shards are, and everything is applied → Serving
-//! Elected   ─ term lost → Following
-//! Serving   ─ a term lost, all committed → Following
-//!           ├ what was executed is in the log → Aside ─ it is decided → Following
-//!           │                                        └ it will not be → Rebuilding
-//!           ├ otherwise → Rebuilding ─ memory read again → Following
-//!           └ another core has the shard in hand → Away ─ it is back → Following or Rebuilding
+//! Following ─ elected → Elected ─ all shards elected, all entries applied → Serving
+//! Elected   ─ deposed → Following
+//! Serving   ─ deposed in any shard, all entries committed → Following
+//!           ├ executed writes are in the log → Aside ─ they are decided → Following
+//!           │                                        └ they will not be → Rebuilding
+//!           ├ otherwise → Rebuilding ─ reloaded from disk → Following
+//!           └ the shard is lent to another core → Away ─ returned → Following or Rebuilding
 //! ```
 //!
 //! [`super::primary`] has the steps that all shards take together.

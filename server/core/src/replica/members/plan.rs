@@ -1,14 +1,14 @@
-//! The nodes of the cluster come and go (`docs/adr/0014`). The members of the first shard's group
-//! are the plan; the primary changes them by one node at a time, and brings the other groups after
-//! it. Nothing else is kept: what is left to do is seen from what the groups' members are.
+//! Membership changes (`docs/adr/0014`). The members of shard 0's Raft group are the plan. The
+//! leader changes them one node at a time, and updates the other groups to match. There is no other
+//! state: the remaining steps are derived from the groups' members.
 //!
 //! ```text
-//! added: learner of the first group → of all → close in all → votes in all others → in the first
-//! to go: marked → leads nothing → out of the first group → out of all
+//! add:    learner in group 0 → in all → nearly caught up → voter in all others → in group 0
+//! remove: marked as leaving → leads no shard → removed from group 0 → from all
 //! ```
 //!
-//! Invariant: who votes in the first group votes in all. Its leader must be able to lead all.
-//! Where leaders are spread only the first group changes here, and the balancer does the rest.
+//! Invariant: a voter in group 0 votes in all groups, since group 0's leader must be able to lead
+//! them all. With per-shard leaders only group 0 changes here, and the balancer does the rest.
 
 use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
 use base::placement::add_shard;

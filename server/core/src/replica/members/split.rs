@@ -1,10 +1,10 @@
-//! The nodes of a cluster agree to split its shards (`docs/adr/0059`). Each then stops, and its
-//! next start rewrites the directory.
+//! The nodes of a cluster agree to split its shards (`docs/adr/0059`). Each node then stops, and
+//! rewrites its data directory at the next start.
 //!
 //! ```text
-//! an order → asked ─ every node has kept the plan → the leader ends its period and settles
-//!                  ─ every node has every entry → decided → all stop
-//!          asked ─ a node refuses, or is late → given up
+//! NODES SPLIT → asked ─ all nodes stored the plan → the leader stops serving, settles transactions
+//!                     ─ all nodes have every entry → decided → all stop
+//!               asked ─ a node refuses, or times out → abandoned
 //! ```
 //!
 //! Invariant: once a split is decided, every node's logs hold the same data, and get no more.

@@ -1,11 +1,11 @@
-//! The move of one shard. Its leader takes a step with each tick; a node that is left out drops its
-//! replica.
+//! Moves a shard to its goal (target voters and leader). The shard's leader takes one step per
+//! tick; a removed node drops its replica.
 //!
 //! ```text
-//! a learner ─ it lacks little → a voter → other voters go → the lead is handed over → it goes too
+//! add learner ─ nearly caught up → promote → remove old voters → hand over → remove old leader
 //! ```
 //!
-//! A goal is kept in memory only. After a failover the balancer sees the members, and repeats it.
+//! Goals are kept only in memory. After a failover the balancer checks the members and resends.
 
 use engine::keyspace::Shard;
 use replication::group::roster::Duty;

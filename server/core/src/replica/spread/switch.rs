@@ -1,8 +1,8 @@
-//! The change between leaders together and leaders spread, and the stop of a node with spread ones.
+//! Switches between one leader for all shards (together) and one leader per shard (spread).
 //!
 //! ```text
-//! together ─ an order → spreading ─ the leader ends its period, and settles as a new one → spread
-//! spread ─ an order; every node has every shard → together: each core drains, the leads gather
+//! together ─ NODES SPREAD → spreading ─ the leader ends its epoch, settles transactions → spread
+//! spread ─ NODES TOGETHER; all nodes have all shards → together: cores drain, one node takes over
 //! ```
 
 use base::config::cluster::NODES_MAX;

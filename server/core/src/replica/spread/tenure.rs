@@ -1,12 +1,12 @@
-//! The lead of one shard at its home, where leaders are spread.
+//! The leadership of one shard, on its owning core, in spread mode (one leader per shard).
 //!
 //! ```text
-//! elected ─ its log says that leaders are spread, and is applied → served
-//! served ─ a node lacks little → held ─ all is committed, that node has it → handed over
-//!                                     └ not in time → served
+//! elected ─ the log records spread mode, and is applied → serving
+//! serving ─ target nearly caught up → paused ─ all committed, target caught up → transferred
+//!                                            └ timeout → serving
 //! ```
 //!
-//! Invariant: a shard is served alone only behind a roster in its own log that says so.
+//! Invariant: a shard is served independently only after its own log has recorded spread mode.
 
 use base::limits::HANDOVER_CLOSE_ENTRIES;
 use replication::group::{NodeId, Role};
