@@ -1,5 +1,5 @@
-//! Data directories that earlier programs wrote, with the replies of Redis about their data.
-//! `tests/directories/make.py` makes the archives and describes them.
+//! Data directories written by earlier releases, with Redis's replies for the same data.
+//! `tests/directories/make.py` creates and describes the archives.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
-/// The commits whose programs have an archive.
+/// The released commits that have an archive.
 pub const COMMITS: &[&str] = &["553194d", "312513c"];
 
-/// No reply takes so long unless something hangs.
+/// Reply timeout, reached only if something hangs.
 const REPLY_MAX: Duration = Duration::from_secs(60);
 
 /// Shown on either side of a difference.
@@ -39,7 +39,7 @@ impl Archive {
         self.0.path().join(name)
     }
 
-    /// Sends the commands of that name; the replies must be those of Redis, byte by byte.
+    /// Sends the named command file. The replies must equal Redis's, byte for byte.
     pub fn replay(&self, name: &str, address: SocketAddr) -> Result<()> {
         let commands = std::fs::read(self.path(&format!("{name}.commands")))?;
         let expected = std::fs::read(self.path(&format!("{name}.replies")))?;

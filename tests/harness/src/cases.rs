@@ -1,5 +1,5 @@
-//! Helpers for tests of the real binary: the same with one core, with two and in a cluster, and one
-//! command with one right reply.
+//! Helpers for tests of the real binary: run a test with one core, two cores and a cluster, and
+//! compare commands' replies with expected values.
 
 use std::net::SocketAddr;
 
@@ -36,12 +36,12 @@ pub fn error(text: &str) -> Value {
     Value::Error(text.into())
 }
 
-/// An array of texts.
+/// An array of bulk strings.
 pub fn words(texts: &[&str]) -> Value {
     Value::Array(texts.iter().map(|text| Value::bulk(text)).collect())
 }
 
-/// What SUBSCRIBE and its kin say of each name.
+/// The confirmation that SUBSCRIBE and its variants send for each name.
 pub fn confirmation(verb: &str, name: &str, count: i64) -> Value {
     Value::Array(vec![Value::bulk(verb), Value::bulk(name), Value::Integer(count)])
 }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc";
 
-/// Files are NAME.crt and NAME.key. It begins with `ca`, `server` and `client`.
+/// A directory of NAME.crt and NAME.key files, initially `ca`, `server` and `client`.
 pub struct Authority(TempDir);
 
 impl Authority {
@@ -68,7 +68,7 @@ impl Authority {
         ))
     }
 
-    /// Of a client that trusts this CA, and shows the certificate `name` unless that is empty.
+    /// Settings for a client that trusts this CA, and presents the certificate `name` if not empty.
     pub fn client_settings(&self, name: &str) -> TlsSettings {
         let file = |kind| (!name.is_empty()).then(|| self.path(&format!("{name}.{kind}")));
         let [cert_file, key_file] = ["crt", "key"].map(|kind| file(kind).unwrap_or_default());

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use runtime::tls::client::{Connector, Stream};
 
-/// No reply takes so long unless something hangs.
+/// Reply timeout, reached only if something hangs.
 const REPLY_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Value {
         Value::Bulk(text.as_bytes().to_vec())
     }
 
-    /// All its parts in one line.
+    /// The value flattened to one line.
     pub fn flat(&self) -> String {
         match self {
             Value::Simple(text) | Value::Error(text) => text.clone(),
@@ -61,7 +61,6 @@ impl Client {
         Ok(Client { reader: BufReader::new(stream) })
     }
 
-    /// Sends bytes as they are.
     pub fn send_raw(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.reader.get_mut().write_all(bytes)?)
     }
@@ -70,13 +69,13 @@ impl Client {
         self.send_raw(&encode(words))
     }
 
-    /// One command, its words separated by spaces, and its reply.
+    /// Sends a space-separated command, and returns its reply.
     pub fn run(&mut self, command: &str) -> Result<Value> {
         self.send(&command.split(' ').collect::<Vec<_>>())?;
         self.read()
     }
 
-    /// Repeats a command until its reply has this part.
+    /// Repeats a command until its reply contains `part`.
     pub fn await_reply(&mut self, command: &str, part: &str) -> Result<()> {
         let began = Instant::now();
         while !self.run(command)?.flat().contains(part) {
@@ -122,7 +121,7 @@ impl Client {
     }
 }
 
-/// A command as clients send it.
+/// Encodes a command in RESP.
 pub fn encode(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {

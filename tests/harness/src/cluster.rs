@@ -13,18 +13,17 @@ use super::client::{Client, Value};
 use super::ports::Port;
 use super::server::{Server, binary};
 
-/// An election on a machine that others use takes less.
+/// How long to wait for a leader, even on a loaded machine.
 const LEADER_MAX: Duration = Duration::from_secs(60);
 
-/// What the nodes share.
+/// The cluster token.
 pub const TOKEN: &str = "the secret of a test";
-/// Shards of each.
 pub const SHARDS: usize = 4;
-/// Milliseconds; the first election takes one to two of these.
+/// The election timeout of `start_steady`. The first election takes one to two timeouts.
 pub const STEADY_MS: &str = "4000";
 
-/// The reply to a command that waits through an election. Where that takes seconds, the command is
-/// refused without having run, and is sent again.
+/// Runs a command across an election. If the election takes seconds, the command is refused without
+/// having run, and is retried.
 pub fn run_when_led(client: &mut Client, command: &str) -> Result<Value> {
     let began = Instant::now();
     loop {
@@ -44,11 +43,11 @@ pub struct Cluster {
     /// By node; `None` while it is down.
     pub servers: Vec<Option<Server>>,
     nodes: String,
-    /// Where the nodes reach each other.
+    /// The nodes' peer ports.
     ports: Vec<Port>,
-    /// Of all nodes so far.
+    /// The number of node starts so far.
     starts: usize,
-    /// Flags of the next starts beside the others.
+    /// Extra flags for later starts.
     pub more: Vec<String>,
 }
 
@@ -57,13 +56,13 @@ impl Cluster {
         Cluster::start_with(count, &[])
     }
 
-    /// For tests that want one leader throughout: a busy machine may hold a node up for seconds,
-    /// and nobody takes its lead.
+    /// For tests that need one leader throughout: a long election timeout prevents a failover when
+    /// a loaded machine stalls a node for seconds.
     pub fn start_steady(count: usize) -> Result<Cluster> {
         Cluster::start_with(count, &["--election-timeout-ms", STEADY_MS])
     }
 
-    /// With flags beside the usual ones.
+    /// Starts a cluster with extra flags.
     pub fn start_with(count: usize, more: &[&str]) -> Result<Cluster> {
         let mut cluster = Cluster::prepare(count, more)?;
         (0..count).try_for_each(|place| cluster.launch_node(place, Command::new(binary()?)))?;
@@ -71,7 +70,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same, with empty directories and none of them started.
+    /// Creates a cluster's ports and empty directories, without starting any node.
     pub fn prepare(count: usize, more: &[&str]) -> Result<Cluster> {
         let ports: Vec<Port> = (0..count).map(|_| Port::reserve()).collect::<Result<_>>()?;
         let nodes = ports.iter().enumerate();
@@ -88,22 +87,22 @@ impl Cluster {
         self.start_node_by(place, &binary()?)
     }
 
-    /// The same with another program than the binary.
+    /// Starts a node with another binary.
     pub fn start_node_by(&mut self, place: usize, program: &Path) -> Result<()> {
         self.start_node_with(place, Command::new(program))
     }
 
-    /// The same with a command that becomes the binary, and may have changed its surroundings.
+    /// Starts a node with a command that execs the binary, possibly in a changed environment.
     pub fn start_node_with(&mut self, place: usize, command: Command) -> Result<()> {
         self.start_by(place, command, Server::start_by)
     }
 
-    /// All nodes that are launched.
+    /// Waits until all launched nodes are ready.
     pub fn await_ready(&mut self) -> Result<()> {
         self.servers.iter_mut().flatten().try_for_each(Server::await_ready)
     }
 
-    /// A new cluster begins once all its nodes are there.
+    /// Does not wait for readiness, since a new cluster forms only once all its nodes run.
     pub fn launch_node(&mut self, place: usize, command: Command) -> Result<()> {
         self.start_by(place, command, Server::launch)
     }
@@ -115,7 +114,7 @@ impl Cluster {
         start: fn(Command, &Path, &[&str]) -> Result<Server>,
     ) -> Result<()> {
         let node = (place + 1).to_string();
-        // Nodes differ, and so do the starts of one.
+        // Vary the core count between nodes and between restarts.
         self.starts += 1;
         let cores = (1 + self.starts % 2).to_string();
         let shards = SHARDS.to_string();
@@ -147,12 +146,12 @@ impl Cluster {
         self.servers[place].take().context("it is down already")?.kill()
     }
 
-    /// SIGTERM, and waits for an orderly end.
+    /// SIGTERM, and waits for an orderly exit.
     pub fn stop(&mut self, place: usize) -> Result<()> {
         self.servers[place].take().context("it is down already")?.stop()
     }
 
-    /// SIGSTOP, and waits until it holds: all threads go on until one has taken the signal.
+    /// Sends SIGSTOP and waits for it to take effect: threads run until one receives the signal.
     pub fn pause(&self, place: usize) -> Result<()> {
         let server = self.servers[place].as_ref().context("it is down")?;
         server.signal(libc::SIGSTOP);
@@ -164,8 +163,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The leader stands still, and is killed once another node leads; which one. So commands that
-    /// wait at it outlast a long election: without a connection to a leader they have only 3 s.
+    /// Pauses the leader, kills it once another node leads, and returns that node. So commands
+    /// waiting at the old leader outlast a long election; when disconnected they get only 3 s.
     pub fn replace_leader(&mut self, place: usize) -> Result<usize> {
         self.pause(place)?;
         let server = self.servers[place].take().context("it is down")?;
@@ -178,22 +177,22 @@ impl Cluster {
         self.directories[place].path()
     }
 
-    /// Gives a node that is down an empty directory; returns the one that it had.
+    /// Gives a stopped node an empty directory, and returns the old one.
     pub fn wipe(&mut self, place: usize) -> Result<TempDir> {
         Ok(std::mem::replace(&mut self.directories[place], tempfile::tempdir()?))
     }
 
-    /// Gives a node that is down the directory back that it had.
+    /// Restores a stopped node's old directory.
     pub fn put_back(&mut self, place: usize, directory: TempDir) {
         self.directories[place] = directory;
     }
 
-    /// Where clients reach the nodes that are up.
+    /// The client addresses of the running nodes.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.servers.iter().flatten().map(Server::address).collect()
     }
 
-    /// The node that takes writes, once one does.
+    /// Waits for a leader that accepts writes, and returns it.
     pub fn leader(&self) -> Result<usize> {
         let leads = |client: &mut Client| {
             client.run("INFO replication").is_ok_and(|info| info.flat().contains("role:master"))
@@ -202,7 +201,7 @@ impl Cluster {
         while began.elapsed() < LEADER_MAX {
             for (place, server) in self.servers.iter().enumerate() {
                 let Some(server) = server else { continue };
-                // A node that loses its election meanwhile passes the write on.
+                // A node that loses leadership meanwhile proxies the write.
                 if let Ok(mut client) = server.client()
                     && leads(&mut client)
                     && client.run("SET leader:probe x").is_ok_and(|reply| reply == Value::ok())
@@ -216,8 +215,8 @@ impl Cluster {
         bail!("no node leads after {LEADER_MAX:?}")
     }
 
-    /// The reply of whoever leads. Where the lead is lost meanwhile, which closes clients, the next
-    /// one is asked: of what may be done twice only.
+    /// Runs a command at the leader, and retries at the next leader if a failover closes the
+    /// connection. Only for commands that are safe to repeat.
     pub fn ask(&self, command: &str) -> Result<Value> {
         let began = Instant::now();
         loop {
@@ -231,18 +230,18 @@ impl Cluster {
         }
     }
 
-    /// The same of this node, whether it leads or not.
+    /// As `ask`, at the given node, whether it leads or not.
     pub fn ask_at(&self, place: usize, command: &str) -> Result<Value> {
         self.ask_until(place, command, |reply| !reply.starts_with("CLUSTERDOWN "))
     }
 
-    /// Repeats a command at a node until its reply has this part.
+    /// Repeats a command at a node until its reply contains `part`.
     pub fn await_reply(&self, place: usize, command: &str, part: &str) -> Result<()> {
         self.ask_until(place, command, |reply| reply.contains(part)).map(drop)
     }
 
-    /// The first reply of a node that fits. A node that loses the lead closes its clients, so each
-    /// try has a connection of its own.
+    /// Repeats a command until its reply matches. Each attempt uses a new connection, since a node
+    /// that loses leadership disconnects its clients.
     pub fn ask_until(
         &self,
         place: usize,
@@ -261,13 +260,13 @@ impl Cluster {
         }
     }
 
-    /// Says FAILOVER until another node leads; which one. A machine that stands still for a second
-    /// keeps a hand-over from coming about: then the node is told once more.
+    /// Repeats FAILOVER until another node leads, and returns that node. A transfer can fail if the
+    /// machine stalls for a second.
     pub fn hand_over(&self, from: usize, failover: &str) -> Result<usize> {
         let began = Instant::now();
         loop {
             let server = self.servers[from].as_ref().context("it is down")?;
-            // Refused while one is under way, and where this node follows already.
+            // Refused during a transfer, or if the node is already a follower.
             let begun = server.client().and_then(|mut client| client.run(failover));
             self.await_info(from, |info| info.contains("master_failover_state:no-failover"))?;
             let leader = self.leader()?;
@@ -288,7 +287,7 @@ impl Cluster {
             match client.run("READONLY") {
                 Ok(_) => return Ok(client),
                 Err(error) if began.elapsed() >= LEADER_MAX => return Err(error),
-                // Closed: it has just lost the lead.
+                // Disconnected: the node has just lost leadership.
                 Err(_) => {}
             }
         }
@@ -299,18 +298,17 @@ impl Cluster {
         &self.nodes
     }
 
-    /// The port of a node for the others.
     pub fn peer_port(&self, place: usize) -> u16 {
         self.ports[place].number
     }
 
-    /// Waits until a node that leads has links with all others that are up.
+    /// Waits until the leader is connected to all other running nodes.
     pub fn await_links(&self, place: usize) -> Result<()> {
         let up = self.servers.iter().flatten().count() - 1;
         self.await_info(place, |info| info.matches("link=up").count() >= up)
     }
 
-    /// Waits until a node follows and has everything that it has heard of.
+    /// Waits until a node is a follower and has applied all but at most 100 committed entries.
     pub fn await_close(&self, place: usize) -> Result<()> {
         let number = |info: &str, name: &str| -> Option<u64> {
             let line = info.lines().find_map(|line| line.strip_prefix(name))?;
@@ -332,12 +330,12 @@ impl Cluster {
             ensure!(began.elapsed() < LEADER_MAX, "not all keys are pinned");
             std::thread::sleep(Duration::from_millis(20));
         }
-        // Pins are in no digest. This write stands behind them in the first shard's log.
+        // The digest omits pins, but this write follows them in the first shard's log.
         ensure!(self.ask("INCR {b}pinned")?.flat().parse::<u64>().is_ok(), "a write is refused");
         self.await_equal()
     }
 
-    /// Waits until INFO replication of a node is as it should be.
+    /// Waits until a node's INFO replication satisfies `fits`.
     pub fn await_info(&self, place: usize, fits: impl Fn(&str) -> bool) -> Result<()> {
         let began = Instant::now();
         let mut last = String::new();
@@ -361,7 +359,7 @@ impl Cluster {
         while began.elapsed() < LEADER_MAX {
             digests.clear();
             for place in (0..self.servers.len()).filter(|place| self.servers[*place].is_some()) {
-                // Closed if it has just lost the lead.
+                // The node disconnects clients if it has just lost leadership.
                 digests.push(self.reader(place)?.run("DEBUG DIGEST").unwrap_or(Value::Null));
             }
             let all = digests.iter().all(|digest| matches!(digest, Value::Simple(_)));

@@ -25,17 +25,17 @@ thread_local! {
 static SWITCH: LazyLock<String> =
     LazyLock::new(|| std::env::var("QUORING_TEST_ENCRYPTION").unwrap_or_default());
 
-/// Whether what this thread starts must encrypt its files.
+/// Whether servers started by this thread must encrypt their files.
 pub fn is_on() -> bool {
     matches!(SWITCH.as_str(), "1" | "links") && !IS_EXEMPT.get()
 }
 
-/// The same for the links of a simulated cluster. Real nodes always encrypt theirs.
+/// Whether a simulated cluster must encrypt its links. Real nodes always do.
 pub fn covers_links() -> bool {
     is_on() && *SWITCH == "links"
 }
 
-/// While it lives, the switch has no effect on this thread.
+/// A guard that disables the switch on this thread.
 #[must_use]
 pub struct Exemption(bool);
 
@@ -71,7 +71,7 @@ pub fn keyring_of(directory: &Path) -> Result<Keyring, String> {
     unlock(directory, &Encryption { key, ..Encryption::default() })
 }
 
-/// With the cluster's keys, whether they are encrypted or not.
+/// Loads a node's identity, including the cluster's keys, encrypted or not.
 pub fn identity_of(directory: &Path) -> Result<Identity, String> {
     let mut identity = Identity::load(directory)?;
     identity.unlock(keyring_of(directory)?).map(|()| identity)

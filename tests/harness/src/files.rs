@@ -1,9 +1,9 @@
-//! Data directories as operators copy them.
+//! Helpers to copy and search data directories.
 
 use std::io::Result;
 use std::path::Path;
 
-/// `cp -a FROM/. TO/`: what is there already and has another name stays.
+/// Like `cp -a FROM/. TO/`: other files in `to` are kept.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
@@ -17,7 +17,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The files below a folder that have this text.
+/// The files below a folder that contain this text.
 pub fn holders_of(folder: &Path, text: &str) -> Result<Vec<std::path::PathBuf>> {
     let found =
         std::process::Command::new("grep").args(["-rlaF", "--", text]).arg(folder).output()?;

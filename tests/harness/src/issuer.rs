@@ -1,4 +1,4 @@
-//! An issuer of JWTs: keys that follow from a number, and a server for them on loopback.
+//! A JWT issuer for tests: signing keys derived from a seed, and a key server on loopback.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use super::cases::converse;
 use super::client::encode;
 use super::{Client, Server};
 
-/// An issuers' file without the place of its keys.
+/// A `token-issuers-file` without the location of the keys.
 pub const ISSUER: &str =
     "[jwt.idp]\nissuer = 'https://idp.example'\naudience = 'quoring'\nleeway-seconds = 0\n";
 
@@ -56,7 +56,7 @@ impl SigningKey {
         format!("{message}.{}", BASE64.encode(self.pair.sign(message.as_bytes())))
     }
 
-    /// A token that [`ISSUER`] takes for an hour, with these claims changed. Null removes one.
+    /// A token that [`ISSUER`] accepts for an hour, with these claims changed. Null removes one.
     pub fn token(&self, subject: &str, changes: Value) -> String {
         let Value::Object(mut claims) = claims(subject, now_ms() + 3_600_000) else { panic!() };
         claims.extend(changes.as_object().cloned().unwrap_or_default());
@@ -78,7 +78,7 @@ pub fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_millis() as i64
 }
 
-/// That of simulated nodes: [`ISSUER`] with the first key.
+/// The keyring of simulated nodes: [`ISSUER`] with the first key.
 pub fn keyring() -> &'static Keyring {
     static KEYRING: LazyLock<Keyring> = LazyLock::new(|| {
         let keys = Arc::new(KeySet::parse(SigningKey::new(1).key_set().as_bytes()).expect("keys"));
@@ -99,7 +99,7 @@ pub struct KeyServer {
 
 #[derive(Default)]
 pub struct Served {
-    /// `None`: the issuer is away, and closes each connection.
+    /// `None` simulates an outage: every connection is closed.
     pub key_set: Option<String>,
     /// The header `Authorization` of each request for the key set.
     pub fetches: Vec<String>,
@@ -169,7 +169,7 @@ impl Files {
         Server::start(self.path("data").as_ref(), &arguments).expect("it starts")
     }
 
-    /// The audit log's whole lines of an event, once there are so many.
+    /// Waits for `count` complete audit log lines of an event, and returns them.
     pub fn events(&self, event: &str, count: usize) -> Vec<Value> {
         let began = Instant::now();
         loop {
@@ -187,8 +187,8 @@ impl Files {
     }
 }
 
-/// Logs in as `app` with a token of a fraction of a second, and sends `next` with it. On a busy
-/// machine the token may be over when it arrives: then a longer one follows.
+/// Logs in as `app` with a sub-second token, and pipelines `next`. On a loaded machine the token
+/// may expire in transit; then a longer-lived one is tried.
 pub fn log_in_briefly(address: SocketAddr, before: &str, next: &[&str]) -> Client {
     let key = SigningKey::new(1);
     for life_ms in [400, 2_000, 10_000] {

@@ -1,12 +1,12 @@
 //! A server under test and a client for it.
 //!
 //! - [`server`]: starts, kills and stops the real binary. [`client`]: speaks RESP to it.
-//! - [`cluster`]: several of them; [`network`]: each in a network of its own, cut and slowed down.
-//! - [`ports`]: those that servers are told. [`volume`]: file systems to be filled up.
-//! - [`cases`]: what many tests do with them. [`archive`]: directories of earlier programs.
+//! - [`cluster`]: several servers; [`network`]: network partitions and delays.
+//! - [`ports`]: port reservations. [`volume`]: file systems to be filled up.
+//! - [`cases`]: common helpers. [`archive`]: directories of earlier releases.
 //! - [`certificates`]: a CA for tests of TLS. [`site`]: a folder for directories and archives.
 //! - [`issuer`]: an issuer of tokens. [`encryption`]: the switch that encrypts all files.
-//! - [`proxy`]: records what nodes say to each other.
+//! - [`proxy`]: records the traffic between nodes.
 
 pub mod archive;
 pub mod cases;

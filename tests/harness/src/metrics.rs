@@ -25,7 +25,7 @@ pub fn get(port: &Port, path: &str) -> Result<(u16, String)> {
     exchange(port, format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes())
 }
 
-/// The first body that has all these parts.
+/// Polls a page until its body contains all `parts`.
 pub fn await_page(port: &Port, path: &str, parts: &[&str]) -> Result<String> {
     let began = Instant::now();
     loop {

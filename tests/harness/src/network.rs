@@ -1,5 +1,5 @@
-//! Networks for nodes, one each, in namespaces that go with the process, with a router between them
-//! that drops what it is told to. Linux's own forwarding and queues, so that a cut is silent.
+//! One network namespace per node, joined by a router that drops packets on demand. The namespaces
+//! end with the process. Linux does the forwarding and queueing, so a partition is silent.
 
 use std::process::Command;
 
@@ -8,8 +8,8 @@ use anyhow::{Context, Result, bail};
 /// Set where the test runs in namespaces of its own.
 const INSIDE: &str = "QUORING_NETWORK_INSIDE";
 
-/// Runs a test again in network and mount namespaces of its own, from within itself. Returns
-/// whether this is that run.
+/// Re-executes the calling test in its own network and mount namespaces. Returns true in the inner
+/// run.
 pub fn enter(test: &str) -> Result<bool> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(true);
@@ -37,7 +37,7 @@ pub fn enter(test: &str) -> Result<bool> {
     bail!("{test} needs root, `unshare` and `ip` for its network namespaces: {why}")
 }
 
-/// Carries out a command; its words are separated by spaces.
+/// Runs a space-separated command line.
 pub fn run(command: &str) -> Result<()> {
     let mut words = command.split(' ');
     let output = Command::new(words.next().unwrap_or_default()).args(words).output();
@@ -51,7 +51,7 @@ pub fn run(command: &str) -> Result<()> {
 /// Nodes' networks, numbered from 1; this process is in the router's.
 pub struct Network {
     nodes: usize,
-    /// From a node to another nothing arrives.
+    /// The (from, to) pairs whose packets are dropped.
     cuts: Vec<(usize, usize)>,
     slow: Vec<usize>,
 }
@@ -78,21 +78,21 @@ impl Network {
         format!("10.77.{node}.1")
     }
 
-    /// A node gets another address, in the place of the one that it had.
+    /// Replaces a node's IP address.
     pub fn move_to(node: usize, address: &str) -> Result<()> {
         run(&format!("ip -n q{node} addr flush dev eth0"))?;
         run(&format!("ip -n q{node} addr add {address}/24 dev eth0"))?;
         run(&format!("ip -n q{node} route add default via 10.77.{node}.254"))
     }
 
-    /// A command that becomes a program in a node's network.
+    /// A command that runs `program` in a node's namespace.
     pub fn command(node: usize, program: &std::path::Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &format!("q{node}")]).arg(program);
         command
     }
 
-    /// From a node to another nothing arrives any more.
+    /// Drops all packets from one node to another.
     pub fn cut(&mut self, from: usize, to: usize) -> Result<()> {
         if from != to && !self.cuts.contains(&(from, to)) {
             run(&format!("ip rule add {} blackhole", pair(from, to)))?;
@@ -101,7 +101,7 @@ impl Network {
         Ok(())
     }
 
-    /// Everything from or to a node, as far as it is asked for.
+    /// Drops a node's outgoing packets (`from`), incoming packets (`to`), or both.
     pub fn isolate(&mut self, node: usize, from: bool, to: bool) -> Result<()> {
         for other in 1..=self.nodes {
             if from {
@@ -114,7 +114,7 @@ impl Network {
         Ok(())
     }
 
-    /// What goes to a node has little room: it waits for tens of milliseconds, or is lost.
+    /// Throttles traffic to a node: packets are delayed by tens of milliseconds, or dropped.
     pub fn slow_down(&mut self, node: usize) -> Result<()> {
         run(&format!("tc qdisc replace dev v{node} root tbf rate 1mbit burst 4k latency 60ms"))?;
         self.slow.push(node);

@@ -1,4 +1,4 @@
-//! Ports of 127.0.0.1 for servers that must know theirs beforehand, or have it again after a
+//! Reserves loopback ports for servers that must know their port in advance, or keep it across a
 //! restart.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use anyhow::{Context, Result, bail};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-/// Below those that Linux gives to whoever asks for any.
+/// Below Linux's ephemeral port range.
 const NUMBERS: Range<u16> = 25_000..32_768;
 
-/// A port that nothing else is given while this lives, whether anybody listens there or not.
+/// A port reserved until this value is dropped, whether or not a server listens on it.
 pub struct Port {
     pub number: u16,
-    /// Keeps other tests off, those of other processes too; it goes with the process.
+    /// A lock against other tests, also in other processes. It is released on process exit.
     _name: UnixListener,
 }
 
@@ -35,7 +35,7 @@ impl Port {
             .context("every port is taken")
     }
 
-    /// So many ports in a row.
+    /// Reserves `count` consecutive ports.
     pub fn reserve_row(count: u16) -> Result<Vec<Port>> {
         for _ in NUMBERS {
             let first = Port::reserve()?;
@@ -51,8 +51,8 @@ impl Port {
     fn take(number: u16) -> Option<Port> {
         let name = SocketAddr::from_abstract_name(format!("quoring test port {number}")).ok()?;
         let name = UnixListener::bind_addr(&name).ok()?;
-        // Something else than a test may listen there. This socket does not listen: a process that
-        // another test is just starting has it too, and would keep the server from the port.
+        // Another program may use the port. The probe must not listen: a process that another test
+        // is forking inherits the socket, and would block the server's bind.
         let probe =
             socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)
                 .ok()?;
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(numbers.len(), ports.len());
         assert!(numbers.iter().all(|number| Port::take(*number).is_none()));
         drop(ports);
-        // Another process may have been quicker here and there.
+        // Another process may have taken some of the ports meanwhile.
         assert!(numbers.iter().any(|number| Port::take(*number).is_some()));
     }
 }

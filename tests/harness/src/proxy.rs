@@ -1,4 +1,4 @@
-//! A TCP proxy on loopback that records what passes, and flips a bit when told to.
+//! A TCP proxy on loopback that records traffic, and flips a bit on demand.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Result;
 
-/// Where servers listen behind a proxy. It takes the same ports of 127.0.0.1.
+/// The address of proxied servers. The proxy listens on the same ports of 127.0.0.1.
 pub const BEHIND: &str = "127.0.0.2";
 /// Longer than any message of a handshake.
 const FLIPPED_BYTES_MIN: usize = 4096;
@@ -44,12 +44,12 @@ impl Proxy {
         Ok(())
     }
 
-    /// Takes what has passed since the last call.
+    /// Takes the traffic recorded since the last call.
     pub fn take(&self) -> Vec<Vec<u8>> {
         self.shared.streams().iter_mut().map(std::mem::take).collect()
     }
 
-    /// In the next long piece, whichever way it goes.
+    /// Corrupts the next long chunk, in either direction.
     pub fn flip_a_bit(&self) {
         self.shared.flips.store(true, Ordering::Relaxed);
     }
@@ -84,7 +84,7 @@ impl Shared {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.shared.is_over.store(true, Ordering::Relaxed);
-        // Each listener wakes, and ends.
+        // Wake each listener, so that it exits.
         self.addresses.iter().for_each(|address| drop(TcpStream::connect(address)));
     }
 }

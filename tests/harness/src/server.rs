@@ -22,17 +22,17 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// An orderly stop may have to write checkpoints.
 const END_MAX: Duration = Duration::from_secs(60);
 
-/// Of the log of a server that has not ended well, in the error.
+/// Log lines to include in the error when a server exits abnormally.
 const LAST_LINES: usize = 20;
 
 pub struct Server {
     child: Child,
     address: SocketAddr,
-    /// Lines of its log from the first on, as far as [`Server::await_line`] has not read them.
+    /// The log lines that [`Server::await_line`] has not read yet.
     log: Mutex<Receiver<String>>,
-    /// The same lines once more, until it is ready.
+    /// A second copy of the log lines, until the server is ready.
     start_log: Option<Mutex<Receiver<String>>>,
-    /// What it said until then, a line each.
+    /// The log output up to that point.
     said_at_start: String,
 }
 
@@ -47,7 +47,7 @@ pub fn binary() -> Result<PathBuf> {
         return Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path));
     }
     let test = std::env::current_exe().context("where this program is")?;
-    // A test lies in target/PROFILE/deps, a program beside the binary.
+    // Tests are in target/PROFILE/deps; other programs are next to the binary.
     let mut beside = test.ancestors().skip(1).take(2).map(|folder| folder.join("quoring"));
     match beside.find(|path| path.is_file()) {
         Some(path) => Ok(path),
@@ -58,19 +58,19 @@ pub fn binary() -> Result<PathBuf> {
 /// `quoring-ctl`, which `cargo test --workspace` builds beside the tests.
 pub fn ctl_binary() -> Result<PathBuf> {
     let test = std::env::current_exe().context("where this program is")?;
-    // This test lies in target/PROFILE/deps.
+    // This test is in target/PROFILE/deps.
     Ok(test.ancestors().nth(2).context("its folder")?.join("quoring-ctl"))
 }
 
-/// Runs `quoring-ctl`; whether it says that all is well, and what it says.
+/// Runs `quoring-ctl`. Returns whether it succeeded, and its output.
 pub fn ctl(arguments: &[&OsStr]) -> Result<(bool, String)> {
     let mut command = Command::new(ctl_binary()?);
     let output = give_key(&mut command).args(arguments).output().context("quoring-ctl")?;
     Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
 }
 
-/// Repairs a directory, in a process of its own: one that another test is just starting has the
-/// files that this one has open, locks among them. Returns what it costs, a line each.
+/// Repairs a directory, and returns the reported losses, one per line. Runs in a subprocess, since
+/// a process that another test is forking would inherit this process's file locks.
 pub fn repair(directory: &Path, accepts_loss: bool) -> Result<Vec<String>> {
     let accepted = accepts_loss.then_some("--yes-i-accept-losing-acknowledged-writes");
     let accepted = accepted.map(OsStr::new);
@@ -84,22 +84,22 @@ pub fn repair(directory: &Path, accepts_loss: bool) -> Result<Vec<String>> {
 }
 
 impl Server {
-    /// Starts the binary with these further arguments and waits until it takes clients.
+    /// Starts the binary with extra arguments, and waits until it accepts clients.
     pub fn start(directory: &Path, arguments: &[&str]) -> Result<Server> {
         Server::start_by(Command::new(binary()?), directory, arguments)
     }
 
-    /// The same with a command that becomes the binary, and may have changed its surroundings.
+    /// As `start`, with a command that execs the binary, possibly in a changed environment.
     pub fn start_by(command: Command, directory: &Path, arguments: &[&str]) -> Result<Server> {
         Server::start_until(command, directory, arguments, "ready")
     }
 
-    /// Starts it where it must wait for its cluster; [`Server::await_ready`] waits for that.
+    /// Starts a node that must wait for its cluster. Call [`Server::await_ready`] later.
     pub fn start_waiting(directory: &Path, arguments: &[&str]) -> Result<Server> {
         Server::start_waiting_by(Command::new(binary()?), directory, arguments)
     }
 
-    /// The same with a command that becomes the binary, or runs it.
+    /// As `start_waiting`, with a command that execs or spawns the binary.
     pub fn start_waiting_by(
         command: Command,
         directory: &Path,
@@ -108,7 +108,7 @@ impl Server {
         Server::start_until(command, directory, arguments, "waits for its cluster")
     }
 
-    /// Starts it where something holds it up while it loads its data.
+    /// Starts a server that is expected to stall while loading its data.
     pub fn start_loading(directory: &Path, arguments: &[&str]) -> Result<Server> {
         Server::start_until(
             Command::new(binary()?),
@@ -118,7 +118,7 @@ impl Server {
         )
     }
 
-    /// Starts it where it may have to wait for others that are started next.
+    /// Starts a node without waiting for readiness, which may need nodes that start later.
     pub fn launch(command: Command, directory: &Path, arguments: &[&str]) -> Result<Server> {
         Server::start_until(command, directory, arguments, "")
     }
@@ -184,12 +184,12 @@ impl Server {
         }
     }
 
-    /// Runs the binary where it must refuse to start; what it said.
+    /// Runs the binary, expects it to refuse to start, and returns its output.
     pub fn refuses(directory: &Path, arguments: &[&str]) -> Result<String> {
         Server::refuses_by(Command::new(binary()?), directory, arguments)
     }
 
-    /// The same with a command that becomes the binary.
+    /// As `refuses`, with a command that execs the binary.
     pub fn refuses_by(
         mut command: Command,
         directory: &Path,
@@ -213,8 +213,8 @@ impl Server {
         }
     }
 
-    /// The next line of its log that has this in it, if one comes in time. The first call begins at
-    /// the first line of the process: its cores run, and log, before it says that it is ready.
+    /// Waits for the next log line that contains `part`. The first call searches from the first
+    /// line, since the cores already log before the server reports that it is ready.
     pub fn await_line(&self, part: &str, within: Duration) -> Option<String> {
         let (began, log) = (Instant::now(), self.log.lock().ok()?);
         loop {
@@ -226,12 +226,12 @@ impl Server {
         }
     }
 
-    /// Nobody reads its log any more: from the second line on, each fails with EPIPE.
+    /// Stops reading the log. After one more line, the server's log writes fail with EPIPE.
     pub fn close_log(&mut self) {
         self.log = Mutex::new(channel().1);
     }
 
-    /// Lines of its log before it took clients, or waited for its cluster.
+    /// The log output until the server accepted clients, or began waiting for its cluster.
     pub fn said_at_start(&self) -> &str {
         &self.said_at_start
     }
@@ -240,7 +240,7 @@ impl Server {
         self.address
     }
 
-    /// The process, for what /proc tells of it.
+    /// The process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
@@ -256,20 +256,19 @@ impl Server {
         Ok(())
     }
 
-    /// Sends a signal.
     #[allow(unsafe_code)]
     pub fn signal(&self, signal: i32) {
         // SAFETY: the process is our child and has not been waited for, so the id is its own.
         unsafe { libc::kill(self.child.id() as i32, signal) };
     }
 
-    /// SIGTERM, and waits for an orderly end.
+    /// SIGTERM, and waits for an orderly exit.
     pub fn stop(self) -> Result<()> {
         self.signal(libc::SIGTERM);
         self.await_end()
     }
 
-    /// Waits for the orderly end of a server that was told to stop.
+    /// Waits for a stopping server to exit successfully.
     pub fn await_end(mut self) -> Result<()> {
         let status = wait(&mut self.child)?;
         if status.is_some_and(|status| status.success()) {
@@ -283,20 +282,20 @@ impl Server {
         }
     }
 
-    /// Waits for its end, whatever that is.
+    /// Waits for the server to exit, with any status.
     pub fn await_status(mut self) -> Result<ExitStatus> {
         wait(&mut self.child)?.with_context(|| format!("quoring did not end within {END_MAX:?}"))
     }
 }
 
-/// Tests beside each other have more connections than one process usually may.
+/// Parallel tests need more connections than the default open file limit allows.
 fn raise_files_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // It may be lower than one test alone needs; that test fails then, and says so.
+    // The hard limit may be too low for a test, which then fails with its own error.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Small ones, unless the test says otherwise.
+/// Flags for small log segments, unless the test sets the size.
 fn segments(arguments: &[&str]) -> &'static [&'static str] {
     match arguments.contains(&"--log-segment-bytes") {
         true => &[],
@@ -304,12 +303,12 @@ fn segments(arguments: &[&str]) -> &'static [&'static str] {
     }
 }
 
-/// Lets the process that the command becomes make no io_uring, as containers' seccomp filters do.
+/// Denies io_uring to the command's process, as container seccomp filters do.
 pub fn forbid_io_uring(command: &mut Command) {
     forbid(command, libc::SYS_io_uring_setup);
 }
 
-/// Answers a system call of the process that the command becomes with EPERM, as seccomp filters do.
+/// Installs a seccomp filter that fails one system call of the command's process with EPERM.
 #[allow(unsafe_code)]
 pub fn forbid(command: &mut Command, call: libc::c_long) {
     let statement = |code: u32, k: u32| libc::sock_filter { code: code as u16, jt: 0, jf: 0, k };
@@ -319,7 +318,7 @@ pub fn forbid(command: &mut Command, call: libc::c_long) {
     };
     let refused = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
     let mut filter = [
-        // The call's number stands first in what a filter is shown.
+        // The system call number is the first field of `seccomp_data`.
         statement(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0),
         is_call,
         statement(libc::BPF_RET | libc::BPF_K, refused),
@@ -327,7 +326,7 @@ pub fn forbid(command: &mut Command, call: libc::c_long) {
     ];
     let install = move || {
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-        // SAFETY: both calls take what `prctl` says of them; the program lives through the second,
+        // SAFETY: the arguments are as prctl(2) requires, and `program` outlives the second call,
         // which copies it.
         let result = unsafe {
             libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
@@ -345,7 +344,7 @@ fn address_in(line: &str) -> Result<SocketAddr> {
     address.parse().with_context(|| format!("address in: {line}"))
 }
 
-/// Waits for the end of a process, for so long; `None`: it had to be killed.
+/// Waits for a process to exit. `None` if it was killed after `END_MAX`.
 fn wait(child: &mut Child) -> Result<Option<ExitStatus>> {
     let began = Instant::now();
     while began.elapsed() < END_MAX {

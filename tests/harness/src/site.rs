@@ -1,4 +1,4 @@
-//! A folder for a test's directories, archives and keys. Its names stand as `@name` in flags.
+//! A temporary folder for a test's data, archives and keys. In flags, `@name` is a path inside it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -54,13 +54,13 @@ impl Site {
         Server::start(&self.path(name), &flags.split_whitespace().collect::<Vec<_>>())
     }
 
-    /// What a start says that must fail.
+    /// Expects a start to fail, and returns its output.
     pub fn refuses(&self, name: &str, flags: &str) -> Result<String> {
         let flags = self.expand(&format!("{USUAL} {flags}"));
         Server::refuses(&self.path(name), &flags.split_whitespace().collect::<Vec<_>>())
     }
 
-    /// What `quoring-ctl` says. Panics if its exit code is not as expected.
+    /// Runs `quoring-ctl` and returns its output. Panics on an unexpected exit code.
     #[track_caller]
     pub fn ctl(&self, words: &str, succeeds: bool) -> String {
         let expanded = self.expand(words);
@@ -70,7 +70,7 @@ impl Site {
         said
     }
 
-    /// The same at a server.
+    /// As `ctl`, against a running server.
     #[track_caller]
     pub fn run(&self, server: &Server, words: &str, succeeds: bool) -> String {
         self.ctl(&format!("{words} --at {}", server.address()), succeeds)

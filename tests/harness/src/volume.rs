@@ -1,4 +1,4 @@
-//! A small file system of its own, to be filled up.
+//! A small mounted file system, for disk-full tests.
 
 use std::fs::File;
 use std::io::Write;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Ext4,
-    /// Writes to a block go to another one.
+    /// Copy-on-write.
     Btrfs,
     /// In memory; can grow.
     Tmpfs,
@@ -32,19 +32,19 @@ impl Volume {
         mount_at(folder, mounted, kind, mebibytes)
     }
 
-    /// One in memory over a directory that is there.
+    /// Mounts a tmpfs over an existing directory.
     pub fn over(directory: &Path, mebibytes: u64) -> Result<Volume> {
         let folder = tempfile::tempdir()?;
         mount_at(folder, directory.to_owned(), Kind::Tmpfs, mebibytes)
     }
 
-    /// Gives one in memory another size.
+    /// Resizes a tmpfs.
     pub fn resize(&self, mebibytes: u64) -> Result<()> {
         let options = format!("remount,size={mebibytes}m");
         run(Command::new("mount").args(["-o", &options]).arg(&self.mounted))
     }
 
-    /// Takes all the space there is but so much; the file that takes it.
+    /// Fills the volume except for `but_bytes`. Returns the ballast file.
     pub fn fill_up(&self, but_bytes: u64) -> Result<PathBuf> {
         let path = self.mounted.join("ballast");
         let mut file = File::create(&path)?;
@@ -94,7 +94,7 @@ fn run(command: &mut Command) -> Result<()> {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // The server on it has ended; what is left open otherwise goes with this process.
+        // The server has exited; any other open files close with this process.
         let _ = Command::new("umount").arg("-l").arg(&self.mounted).output();
     }
 }

@@ -1,6 +1,6 @@
-//! Rules of the product that are switched off, one at a time, to see that the simulators find it. A
-//! test a rule, with the seed that found it last; when code has moved what seeds meet, the next one
-//! that does is looked for.
+//! Runs the simulators with one deliberate bug enabled, to show that they detect it. Each bug has a
+//! test with the seed that last found it. If a code change makes that seed miss the bug, the test
+//! searches for another.
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

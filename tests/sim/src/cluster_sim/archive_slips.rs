@@ -1,5 +1,5 @@
-//! An operator's mistakes with the archive: copies of nodes are started against it, and its bases
-//! are deleted.
+//! Simulates operator mistakes with the backup archive: copies of nodes are started against it, and
+//! its base backups are deleted.
 
 use archive::catalogue::Catalogue;
 use archive::inspection::find_missing;

@@ -1,7 +1,7 @@
-//! The archive at the end of a run: it has reached the present, and every cut in it is restored.
+//! Checks at the end of a run that the archive is current, and restores each of its restore points.
 //!
-//! A restored shard is what the nodes had at that index. Keys that are written together are equal.
-//! No write is there without those that were answered before it.
+//! A restored shard equals the nodes' state at that index. Keys that are written together are
+//! equal. A write is present only with all writes acknowledged before it.
 
 use std::collections::BTreeSet;
 

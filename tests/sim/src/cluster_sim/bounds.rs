@@ -1,6 +1,5 @@
-//! The bounds of `server/base/src/limits.rs` that hold between nodes: each is filled, what comes
-//! more waits as its comment says, and goes on once there is room. Those of one node are in
-//! `sim::bounds`.
+//! Tests the limits between nodes in `server/base/src/limits.rs`: at each limit, further work waits
+//! as documented, and resumes once there is room. Single-node limits are in `sim::bounds`.
 
 use harness::client::encode;
 use server::limits::{

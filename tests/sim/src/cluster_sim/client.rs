@@ -1,4 +1,4 @@
-//! A virtual client: one connection at a time, what it has asked, and the replies as they arrive.
+//! A simulated client: one connection at a time, its pending requests, and incoming replies.
 
 use std::collections::{BTreeSet, VecDeque};
 

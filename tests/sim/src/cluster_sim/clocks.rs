@@ -1,6 +1,6 @@
-//! Clocks leap. The wall clock as far as it likes: times at which keys end rest on it, and nothing
-//! else. The monotonic clock further than the lease allows for: then a lease may outlive what it
-//! rests on, and reads may be of before, until it is over. Nothing else may come of it.
+//! Injects clock jumps. The wall clock may jump any distance, since only key expiry depends on it.
+//! If the monotonic clock jumps further than the leader lease tolerates, reads may be stale until
+//! the lease expires. No other guarantee may break.
 
 use super::world::World;
 

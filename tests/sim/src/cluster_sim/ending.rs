@@ -1,4 +1,4 @@
-//! A run from start to verdict.
+//! Drives one simulation run: start, end of the faults, and final checks.
 
 use super::operation::Operation;
 use super::plan::Trouble;

@@ -1,5 +1,5 @@
-//! The disk of a node that leads fills up while others have space: one of those leads, and goes on
-//! to.
+//! Tests that when only the leader's disk fills up, a node with free space takes over and remains
+//! the leader.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

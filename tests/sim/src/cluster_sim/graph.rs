@@ -1,10 +1,9 @@
-//! Linearizability of a history of operations on several keys, for what only grows: lists that get
-//! elements, and sets that what was done to them can be read off. The order in which an object grew
-//! is that of its longest read, so every read says what came before it and what after (Kingsbury
-//! and Alvaro, "Elle", 2020). There is an order of all operations if and only if a graph of what
-//! must come before what has no cycle: each write before the next one to the same object, before
-//! who saw it, and behind who had not; each operation behind what was answered before it was asked
-//! for.
+//! Linearizability checker for multi-key operations on append-only objects: lists, and sets whose
+//! contents reveal their history. An object's longest read gives the order of its writes, which
+//! places every other read (Kingsbury and Alvaro, "Elle", 2020). A history is linearizable if and
+//! only if its dependency graph has no cycle. A write precedes the next write to its object and the
+//! reads that saw it, and follows the reads that did not. Each operation follows all operations
+//! that completed before it was invoked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Linearizability of the history of something that only grows: a counter, or a list that elements
-//! are pushed to. Every operation tells how long it is then.
+//! Linearizability checker for a value that only grows: a counter, or an append-only list. Every
+//! operation returns the current size.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,11 @@
-//! A check of WAIT's replies against the disks: so many nodes beside the primary have, on stable
-//! storage, everything that was released when it was asked.
+//! Checks WAIT's replies against the disks: the reported number of followers must have on stable
+//! storage all entries that were released (durable and decided) when WAIT was sent.
 //!
-//! Their disks are read as a start after a power cut would read them. What whoever serves had
-//! released when the client asked is no more than what it had released when it got that, so it must
-//! be there; a later primary begins with everything that was committed before. Followers may be
-//! ahead of that: they apply what a majority has, and the primary releases it once its own disk has
-//! it too. What the same pipeline wrote before must be there as well, and is not looked at.
+//! The disks are read as recovery after a power failure would read them. The leader's release point
+//! when WAIT is sent is a lower bound of that when it arrives, and a later leader starts with all
+//! committed entries. Followers may be further ahead: they apply entries that a majority has, while
+//! the leader also waits for its own disk. Earlier writes of the same pipeline must be stored too,
+//! but are not checked.
 
 use server::core::seen::Seen;
 use server::replica::shard::Standing;

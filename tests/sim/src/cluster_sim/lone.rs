@@ -1,4 +1,4 @@
-//! A lone server grows into the cluster of a run, among its faults.
+//! Converts a standalone server into the run's cluster, while faults are injected.
 
 use server::machine::founding::GrowthOrder;
 use server::replica::shard::Standing;

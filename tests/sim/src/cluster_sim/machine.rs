@@ -1,4 +1,4 @@
-//! A machine: its disk, its clock, and the node that runs on it when it is up.
+//! A simulated machine: its disk, its clock, and the node that runs on it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Machines join with an empty disk, are taken out without being told to stop, and are drained:
-//! what an operator does, through whichever node leads.
+//! Simulates an operator's membership changes through the current leader: machines join with an
+//! empty disk, are removed while still running, and are drained.
 
 use replication::group::roster::{Duty, Known, Roster};
 use replication::group::{NodeId, Role};

@@ -1,28 +1,21 @@
-//! The simulator of a whole cluster: real nodes on virtual disks, networks and clocks that drift,
-//! in one thread, from one seed, with clients that move to who leads. A seed that fails is a bug
-//! report: the same seed fails again.
+//! The cluster simulator: real nodes on virtual disks, networks and drifting clocks, with clients
+//! that follow the leader. It runs in one thread from one seed, so a failure is reproducible.
 //!
 //! # Layout
-//! - [`plan`]: what a seed is run with; [`outcome`]: what happened. [`planted`]: rules that are
-//!   switched off.
-//! - [`world`]: events, in order; [`network`] and [`nodes`]: those of each kind; [`faults`]: what
-//!   goes wrong, [`rot`]: on disks, [`spoiling`]: with checkpoints, [`clocks`]: with the time;
-//!   [`pins`]: with keys of links; [`ending`]: the faults cease, and the verdict.
-//! - [`timeouts`]: the election timeout changes. [`members`]: machines join and are taken out.
-//!   [`upgrades`]: programs change, and the cluster's version. [`lone`]: a lone server grows.
-//!   [`spread`]: leaders are spread, and shards move. [`split`]: they become more. [`crowd`]: many
-//!   nodes.
-//! - [`wipes`]: several nodes lose their directories at once.
-//! - [`machine`]: a node with its disk, clock and connections; [`wires`]: connections between them.
-//! - [`client`]: what virtual clients hold; [`talk`]: what they do; [`operation`]: what they ask,
-//!   [`transaction`]: of several keys at once. [`caches`]: those with a cache.
-//!   [`rights`]: those that change and try users and libraries. [`archives`]: restores.
-//!   [`archive_slips`]: copies that use the same archive, and deleted bases.
-//! - [`holders`]: whether nodes have on their disks what a client was told that they have.
-//! - [`history`]: what was asked and answered, and what must hold of it: [`register`], [`growth`],
-//!   [`graph`].
-//! - Of the tests, `transfers`, `takeovers`, `full_disks` and `stops` bring about what seeds seldom
-//!   meet, and `bounds` fills bounds.
+//! - [`plan`]: a run's parameters. [`outcome`]: its statistics. [`planted`]: deliberate bugs.
+//! - [`world`]: the event loop; [`network`] and [`nodes`]: its events. [`ending`]: final checks.
+//! - [`faults`]: fault injection. [`rot`]: bit rot. [`spoiling`]: checkpoint I/O errors.
+//!   [`clocks`]: clock jumps. [`pins`]: lost node keys. [`wipes`]: lost data directories.
+//! - Operator actions: [`timeouts`] (election timeout), [`members`], [`upgrades`], [`lone`]
+//!   (standalone to cluster), [`spread`] (per-shard leaders), [`split`] (more shards).
+//! - [`machine`]: a node's disk, clock and sockets. [`wires`]: connections. [`crowd`]: many nodes.
+//! - [`client`]: client state; [`talk`]: client behaviour; [`operation`] and [`transaction`]:
+//!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
+//! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
+//! - [`holders`]: checks WAIT's replies against the disks.
+//! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
+//! - The tests `transfers`, `takeovers`, `full_disks` and `stops` script scenarios that random
+//!   seeds rarely reach; `bounds` tests limits.
 
 pub mod archive_slips;
 pub mod archives;

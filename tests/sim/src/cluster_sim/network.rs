@@ -1,4 +1,4 @@
-//! Events on the wires: connects, bytes in pieces, ends that hear of each other or do not.
+//! Network events: connects, fragmented delivery, and closes that the peer may or may not notice.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
-//! Events at the machines: turns, disk operations, starts and ends; and what must hold of the
-//! replicas after each turn.
+//! Machine events (event loop passes, disk operations, starts and stops), and the replica
+//! invariants that are checked after each pass.
 
 use engine::rng::Rng;
 use replication::group::Role;

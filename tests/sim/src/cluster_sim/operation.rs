@@ -1,4 +1,4 @@
-//! Operations of clients: every value once, few keys.
+//! Client operations: unique values, written to few keys.
 
 use engine::rng::Rng;
 use harness::client::encode;

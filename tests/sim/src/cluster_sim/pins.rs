@@ -1,5 +1,5 @@
-//! A node that has lost its key, and kept its directory and the token, gets no entry: the others
-//! know it by the key that their roster pins. It takes part again once it has that key back.
+//! Checks that a node that lost its private key, but kept its data and the token, receives no
+//! entries: the membership pins its public key. It rejoins once the key is restored.
 
 use replication::group::NodeId;
 use replication::ids::Index;

@@ -1,5 +1,5 @@
-//! Rules of clusters that are switched off, one at a time. Each has a seed whose run goes wrong
-//! then, and is right otherwise: the simulator finds such things.
+//! Deliberate bugs in the cluster code, enabled one at a time. Each has a seed that fails with the
+//! bug and passes without it, which shows that the simulator detects such bugs.
 
 use replication::fault::Fault;
 use server::limits::ELECTION_TIMEOUT_MS;

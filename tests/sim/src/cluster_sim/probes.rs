@@ -1,5 +1,5 @@
-//! Clients that check what must not depend on the node that serves them: whole reads at
-//! followers, cached scripts, and settings. One node's configuration differs from the others'.
+//! Clients that check behaviour that must be the same at every node: atomic reads at followers,
+//! cached scripts, and settings. One node's configuration differs from the others'.
 
 use engine::rng::Rng;
 use server::config::Config;

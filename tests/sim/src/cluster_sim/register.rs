@@ -1,11 +1,10 @@
-//! Linearizability of one register's history: there is an order of its operations, each at a moment
-//! between its question and its answer, in which every read gives the last write's value.
+//! Linearizability checker for one register: each operation must take effect at some moment between
+//! its request and its reply, such that every read returns the last written value.
 //!
-//! As every value is written once, this can be decided exactly (Gibbons and Korach, "Testing Shared
-//! Memories", 1997): a write and its reads stand together in any such order. Where they cannot all
-//! have been at one moment, the value was there for sure from the first answer to the last
-//! question: no two values may be there for sure at once, and no value's every operation may fall
-//! within.
+//! Values are unique, so this can be decided exactly (Gibbons and Korach, "Testing Shared
+//! Memories", 1997): a write and its reads are adjacent in any valid order. Unless they all
+//! overlap, the value must have been current from their first reply to their last request. No two
+//! such intervals may overlap, and none may enclose all operations of another value.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! An operator grants and revokes numbered rights, each a user and a library. Probes try them.
 //!
-//! A right never works once its end was answered, and always works between its grant and its end.
-//! This holds at partitioned nodes too, either by `replica-serve-stale-data no` or without
-//! READONLY. Every third user logs in by a short-lived JWT, and no command of it runs after the
-//! token's end.
+//! A right never works once its revocation is acknowledged, and always works while granted. This
+//! holds at partitioned nodes too, either by `replica-serve-stale-data no` or without READONLY.
+//! Every third user logs in by a short-lived JWT, and no command of it runs after the token
+//! expires.
 
 use harness::client::encode;
 use harness::issuer::SigningKey;

@@ -1,6 +1,6 @@
-//! Bits of disks flip, of nodes that run or are down. A node then repairs itself, from the
-//! checkpoint before and its log or from the other nodes, or it is refused where the damage is: an
-//! operator takes it out, and another machine joins. It never has what the others have not.
+//! Injects bit flips on the disks of running and stopped nodes. A node repairs itself from its
+//! previous checkpoint and log, or from peers. Otherwise it refuses to start, naming the damage,
+//! and an operator replaces it. Its data must never diverge from the other nodes'.
 
 use replication::group::NodeId;
 use server::mesh::members::MembersOrder;

@@ -1,4 +1,4 @@
-//! An operator splits the shards of the cluster, among its faults.
+//! Simulates an operator who splits the cluster's shards while faults are injected.
 
 use std::io;
 use std::path::Path;

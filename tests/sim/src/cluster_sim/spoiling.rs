@@ -1,5 +1,5 @@
-//! Checkpoints' files cannot be made, written, synced, renamed or read, of a disk that fails or is
-//! full: the node goes on from its log, and tries again, not at once, until it succeeds.
+//! Injects I/O and disk-full errors when checkpoint files are created, written, synced, renamed or
+//! read. The node must continue with its log, and retry after a delay until it succeeds.
 
 use super::machine::Machine;
 use super::nodes::{EIO, ENOSPC};

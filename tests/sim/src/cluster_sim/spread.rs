@@ -1,4 +1,4 @@
-//! An operator spreads the leaders, moves shards, and brings the leaders together again.
+//! Simulates an operator who enables per-shard leaders, moves shards, and returns to one leader.
 
 use engine::rng::Rng;
 use replication::group::roster::{Duty, Leaders, Roster};

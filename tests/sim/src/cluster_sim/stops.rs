@@ -1,4 +1,4 @@
-//! A primary stops that nobody can take over from: what it began now would never be committed.
+//! Tests stopping a leader that has no possible successor, so new writes could never commit.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

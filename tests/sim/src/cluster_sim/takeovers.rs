@@ -1,5 +1,5 @@
-//! A primary is lost when it has brought some parts of transactions to the others and not the rest,
-//! and who comes after it is lost before it has settled that. Seeds seldom meet this.
+//! Tests a leader failure with cross-shard transactions partly replicated, followed by a failure of
+//! its successor before it has resolved them. Random seeds rarely reach this.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};

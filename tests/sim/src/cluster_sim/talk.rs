@@ -1,4 +1,4 @@
-//! The behaviour of clients: they ask, wait, lose patience, go where they are told to.
+//! The behaviour of simulated clients: they send requests, wait, time out and follow redirects.
 
 use engine::rng::Rng;
 use engine::slot::shard_of_slot;

@@ -1,5 +1,5 @@
-//! An operator changes the election timeout: each node is started again with the new one. At once,
-//! as is right, or one after the other while the rest goes on, which must cost no more than time.
+//! Changes the election timeout by restarting the nodes: all at once, as recommended, or one at a
+//! time under load, which may cause only delays.
 
 use engine::rng::Rng;
 

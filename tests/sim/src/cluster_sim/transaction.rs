@@ -1,7 +1,6 @@
-//! Operations on several keys at once, so that two such operations share some keys and not others:
-//! lists that get tags, copies of them, moves between accounts, sets that members go between. What
-//! is read tells everything that was done before: of each balance, as each move is a digit of its
-//! own.
+//! Multi-key operations with partly overlapping keys: appending tags to lists, copying lists,
+//! transfers between accounts, and moves between sets. A read reveals all earlier writes, even for
+//! a balance, since each transfer uses its own digit.
 
 use std::fmt;
 

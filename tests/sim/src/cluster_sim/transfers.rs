@@ -1,8 +1,8 @@
-//! Checkpoints are on their way to a node that was away for longer than the others remember, and
-//! just then something happens to it, or to who sends them. Seeds seldom meet these moments.
+//! Tests failures of the sender or receiver during a checkpoint transfer to a node that is too far
+//! behind to catch up from the log. Random seeds rarely reach these moments.
 //!
-//! What a transfer leaves behind is given up after twenty seconds whatever happens: so who has to
-//! be waited for is to be there in less.
+//! A stalled transfer is always cleaned up after twenty seconds, so the tests require recovery in
+//! less time.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

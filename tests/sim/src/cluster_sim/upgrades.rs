@@ -1,6 +1,5 @@
-//! An operator gives the nodes newer programs, and older ones again, and raises the cluster's
-//! version now and then, as is right or not. Programs are all the same but for the versions that
-//! they apply.
+//! Simulates upgrades and downgrades of the nodes, and valid and invalid attempts to raise the
+//! cluster version. The simulated binaries differ only in the versions that they support.
 
 use engine::rng::Rng;
 use replication::group::NodeId;

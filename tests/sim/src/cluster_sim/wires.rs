@@ -1,5 +1,5 @@
-//! Connections: two pipes each, in order, with delays; cut, stalled, broken. Who is at their ends
-//! and when things arrive is the world's.
+//! Simulated connections: two ordered pipes with delays, which can be partitioned, stalled or
+//! broken. The `world` module owns their endpoints and delivery times.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

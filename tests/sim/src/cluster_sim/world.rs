@@ -1,4 +1,4 @@
-//! Events in the order of their times, and what a world consists of.
+//! The state of a simulated cluster, and its time-ordered event queue.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! The directory in real files, as a start finds it: whose it is, its lock, and that what was
-//! found on the simulator's disk is found here.
+//! Bit rot in a real data directory: its identity and lock files, and a check that startup gives
+//! the same results as on the simulated disk.
 
 use std::path::Path;
 

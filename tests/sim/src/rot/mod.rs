@@ -1,16 +1,14 @@
-//! Bit rot: a flip at every byte of a small data directory's files, one at a time. What comes of
-//! each is known beforehand from where the byte lies: the start is refused with file and offset,
-//! or the data are what they were. Only the last record of a log that was not sealed may be taken
-//! for one that a crash tore, as no record behind it calls it durable: then its entry alone is
-//! gone.
+//! Bit rot: flips a bit in every byte of a small data directory, one at a time. The byte's position
+//! determines the expected result: startup fails naming the file and offset, or the data is intact.
+//! Only the last record of an unsealed log may be mistaken for a torn write, since no later record
+//! marks it durable; then only its entry is lost.
 //!
-//! Every byte is one that holds something, or lies in the same block. Of blocks of zeros that no
-//! write has reached yet it is one byte of each sector: a record begins with four bytes that are
-//! not zero, at the start of a block, and a header with eight, so no flipped bit makes one of them.
-//! The usual run takes samples of the padding, which is most of the blocks.
+//! This covers all bytes of blocks that hold data. In unwritten zero blocks it covers one byte per
+//! sector: a record starts a block with four non-zero bytes, and a header with eight, so no single
+//! flip can create either. The default run only samples the padding, which is most of each block.
 //!
-//! - [`image`]: the directory. [`map`]: what each of its bytes is for. [`directory`]: the same in
-//!   real files, with those that the simulator does not have.
+//! - [`image`]: the directory. [`map`]: the purpose of each byte. [`directory`]: the same test on
+//!   real files, including those that the simulator lacks.
 
 mod directory;
 mod image;

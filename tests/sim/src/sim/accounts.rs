@@ -1,5 +1,5 @@
-//! Accounts between which clients move money: each transfer that was acknowledged took place once,
-//! each whose answer a crash took once or not at all.
+//! The bank workload's checker: an acknowledged transfer is applied exactly once, and one whose
+//! reply was lost in a crash at most once.
 
 use std::collections::BTreeSet;
 

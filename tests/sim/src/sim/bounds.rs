@@ -1,6 +1,6 @@
-//! The bounds of `server/base/src/limits.rs` that a core keeps for itself: each is filled, what
-//! comes more waits or is refused as its comment says, and goes on once there is room. Those of the
-//! log and of checkpoints are in `log_bounds`.
+//! Tests the per-core limits in `server/base/src/limits.rs`: at each limit, further work waits or
+//! is refused as documented, and resumes once there is room. Log and checkpoint limits are in
+//! `log_bounds`.
 
 use harness::client::encode;
 use server::config::{Config, DebugAccess};

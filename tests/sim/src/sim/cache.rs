@@ -3,9 +3,9 @@
 //! It caches the keys that the other clients write. It also sets marks: keys that are written once
 //! and never deleted. These rules hold:
 //! - At the end, each cached value is the server's, or its invalidation arrives.
-//! - A mark that was heard of exists at the end, whatever crashed.
-//! - Marks of one shard and connection are heard once and in order.
-//! - A connection that lasts hears of each mark that was acknowledged to it.
+//! - A mark whose notification arrived exists at the end, whatever crashed.
+//! - Marks of one shard and connection are notified once and in order.
+//! - A connection that stays open is notified of each mark that was acknowledged to it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

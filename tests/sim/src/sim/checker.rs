@@ -1,5 +1,5 @@
-//! The checker of clients' histories: no acknowledged write lost, every read as of some moment
-//! between its question and its answer, transactions whole.
+//! Checks clients' histories: no acknowledged write is lost, every read reflects some moment
+//! between its request and its reply, and transactions are atomic.
 
 use std::collections::{BTreeMap, BTreeSet};
 

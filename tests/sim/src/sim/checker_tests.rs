@@ -1,4 +1,4 @@
-//! The checker refuses wrong histories, and none that may be.
+//! Tests that the checker rejects invalid histories and accepts valid ones.
 
 use super::checker::Checker;
 use super::client::{Asked, Reply};

@@ -1,4 +1,4 @@
-//! A virtual client: what it has asked, and the replies as they arrive in pieces.
+//! A simulated client: its pending requests, and replies that arrive in fragments.
 
 use std::collections::VecDeque;
 

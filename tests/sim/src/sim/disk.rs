@@ -1,5 +1,5 @@
-//! A virtual disk: segments as they are after a power cut, the operations under way, and what goes
-//! wrong with them.
+//! A simulated disk: the log segments as they would survive a power failure, the operations in
+//! flight, and injected faults.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

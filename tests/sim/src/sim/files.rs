@@ -1,4 +1,4 @@
-//! The virtual directory of checkpoints: what is in each file, and what of it a power cut may take.
+//! The simulated checkpoint directory: file contents, and the parts that a power failure may lose.
 
 use std::collections::BTreeMap;
 

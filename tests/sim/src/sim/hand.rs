@@ -1,4 +1,4 @@
-//! A node turned by hand, whose disk answers when told to: for tests that bring a core to a bound.
+//! A manually stepped node whose disk completes operations on demand, for tests of limits.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The bounds of the log and of checkpoints, filled as in `bounds`.
+//! Tests the limits of the log and of checkpoints, as `bounds` does for a core.
 
 use std::cell::Cell;
 

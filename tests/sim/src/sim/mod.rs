@@ -1,18 +1,17 @@
-//! The simulator: a node's real `Core`s on a virtual disk, network and clock, in one thread, from
-//! one seed. A seed that fails is a bug report: the same seed fails again.
+//! The single-node simulator: real `Core`s on a virtual disk, network and clock. It runs in one
+//! thread from one seed, so a failure is reproducible.
 //!
 //! # Layout
-//! - [`disk`]: what was synced apart from what is being written. [`node`]: cores, mesh and clock.
-//! - [`recovery`]: shards from such a disk.
-//! - [`quiet`]: one client and no troubles, for tests that want a disk or a core in a given state.
-//!   `hand`: nothing goes on by itself. `volumes`: disks that fill up and are freed.
-//! - [`client`]: virtual clients that speak RESP. [`workload`]: what they do.
-//! - [`checker`]: what their histories must obey; [`own_keys`] and [`accounts`]: what may have
-//!   become of those. [`world`]: one seed, from start to verdict;
-//!   [`outcome`]: what came of it. [`planted`]: rules that are switched off.
+//! - [`disk`]: synced and unsynced data. [`node`]: cores, their message queues, and the clock.
+//! - [`recovery`]: loads shards from the simulated disk.
+//! - [`quiet`]: one client and no faults, to bring a disk or core into a given state. `hand`: a
+//!   manually stepped node. `volumes`: disks that fill up and are freed.
+//! - [`client`]: simulated RESP clients. [`workload`]: their operations.
+//! - [`checker`]: checks histories, with [`own_keys`] and [`accounts`]. [`world`]: runs one seed;
+//!   [`outcome`]: its statistics. [`planted`]: deliberate bugs.
 //! - [`cache`]: a client with a cache and keyspace notifications.
-//! - [`streams`]: the workload on streams, with its rules. `trouble`: failing and full disks.
-//! - [`tally`]: one count in all newer types.
+//! - [`streams`]: the stream workload and its checks. `trouble`: failing and full disks.
+//! - [`tally`]: one counter kept in several data types.
 
 pub mod accounts;
 pub mod cache;

@@ -1,5 +1,4 @@
-//! A node: its cores, the mesh between them, its disk. Time and order of events come from the
-//! world.
+//! A simulated node: its cores, their message queues and its disk. The caller schedules events.
 
 use std::collections::VecDeque;
 use std::io;

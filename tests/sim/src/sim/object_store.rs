@@ -1,4 +1,4 @@
-//! An object store that refuses, is away, loses replies and carries out requests late or twice.
+//! A simulated object store with errors, outages, lost replies, and late or duplicate requests.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -1,5 +1,5 @@
-//! Keys that one client alone writes, and what they may hold. Of writes whose answers a crash took
-//! only the first ones of each shard may be there: a later one is never without the earlier.
+//! Models the allowed values of keys with a single writer. Of the writes whose replies were lost in
+//! a crash, only a prefix per shard may survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 

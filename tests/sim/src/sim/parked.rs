@@ -1,5 +1,5 @@
-//! Commands that wait for a shard that is away run within the bounds of a turn once it is home,
-//! and in order; those that a client leaves behind count for it until they have run.
+//! Tests that commands queued for a shard lent to another core run in order, in bounded batches,
+//! once it returns. A disconnected client still counts until its queued commands have run.
 
 use harness::client::encode;
 use server::config::{Config, Durability};

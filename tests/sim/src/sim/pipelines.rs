@@ -1,4 +1,4 @@
-//! Deep pipelines of reads for another core: their trips, and the bounds of what is under way.
+//! Tests deep read pipelines forwarded to another core: round trips, and limits on work in flight.
 
 use harness::client::encode;
 use server::limits::{DEEP_ANSWERS_MAX, EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSWERS_MAX};

@@ -1,4 +1,4 @@
-//! The bounds of `server/base/src/limits.rs` that are about publishing and subscribing.
+//! Tests the pub/sub limits in `server/base/src/limits.rs`.
 
 use harness::client::encode;
 use server::limits::{

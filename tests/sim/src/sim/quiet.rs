@@ -1,5 +1,5 @@
-//! A node whose disk and network do at once what they are asked, and one client that waits for
-//! each answer: brings a disk into a state, or a core to a bound.
+//! A node with an instant disk and network, and one synchronous client. Tests use it to prepare a
+//! disk state, or to drive a core to a limit.
 
 use std::collections::VecDeque;
 

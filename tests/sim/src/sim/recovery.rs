@@ -1,4 +1,4 @@
-//! Shards from a virtual disk, as a start or a rebuild of the server reads them.
+//! Loads shards from a simulated disk, as the server does at startup or in a rebuild.
 
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};

@@ -1,5 +1,5 @@
-//! SCAN goes from shard to shard in one call, and what it saw in any of them is told once that is
-//! released.
+//! Tests that one SCAN call crosses shards, and replies only once all data that it read is released
+//! (durable and decided).
 
 use engine::slot::{shard_of_slot, slot_of};
 use harness::client::encode;

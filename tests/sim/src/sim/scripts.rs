@@ -1,7 +1,7 @@
 //! Scripts in both simulators: commands are wrapped into scripts with the same effect and reply.
 //!
 //! So every check of the histories applies to scripts. The scripts name one of their keys or none,
-//! and loop for long enough to lose a slice between their commands.
+//! and loop for long enough to be preempted between their commands.
 
 use engine::args::OwnedArgs;
 use engine::command::call::Run;

@@ -1,4 +1,4 @@
-//! The stages of writes under a clock that is set by hand, and stands still within a turn.
+//! Tests write latency stages with a manual clock that does not advance within an event loop pass.
 
 use harness::client::encode;
 use server::config::Config;

@@ -1,5 +1,5 @@
-//! Situations that no seed brings about, in which a rule of starts is needed: each is right with
-//! the rule and wrong without it.
+//! Scripted startup scenarios that no random seed reaches. Each passes with a recovery safeguard,
+//! and fails without it.
 
 use engine::rng::Rng;
 use harness::client::encode;

@@ -1,4 +1,4 @@
-//! Troubles of the disk, other than power cuts.
+//! Injects disk faults other than power failures.
 
 use std::ops::Range;
 

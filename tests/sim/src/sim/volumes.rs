@@ -1,5 +1,5 @@
-//! One node on a disk that has an end: it fills up, is freed, or has little for what is written.
-//! Each rule that such a life rests on is switched off once more, and missed.
+//! Tests one node on a finite disk that fills up, is freed, or is small for the workload. Each
+//! safeguard involved is also disabled once, to show that the test then fails.
 
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;

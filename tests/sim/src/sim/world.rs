@@ -1,4 +1,4 @@
-//! One seed: a node, its clients, time, and the power cuts between.
+//! Runs one seed: a node, its clients, simulated time, and power failures.
 
 mod caches;
 mod clients;

@@ -1,4 +1,4 @@
-//! Checkpoints of a node are damaged on purpose, and then it starts.
+//! Tests of starting a node whose checkpoints were deliberately corrupted.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

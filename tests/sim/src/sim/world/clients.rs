@@ -1,4 +1,4 @@
-//! The clients of one node: their pipelines, their answers, and the ends of their connections.
+//! Drives a simulated node's clients: their pipelines, replies and disconnects.
 
 use std::ops::Range;
 
