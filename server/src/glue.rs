@@ -1,4 +1,4 @@
-//! The translation of storage orders into the runtime's operations, and back.
+//! Connects a core to the runtime: translates its storage requests (orders) and their results.
 
 use replication::checkpoint::FileOperation;
 use replication::link::channel::Channel;
@@ -18,7 +18,7 @@ use crate::storage::orders::{LogDone, StorageOperation};
 use crate::storage::rebuild_files::rebuild_shard;
 use crate::storage::segments::read_log_piece;
 
-/// A core with the real disk behind it. Neither the core's crate nor the runtime's knows the other.
+/// A core that uses the real disk. The core and runtime crates do not depend on each other.
 pub struct DrivenCore(pub Core);
 
 #[deny(clippy::missing_trait_methods)] // A default method would hide the core's own.

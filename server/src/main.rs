@@ -23,7 +23,7 @@ fn main() -> ExitCode {
     match begin_log().and_then(|()| start(Flags::from_command_line())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Whoever could read it may be gone.
+            // stderr may be closed.
             let _ = writeln!(std::io::stderr(), "quoring: {error}");
             ExitCode::FAILURE
         }
@@ -35,7 +35,7 @@ fn begin_log() -> Result<(), StartError> {
     let filter: Targets = log_targets(log_filter(value.as_deref())?)
         .parse()
         .map_err(|error| format!("invalid QUORING_LOG: {error}"))?;
-    // The library would report a line that cannot be written by `eprintln!`, which panics then.
+    // The library would report a failed write with `eprintln!`, which would then panic.
     let output =
         tracing_subscriber::fmt::layer().with_writer(LogOutput::default).log_internal_errors(false);
     tracing_subscriber::registry().with(output).with(filter).init();
@@ -43,8 +43,8 @@ fn begin_log() -> Result<(), StartError> {
 }
 
 fn start(flags: Flags) -> Result<(), StartError> {
-    // A container may have a share of the processors' time only, which its threads would use up
-    // together, to stand still together.
+    // Respect a container's CPU quota: more threads would exhaust it early and all be throttled
+    // together.
     let processors = server::runtime::processors::allowed()?.len();
     let share = std::thread::available_parallelism().map_or(processors, usize::from);
     let mut config = flags.into_config(processors.min(share))?;
@@ -55,7 +55,7 @@ fn start(flags: Flags) -> Result<(), StartError> {
     if restart::is_probe() {
         return startup::probe(&config);
     }
-    // The allocator asks for huge pages; a fault on one clears 2 MB, or waits until there is one.
+    // The allocator asks for huge pages. Faulting one in zeroes 2 MB, or waits for a free page.
     if config.disable_thp
         && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
     {

@@ -1,4 +1,4 @@
-//! One connection of the metrics port: one request of HTTP/1, one response, the end. Never blocks.
+//! A non-blocking connection to the metrics port. It serves one HTTP/1 request and closes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -39,9 +39,9 @@ pub struct Exchange {
 enum State {
     Reading(Vec<u8>),
     Waiting(Route),
-    /// The response, and how much of it is out.
+    /// The response, and the number of bytes sent.
     Writing(Vec<u8>, usize),
-    /// Until the other side closes: a close over unread bytes would destroy the response.
+    /// Reading until the client closes: closing with unread bytes would discard the response.
     Draining,
 }
 
@@ -60,7 +60,7 @@ impl Exchange {
         }
     }
 
-    /// The page that it has asked for, and not got yet.
+    /// The requested route, while its response is pending.
     pub fn awaited(&self) -> Option<Route> {
         if let State::Waiting(route) = self.state { Some(route) } else { None }
     }
@@ -78,7 +78,7 @@ impl Exchange {
         self.state = State::Writing(text.into_bytes(), 0);
     }
 
-    /// Reads or writes once. `false`: it is over.
+    /// Reads or writes once. Returns false if the connection should be closed.
     pub fn advance(&mut self, now: Instant) -> bool {
         let goes_on = self.transfer().unwrap_or_else(|error| {
             matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
@@ -113,10 +113,10 @@ impl Exchange {
     }
 }
 
-/// `None`: more has to come. The error is the status of a refusal.
+/// Returns `None` for an incomplete request, and the HTTP status for a rejected one.
 pub fn parse(request: &[u8]) -> Result<Option<Route>, &'static str> {
     const MALFORMED: &str = "400 Bad Request";
-    // Such as the hello of TLS, or a command of Redis.
+    // For example a TLS ClientHello or a RESP command.
     if request.first().is_some_and(|byte| !byte.is_ascii_uppercase()) {
         return Err(MALFORMED);
     }

@@ -1,8 +1,7 @@
-//! The metrics port: `/metrics`, `/healthz` and `/readyz`. One thread beside the cores serves it,
-//! from before the data are loaded until the cores have ended. It never waits for one connection,
-//! nor for a core.
+//! The metrics port: `/metrics`, `/healthz` and `/readyz`. A dedicated thread serves it from before
+//! recovery until the cores have stopped, and never blocks on a connection or a core.
 //!
-//! - `http`: one connection. `rounds`: the questions to the cores, and the pages made of them.
+//! `http` handles one connection. `rounds` queries the cores and builds the responses.
 
 pub mod http;
 mod rounds;
@@ -28,7 +27,7 @@ pub struct Endpoint {
     mailbox: Arc<Mailbox>,
     ends: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
-    /// The most that it has open.
+    /// Maximum number of open file descriptors.
     pub descriptors: usize,
 }
 
@@ -45,7 +44,7 @@ impl Endpoint {
         }
         let listeners = listen_early(&config.metrics_addresses(), 0)
             .map_err(|error| format!("--metrics-port: {error}"))?;
-        // The mailbox has one, and a new connection comes before the oldest goes.
+        // Two extra: the mailbox, and a connection accepted before the oldest is closed.
         let descriptors = listeners.len() + METRICS_CONNECTIONS_MAX + 2;
         let failed = |error: std::io::Error| format!("cannot serve --metrics-port: {error}");
         let mailbox = Arc::new(Mailbox::new().map_err(failed)?);
@@ -62,7 +61,7 @@ impl Endpoint {
         Ok(Some(Endpoint { mailbox, ends, thread, descriptors }))
     }
 
-    /// The data are loaded, and these cores run.
+    /// Connects the endpoint to the running cores, after recovery.
     pub fn attach(&self, cores: Messenger) {
         self.mailbox.cores.get_or_init(|| cores);
     }
@@ -103,24 +102,24 @@ impl Server {
         let bell = PollFd::new(&self.mailbox.event, PollFlags::IN);
         let mut watched: Vec<PollFd<'_>> = listeners.chain(exchanges).chain([bell]).collect();
         let tick = Timespec { tv_sec: 0, tv_nsec: METRICS_TICK_MS as i64 * 1_000_000 };
-        // Whatever ends the wait, everything is looked at next.
+        // The result does not matter: the caller checks every socket next.
         let _ = poll(&mut watched, (!self.exchanges.is_empty()).then_some(&tick));
         self.mailbox.silence();
     }
 
-    /// One connection a listener, so that each is read before many others come.
+    /// Accepts one connection per listener, so that a burst cannot evict unread connections.
     fn accept(&mut self) {
         for listener in &self.listeners {
             let stream = match listener.accept() {
                 Ok((stream, _)) => stream,
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => continue,
                 Err(_) => {
-                    // No descriptor or memory: the listener stays readable.
+                    // Out of descriptors or memory. Back off: the listener stays readable.
                     std::thread::sleep(Duration::from_millis(METRICS_TICK_MS));
                     continue;
                 }
             };
-            // Connections that say nothing must not keep a probe out.
+            // Idle connections must not lock out a health probe.
             if self.exchanges.len() == METRICS_CONNECTIONS_MAX {
                 let idle = self.exchanges.iter().position(|it| it.awaited().is_none());
                 self.exchanges.remove(idle.unwrap_or(0));

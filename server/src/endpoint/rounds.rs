@@ -1,5 +1,5 @@
-//! The questions of the metrics port to all cores, and the pages made of their answers. Requests
-//! share the round under way. A core that is stuck thus holds two questions at most.
+//! Queries all cores for the metrics port and builds the responses. A round is one query per core.
+//! HTTP requests share the round in flight, so a stuck core has at most two queries queued.
 
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -19,11 +19,11 @@ use crate::storage::orders::LogDone;
 const OK: &str = "200 OK";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
-/// What the thread of the port shares with the others.
+/// State shared between the metrics thread and other threads.
 pub struct Mailbox {
-    /// Unset while the data are loaded.
+    /// Unset during recovery.
     pub cores: OnceLock<Messenger>,
-    /// Readable once there is something new.
+    /// An eventfd that wakes the metrics thread.
     pub event: OwnedFd,
 }
 
@@ -34,12 +34,12 @@ impl Mailbox {
     }
 
     pub fn ring(&self) {
-        // A counter that is full is ringing.
+        // If the counter is full, the eventfd is already readable.
         let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
     }
 
     pub fn silence(&self) {
-        // It may be silent.
+        // Fails harmlessly if no wakeup is pending.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
     }
 }
@@ -52,7 +52,7 @@ pub struct Probes {
 
 pub struct Health {
     round: Round,
-    /// Why a core of this round serves no clients.
+    /// The first reason that a core gave in this round for not being ready.
     obstacle: Option<&'static str>,
 }
 
@@ -61,7 +61,7 @@ impl Health {
         Health { round: Round::new(mailbox), obstacle: None }
     }
 
-    /// The responses, if they are wanted and known.
+    /// Returns the responses once they are requested and available.
     pub fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Probes> {
         let probes = |obstacle: Option<&str>| Probes {
             health: Response::line(OK, "ok"),
@@ -102,7 +102,7 @@ impl Scrape {
         Scrape { round: Round::new(mailbox), sum: Box::default() }
     }
 
-    /// The response of `/metrics`, if it is wanted and known.
+    /// Returns the `/metrics` response once it is requested and available.
     pub fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Response> {
         let mut page = Page::default();
         while let Some(told) = self.round.receive() {
@@ -117,7 +117,7 @@ impl Scrape {
                 }
             }
             if self.round.missing.is_empty() {
-                // The first core knows the links and the lead.
+                // Core 0 has the state of peer links and leadership.
                 self.round.ask(0, Asked::Info(std::mem::take(&mut self.sum)), now);
             }
         }
@@ -140,7 +140,7 @@ fn finish(mut page: Page, is_ready: bool, is_loading: bool, stuck: usize) -> Res
     Response { status: OK, body: page.into_text() }
 }
 
-/// One question to each core.
+/// One query to each core.
 struct Round {
     mailbox: Arc<Mailbox>,
     sender: Sender<(usize, Told)>,
@@ -157,7 +157,7 @@ impl Round {
         Round { mailbox, sender, answers, missing: Vec::new(), began }
     }
 
-    /// Asks all cores, unless a round is under way. `false`: there are no cores yet.
+    /// Queries all cores unless a round is in flight. Returns false before the cores start.
     fn begin(&mut self, now: Instant, asked: impl Fn() -> Asked) -> bool {
         let Some(count) = self.mailbox.cores.get().map(Messenger::core_count) else { return false };
         if self.missing.is_empty() {
@@ -168,7 +168,7 @@ impl Round {
 
     fn ask(&mut self, core: usize, asked: Asked, now: Instant) {
         let Some(cores) = self.mailbox.cores.get() else { return };
-        // A question that is never answered must not keep the mailbox, which keeps the question.
+        // Weak, to avoid a reference cycle between the mailbox and an unanswered query.
         let (sender, mailbox) = (self.sender.clone(), Arc::downgrade(&self.mailbox));
         let reply = Box::new(move |told| {
             if let (Ok(()), Some(mailbox)) = (sender.send((core, told)), mailbox.upgrade()) {

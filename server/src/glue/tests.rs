@@ -1,5 +1,5 @@
-//! Two nodes of real cores, driven by the runtime over sockets: messages for groups reach the core
-//! that is their shard's home, again after the other node was away.
+//! Tests two nodes over real sockets: Raft messages reach the core that owns their shard, also
+//! after the peer reconnects.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -32,7 +32,7 @@ const CORES: usize = 2;
 const MESSAGES: u64 = 200;
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// A core that talks as a group would, and tells how many messages it was given.
+/// A core that sends messages like a Raft group and reports how many it received.
 struct Talker {
     id: u16,
     core: Core,
@@ -42,7 +42,7 @@ struct Talker {
 }
 
 impl Talker {
-    /// The messages of one core go by its own link, which ends at the same core over there.
+    /// Each core sends over its own link, to the peer's core with the same number.
     fn talk(&mut self) {
         let made = self.core.links_mut().stats.made;
         let due = made > self.links_before && self.core.links_mut().is_linked(NodeId(2));
@@ -78,7 +78,7 @@ impl Machine for Talker {
         let count = self.core.see().unknown_group_messages();
         if count > self.told {
             self.told = count;
-            // A test that has seen enough no longer listens.
+            // The test may have dropped the receiver.
             let _ = self.counts.send((self.id, count));
         }
         self.core.end_turn(outputs)
@@ -97,7 +97,7 @@ impl Drives for Talker {
     }
 }
 
-/// A node that listens to others at `listen` and knows one, which is at `peer`.
+/// Starts a node that listens at `listen` and has one peer.
 fn start(
     node: u64,
     listen: SocketAddr,
@@ -156,7 +156,7 @@ fn stop(running: Running) {
 #[test]
 fn messages_reach_the_core_of_their_shard_again_and_again() {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    // The node with the lower id connects: the other need not know where it is.
+    // The node with the lower id connects, so only that node needs its peer's address.
     let (two, heard) = start(2, any, (1, any));
     let address = two.peer_addresses()[0];
     let (one, _heard_by_one) = start(1, any, (2, address));

@@ -1,4 +1,4 @@
-//! Tokens and the audit log at the start: their files, and their threads.
+//! Starts token authentication and the audit log: opens their files and spawns their threads.
 
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use crate::runtime::host::Machine;
 use crate::storage::audit_log::AuditLog;
 use crate::storage::issuers;
 
-/// Kept until the cores have ended.
+/// Must outlive the cores.
 pub struct AccessStart {
     keyring: Option<Arc<Keyring>>,
     audit: Option<AuditLog>,
 }
 
 impl AccessStart {
-    /// Keys are fetched while the data load.
+    /// The issuers' keys are fetched in the background during recovery.
     pub fn load(config: &Config) -> Result<AccessStart, String> {
         let keyring = config.access.issuers_file.as_deref().map(issuers::start).transpose();
         let keyring = keyring.map_err(|why| format!("token-issuers-file: {why}"))?;
         Ok(AccessStart { keyring, audit: None })
     }
 
-    /// Once the data directory is locked, since the file may lie there.
+    /// Call after locking the data directory, which may contain the audit log.
     pub fn open_audit_log(&mut self, config: &Config) -> Result<(), String> {
         let settings = &config.access.audit;
         let started = settings.file.as_deref().map(|path| AuditLog::start(path, settings));
@@ -36,7 +36,7 @@ impl AccessStart {
         machine.with_access(self.keyring.clone(), self.audit.as_ref().map(|log| log.queue.clone()))
     }
 
-    /// Users are the cluster's, and issuers are each node's.
+    /// Warns of users without an issuer: users are replicated, but issuers are set per node.
     pub fn warn_of_users(&self, users: &Users) {
         let trust = self.keyring.as_deref().map(Keyring::trust).unwrap_or_default();
         let locked_out = users.all().into_iter().filter(|user| match &user.method {

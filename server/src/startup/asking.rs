@@ -1,5 +1,5 @@
-//! The talk of a machine that is no node yet, at the ports for nodes: both sides prove that they
-//! have the cluster's token first. It blocks, and says nothing of the token itself.
+//! The peer-port protocol of a server that has not joined a cluster yet. Both sides first prove
+//! that they have the cluster token, without revealing it. Outgoing requests block.
 
 use std::io::ErrorKind;
 use std::net::ToSocketAddrs;
@@ -18,23 +18,23 @@ use crate::links::{FOR_NODES, is_of_client};
 use crate::runtime::tls::NodeTls;
 use crate::storage::identity::random;
 
-/// Between two rounds of questions, and of looks at who has come.
+/// Intervals between rounds of requests to peers, and between polls of incoming connections.
 pub const ASK_PERIOD: Duration = Duration::from_millis(300);
 pub const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
-/// The cluster of whoever was asked.
+/// The cluster that a queried peer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
     pub cluster: u128,
-    /// Of the token; `None`: the cluster's id is a hash of that.
+    /// Derived from the token. `None` if the cluster id is a hash of the token.
     pub key: Option<Key>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum AskError {
-    /// Nobody is there.
+    /// The peer is unreachable.
     Unreached(String),
-    /// Somebody is, and gives no answer.
+    /// The peer is reachable but gave no usable answer.
     Refused(String),
 }
 
@@ -46,17 +46,17 @@ impl AskError {
     }
 }
 
-/// What a machine hears that asks to become a node.
+/// The reply to a join request.
 pub enum Reply {
     Wait(String),
-    /// The same from a member of a cluster.
+    /// Like `Wait`, from a member of an existing cluster.
     WaitForCluster(String),
     Welcome(Found, Welcome),
     /// See [`Answer::TryArchive`].
     TryArchive(Vec<u8>),
 }
 
-/// Asks who listens there which cluster it is of. `None`: it waits for one itself.
+/// Asks the peer at `name` for its cluster. `None` if the peer has no cluster yet.
 pub fn ask_cluster(
     name: &str,
     token: &Token,
@@ -70,7 +70,7 @@ pub fn ask_cluster(
     })
 }
 
-/// Asks to become a node of the cluster of who listens there.
+/// Asks to join the cluster of the peer at `name`.
 pub fn ask(
     name: &str,
     token: &Token,
@@ -96,8 +96,8 @@ pub fn ask(
     }
 }
 
-/// Says `message` to who listens there, once both have proven that they have the token. Returns the
-/// answer, and the token's key if the cluster has one.
+/// Sends `message` to the peer at `name`, once both have proven that they have the token. Returns
+/// the answer, and the token's key if the cluster has one.
 fn talk(
     name: &str,
     (token, tls): (&Token, Option<&NodeTls>),
@@ -151,23 +151,23 @@ fn talk(
     Ok((key, answer.ok_or_else(|| refused("sent an invalid reply"))?))
 }
 
-/// What somebody has asked who connected here.
+/// The request received on an incoming connection.
 pub enum Asked {
-    /// It has not said all.
+    /// The request is incomplete.
     More,
     Question(Question),
-    /// With another token.
+    /// The peer has a different token.
     Stranger(Option<Question>),
     Nothing,
 }
 
-/// Hears who asks a machine that waits for its cluster, as far as it has come. What is said next is
-/// the answer.
+/// Processes the bytes received so far from a peer. After a complete request, the caller sends the
+/// answer.
 pub fn hear(session: &mut PeerSession, token: &Token) -> std::io::Result<Asked> {
     hear_as(session, token, |_| false)
 }
 
-/// The same. A caller that `is_heard` is greeted as the node that it wants, so it gives its proof.
+/// Like `hear`. If `is_heard` accepts a peer, answers as the node it dialed, to obtain its proof.
 pub fn hear_as(
     session: &mut PeerSession,
     token: &Token,
@@ -213,7 +213,7 @@ pub fn hear_as(
     }
 }
 
-/// Of a machine that is no node yet.
+/// The greeting of a server that has not joined a cluster yet.
 fn greeting(node: u64, encrypts: bool) -> Result<Greeting, String> {
     let mut nonce = [0; 32];
     let (first, second) = nonce.split_at_mut(16);

@@ -1,4 +1,4 @@
-//! The start banner: the node's figures, its listeners, and how each thing is protected.
+//! The startup banner: recovery statistics, listeners, and how ports and files are protected.
 //!
 //! Invariant: only the last line has `address=` and the word `ready`. Scripts wait for it.
 
@@ -18,7 +18,7 @@ pub struct Banner {
     shards: usize,
     entries_recovered: u64,
     records_cut: u64,
-    /// Entries of transactions that were not whole in all their logs.
+    /// Entries dropped because their transaction was incomplete in some log.
     entries_cut: u64,
 }
 

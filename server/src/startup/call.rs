@@ -1,5 +1,5 @@
-//! One connection of a machine that is no node yet to a port for nodes. It blocks, for a short time
-//! at most. A refusal of TLS is an error of the kind `InvalidData`.
+//! An outgoing peer connection, used before joining a cluster. It blocks, with a short timeout. TLS
+//! failures are errors of the kind `InvalidData`.
 
 use std::io::{Error, ErrorKind, Read, Result, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,14 +11,14 @@ use replication::link::proof::take;
 
 use crate::runtime::tls::{NodeTls, Session, TlsError};
 
-/// For a connect, for the handshake, and then for all that is said.
+/// Timeout for each of the connect, the handshake, and the rest of the exchange.
 const ASKED_MAX: Duration = Duration::from_millis(500);
 
 pub struct Call {
     stream: TcpStream,
     session: Option<Session>,
     until: Instant,
-    /// What has come and was not taken.
+    /// Bytes received but not yet consumed.
     received: Vec<u8>,
     has_heard: bool,
 }
@@ -32,7 +32,7 @@ impl Call {
         Ok(Call { stream, session: None, until, received: Vec::new(), has_heard: false })
     }
 
-    /// `None`: the other side has ended the connection without a word, as older programs do.
+    /// Runs the TLS handshake. `None` if the peer closed without replying, as older versions do.
     pub fn secure(&mut self, tls: &NodeTls) -> Result<Option<Binding>> {
         let rules = tls.rules().map_err(refusal)?;
         self.session = Some(rules.connect(self.stream.peer_addr()?).map_err(refusal)?);
@@ -55,7 +55,7 @@ impl Call {
         self.stream.write_all(&records)
     }
 
-    /// What comes next, whole.
+    /// Reads exactly `N` bytes.
     pub fn read_next<const N: usize>(&mut self) -> Result<[u8; N]> {
         loop {
             match take(&mut self.received) {
@@ -65,7 +65,7 @@ impl Call {
         }
     }
 
-    /// All that the other side says. One that has not ended by then has said nothing of use.
+    /// Reads until the peer closes or `ANSWER_BYTES_MAX` is reached. A timeout is an error.
     pub fn read_rest(mut self) -> Result<Vec<u8>> {
         while self.received.len() < ANSWER_BYTES_MAX {
             match self.receive() {
@@ -95,7 +95,7 @@ impl Call {
         };
         let read = session.receive(bytes, keep);
         if read.is_err() {
-            // The alert tells the other side's log why. That side may be gone.
+            // Best effort: the alert lets the peer log the reason.
             let mut alert = Vec::new();
             session.close(&mut alert);
             let _ = self.stream.write_all(&alert);

@@ -1,4 +1,4 @@
-//! A start's part in encryption at rest: its settings, the memory of the process, the rotation.
+//! Sets up encryption at rest: checks the settings, protects memory and starts key rotation.
 
 use crate::config::{Config, Durability};
 use crate::runtime::secrets::{forbid_core_dumps, plain_swap_areas};
@@ -6,7 +6,7 @@ use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::keys::{open, tend};
 
-/// Before any key or value is in memory.
+/// Disables core dumps and warns of plaintext swap. Call before loading any key or value.
 pub fn protect_memory(config: &Config) -> Result<(), StartError> {
     if config.encryption.key.is_none() {
         return match config.encryption.previous_key {
@@ -33,7 +33,7 @@ pub fn unlock_directory(config: &mut Config, identity: &mut Identity) -> Result<
     Ok(())
 }
 
-/// The thread ends with the process.
+/// Spawns the key rotation thread, which runs until the process exits.
 pub fn tend_keys(config: &Config) -> Result<(), StartError> {
     if config.encryption.keyring.is_on() {
         let (directory, settings) = (config.dir.clone(), config.encryption.clone());
@@ -43,7 +43,7 @@ pub fn tend_keys(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// For the start banner.
+/// Describes encryption at rest for the startup banner.
 pub fn protection(config: &Config) -> String {
     match &config.encryption.key {
         _ if config.durability == Durability::None => "nothing is stored".into(),

@@ -1,8 +1,8 @@
-//! A node that `--nodes` names has an empty directory, and has to know its cluster's id: the first
-//! of those nodes draws it, the others ask until somebody knows. Before the cores start.
+//! Finds the cluster id at startup for a node of `--nodes` with an empty directory. The first
+//! listed node generates a random id; the others poll their peers for it.
 //!
-//! It is drawn once all of them are there and none knows one. If one is missing, that one may have
-//! the cluster's data, and the others have lost their directories.
+//! An id is generated only when all nodes are reachable and none has one: an unreachable node may
+//! hold the cluster's data while the others have lost their directories.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use crate::storage::identity::{Identity, random};
 
 type Answers = Vec<(String, Result<Option<Found>, AskError>)>;
 
-/// Nodes whose names are looked up, and the addresses that they have.
+/// Host names to resolve, and the resolved addresses.
 type Names = Vec<(NodeId, String)>;
 type Addresses = Vec<(NodeId, SocketAddr)>;
 
-/// Returns once `config` says of which cluster the node is.
+/// For a new node, blocks until the cluster id is known and stores it in `config`.
 pub fn settle_cluster(
     config: &mut Config,
     clients: &mut Reception,
@@ -80,7 +80,7 @@ pub fn settle_cluster(
             next_ask = Instant::now() + ASK_PERIOD;
         }
         if Instant::now() >= next_ask && round.is_none() {
-            // Without a thread it is tried again.
+            // A failed spawn is retried.
             round = ask_all().ok();
         }
         std::thread::sleep(LOOK_PERIOD);
@@ -91,7 +91,7 @@ pub fn settle_cluster(
     Ok(())
 }
 
-/// A machine may have no address until it starts, as containers have none.
+/// Waits until all node names resolve. A container may have no address until it starts.
 fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(), StartError> {
     let (mut round, mut said) = (None::<JoinHandle<Addresses>>, None);
     let mut next_look = Instant::now();
@@ -122,17 +122,17 @@ fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(),
         } else if round.is_none() && Instant::now() >= next_look {
             let find = |(node, name): (NodeId, String)| Some((node, address_of(&name)?));
             let find_all = move || nameless.into_iter().filter_map(find).collect();
-            // Without a thread it is tried again.
+            // A failed spawn is retried.
             round = std::thread::Builder::new().name("names".into()).spawn(find_all).ok();
         }
         std::thread::sleep(LOOK_PERIOD);
     }
 }
 
-/// Nobody has said which cluster it is.
+/// No peer reported a cluster id.
 struct Unknown {
     reasons: String,
-    /// All are there, and none knows one.
+    /// All peers answered, and none has a cluster.
     all_wait: bool,
 }
 

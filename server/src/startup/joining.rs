@@ -1,9 +1,9 @@
-//! A machine with an empty directory and `--join` becomes a node: it asks those that it was told of
-//! until one of them has a number for it, or an operator says `init` here, which makes a cluster of
-//! those that have met. Before the cores start: nothing is promised yet.
+//! Joins a cluster at startup, given `--join` and an empty directory. The server polls the listed
+//! peers until one assigns it a node id, or until an operator runs `init` here, which forms a
+//! cluster of the waiting servers. The cores have not started, so nothing is promised yet.
 //!
-//! Everybody who waits asks all others, so each knows who is there by who has asked. `init` needs
-//! all that were named to be there, so two that are given it make the same cluster.
+//! Waiting servers discover each other through these requests. `init` requires all listed peers to
+//! be present, so running it on two servers forms the same cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,16 +31,16 @@ use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::keys;
 
-/// Who has not asked for so long is not there.
+/// A peer that has sent no request for this long counts as absent.
 const MET_MAX: Duration = Duration::from_secs(5);
-/// Those of another token that are named.
+/// Maximum number of peers reported as having a different token.
 const STRANGERS_MAX: usize = 8;
 
 const LOST_MAJORITY: &str = "If most nodes have lost their directories, put those back, or run \
                              quoring-ctl force-quorum at a node that has its data";
 
-/// Where this machine is, and what all others have answered. They are asked beside the rest: those
-/// that wait too ask here meanwhile, and two that only asked would never hear each other.
+/// Yields this server's address and the peers' replies. It is a separate thread because this server
+/// must answer meanwhile: two servers that only sent requests would block each other.
 type Round = JoinHandle<(SocketAddr, Vec<Result<Reply, AskError>>)>;
 
 struct Joining<'a> {
@@ -49,18 +49,18 @@ struct Joining<'a> {
     tls: Option<Arc<NodeTls>>,
     host: OwnAddress,
     own: Question,
-    /// Others that wait too: where they are, what they asked, and when they were heard last.
+    /// Other waiting servers by address, with their last request and its time.
     met: BTreeMap<SocketAddr, (Question, Instant)>,
-    /// Others that ask with another token, and when they were heard last.
+    /// Peers with a different token, and the time of their last request.
     strangers: BTreeMap<SocketAddr, Instant>,
-    /// What was said last, for the log.
+    /// The status last logged.
     said: String,
     formed: Option<Identity>,
-    /// The last round has found a cluster. This says so, and what to do.
+    /// Advice for the operator, if the last round found an existing cluster.
     existing: Option<String>,
 }
 
-/// Returns once the directory, which is locked, is that of a node.
+/// Blocks until the data directory, already locked, has the identity of a cluster member.
 pub fn await_cluster(
     config: &Config,
     join: &Join,
@@ -70,7 +70,7 @@ pub fn await_cluster(
     if Identity::exists(&config.dir) {
         return check_member(config);
     }
-    // A key that cannot be had stops the start before the cluster takes the machine in.
+    // If the encryption key is unavailable, fail before the cluster adds this server.
     let keyring = keys::begin_node(&config.dir, &config.encryption)?;
     let directory = Identity::directory_to_be(&config.dir)?;
     let ip = config.bind.first().ok_or("no address to listen on")?;
@@ -86,7 +86,7 @@ pub fn await_cluster(
         .into());
     }
     let shards = config.shards.unwrap_or(0) as u16;
-    // Whoever is asked says which.
+    // The peer supplies the cluster id.
     let cluster = [0; 16];
     let election_timeout_ms = config.election_timeout_ms as u16;
     let applied = config.applied;
@@ -116,7 +116,7 @@ pub fn await_cluster(
             next_ask = Instant::now() + ASK_PERIOD;
         }
         if Instant::now() >= next_ask && round.is_none() {
-            // Without a thread it is tried again.
+            // A failed spawn is retried.
             round = joining.ask_all().ok();
         }
         if let Some(identity) = &joining.formed {
@@ -128,7 +128,7 @@ pub fn await_cluster(
     }
 }
 
-/// A directory that was restored on several machines would give as many databases.
+/// Rejects standalone data: restored on several servers, it would yield separate databases.
 fn check_member(config: &Config) -> Result<(), StartError> {
     if Identity::load(&config.dir)?.is_member() {
         return Ok(());
@@ -143,7 +143,7 @@ fn check_member(config: &Config) -> Result<(), StartError> {
 }
 
 impl Joining<'_> {
-    /// Another one that waits asks. The talk is over once it has its answer.
+    /// Answers another waiting server. Returns false when the session is finished.
     fn talk_to_peer(&mut self, session: &mut PeerSession) -> std::io::Result<bool> {
         match hear(session, &self.join.token)? {
             Asked::More => return Ok(true),
@@ -159,20 +159,20 @@ impl Joining<'_> {
     }
 
     fn answer_to(&mut self, question: Question) -> String {
-        // Its name may lead elsewhere by now.
+        // The peer's address may have changed.
         self.met.retain(|_, (before, _)| before.directory != question.directory);
         self.met.insert(question.address, (question, Instant::now()));
         let waits = || format!("{} waits too, for `quoring-ctl init`", self.own.address);
         self.why_apart(&question).unwrap_or_else(waits)
     }
 
-    /// Why a machine that waits cannot be a node of this one's cluster.
+    /// Why a waiting peer is incompatible with this server, if it is.
     fn why_apart(&self, other: &Question) -> Option<String> {
         let timeout = other.differs_in_timeout(self.own.election_timeout_ms);
         timeout.or_else(|| other.differs_in_shards(self.shards()))
     }
 
-    /// As any of those that wait was told; 0: none was.
+    /// The shard count configured on any waiting server, or 0 if none has one.
     fn shards(&self) -> u16 {
         let met = self.met.values().map(|(question, _)| question.shards);
         [self.own.shards].into_iter().chain(met).find(|shards| *shards > 0).unwrap_or(0)
@@ -182,7 +182,7 @@ impl Joining<'_> {
         let (names, token) = (self.join.named.clone(), self.join.token);
         let (host, own, tls) = (self.host.clone(), self.own, self.tls.clone());
         let ask_them = move || {
-            // A name that leads nowhere for a while leads where it did.
+            // Keep the previous address while the name does not resolve.
             let address = host.look_up(&names).unwrap_or(own.address);
             let own = Question { address, ..own };
             let others = names.iter().filter(|name| !is_own(address, &found(name)));
@@ -248,11 +248,11 @@ impl Joining<'_> {
         }
     }
 
-    /// `init`, or a client that is too early.
+    /// Serves `NODES INIT`, and tells other clients why the server is not ready.
     fn hear_clients(&mut self, clients: &mut Reception) -> std::io::Result<()> {
         let mut why = String::from("This node waits for its cluster: quoring-ctl init forms it");
         if self.met.is_empty() && !self.said.is_empty() {
-            // Who waits beside it would have asked.
+            // No peer is waiting too, or it would have sent a request.
             why = format!("This node waits for its cluster: {}", self.said);
         } else if let Some(existing) = &self.existing {
             why = format!("This node waits for its cluster: {existing}");
@@ -272,7 +272,7 @@ impl Joining<'_> {
         })
     }
 
-    /// A cluster of those that have met, in the order of their addresses.
+    /// Forms a cluster of the waiting servers, numbered in address order.
     fn init(&mut self) -> Result<Identity, String> {
         self.met.retain(|_, (_, at)| at.elapsed() < MET_MAX);
         let there = |name: &&String| {
@@ -281,7 +281,7 @@ impl Joining<'_> {
         };
         let missing: Vec<&String> = self.join.named.iter().filter(|name| !there(name)).collect();
         if self.met.is_empty() && !missing.is_empty() && !self.said.is_empty() {
-            // A cluster may have answered that has no place for this machine.
+            // An existing cluster may have refused this server.
             return Err(format!(
                 "no other node is waiting to form a cluster. Peer status: {}",
                 self.said
@@ -337,7 +337,7 @@ impl Joining<'_> {
 }
 
 impl Joining<'_> {
-    /// The newest version that the programs of all that have met apply.
+    /// The newest cluster version that all waiting servers support.
     fn version_to_begin_with(&self) -> Result<Version, String> {
         let others = self.met.iter().map(|(at, (question, _))| (*at, question.applied));
         let all: Vec<(SocketAddr, Versions)> =

@@ -1,14 +1,14 @@
-//! From flags to running cores: settings, the data directory, recovery, threads.
+//! Server startup, from flags to running cores: settings, data directory, recovery, threads.
 //!
-//! - [`reception`]: clients that come before it is ready. `startup_auth`: their logins.
-//! - [`joining`]: a machine that is no node yet; [`founding`]: one that is, of a cluster without an
-//!   id. [`asking`]: whom they ask, by a `call`. [`peer_sessions`]: with whoever connects.
-//! - [`space`]: whether the volume bears that. [`starts`]: shards and logs are dealt out to the
-//!   cores. `tls`: certificates, and the layers around each core. `banner`: the last lines.
-//! - `encryption`: core dumps, swap, and the rotation of keys.
-//! - `wiped`: an empty directory that was a node's.
-//! - `split`: a start with another number of shards.
-//! - `access`: the issuers of tokens, and the audit log.
+//! - [`reception`], `startup_auth`: answer and authenticate clients until the server is ready.
+//! - [`joining`] (`--join`), [`founding`] (`--nodes`): find or form a cluster. [`asking`] is their
+//!   protocol, over outgoing (`call`) and incoming ([`peer_sessions`]) connections.
+//! - [`space`]: checks disk space. [`starts`]: assigns shards and logs to the cores.
+//! - `tls`: certificates, and the TLS layers around each core. `banner`: the startup banner.
+//! - `encryption`: core dumps, swap, and key rotation.
+//! - `wiped`: detects a cluster member whose directory was emptied.
+//! - `split`: increases the number of shards.
+//! - `access`: token issuers and the audit log.
 
 mod access;
 pub mod asking;
@@ -88,7 +88,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let endpoint = Endpoint::open(&config)?;
     runtime::signals::outlive_file_size_limit()?;
     let chance = random_seeds()?;
-    // Of its own: clients see it.
+    // Uses separate random seeds, because clients can see the run id.
     config.run_id = random_seeds()?.map(|part| format!("{:010x}", part >> 24)).concat();
     tell_memory_limit(&config);
     // A tenth is left for the kernel and for buffers.
@@ -137,14 +137,14 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     split::start_again_if_due(&config, &notes, &signals)
 }
 
-/// A data directory of this server's own, and the clients that wait until it is ready.
+/// The locked and recovered data directory, and the thread that answers clients during startup.
 struct Opened {
     lock: DataLock,
     hearing: Hearing,
     prepared: Prepared,
 }
 
-/// Takes the directory, hears clients from then on, and loads what is there.
+/// Locks the data directory, starts answering clients, and loads the data.
 fn open_directory(
     config: &mut Config,
     chance: [u64; 4],
@@ -153,10 +153,10 @@ fn open_directory(
     let lock = DataLock::acquire(&config.dir)?;
     crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
-    // Whoever had the directory before is no more.
+    // The directory's previous owner has exited by now.
     let alone_since = Instant::now();
     let mut reception = Reception::open(config, tls.acceptor.clone())?;
-    // Where 0 was asked for, it has been chosen now.
+    // With `--port 0`, the kernel has now chosen the port.
     if !config.is_tls_only() {
         config.port = reception.address()?.port();
     }
@@ -232,16 +232,16 @@ fn check_sentinel_port(config: &Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Finds out by what the cores use sockets and files, before anything is made.
+/// Chooses the I/O backend, before any file is created.
 fn settle_io(config: &mut Config) -> Result<Io, StartError> {
-    // The ring of each core takes one.
+    // Each core's ring needs a file descriptor.
     provide_descriptors(config.cores, false)?;
     let io = runtime::choice::settle_io(config.io, config.cores)?;
     config.io = Some(io);
     Ok(io)
 }
 
-/// Whether a server that has stopped leaves its logs where the next start looks for them.
+/// Checks after shutdown that the logs are still where the next startup expects them.
 fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
     if is_removed {
         return Err(format!(
@@ -253,7 +253,7 @@ fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
     let newest = Newest::load(directory);
     let cores = core_directories(directory);
     let cores = cores.unwrap_or_default();
-    // It may have been made anew since.
+    // The directory may have been removed and recreated.
     let (Ok(newest), false) = (newest, cores.is_empty()) else {
         return Err(format!(
             "stopped, but the data directory {} was removed or moved away meanwhile",
@@ -272,7 +272,7 @@ fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
     }
 }
 
-/// A process that reaches the limit of its container is killed, whatever it was doing.
+/// Warns if `maxmemory` does not protect the process from its container's OOM killer.
 fn tell_memory_limit(config: &Config) {
     let Some(limit_bytes) = crate::process::limit_bytes() else { return };
     let mb = |bytes: u64| bytes / 1_000_000;
@@ -285,7 +285,7 @@ fn tell_memory_limit(config: &Config) {
     }
 }
 
-/// Of logs that do not end with a whole record.
+/// Warns of logs that end in an incomplete record.
 fn warn_of_torn_ends(tails: &[Tail]) {
     for (core, tail) in tails.iter().enumerate() {
         if let Some(offset) = tail.torn_at {
@@ -302,7 +302,7 @@ fn warn_of_torn_ends(tails: &[Tail]) {
     }
 }
 
-/// Who keeps nothing reads nothing either, as with Redis's `appendonly no`: that may be a mistake.
+/// Warns that `durability none` ignores existing data, like Redis's `appendonly no`.
 fn warn_of_unread_data(config: &Config) {
     if config.dir.join(identity::FILE).exists() {
         let directory = config.dir.display();
@@ -347,7 +347,7 @@ impl Prepared {
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
         encryption::unlock_directory(config, &mut identity)?;
         identity.warn_of_flags(config);
-        // Other nodes are spared the wait for a name server.
+        // Only these nodes need the address; others skip the DNS lookup.
         if identity.is_member() && (identity.epoch > 0 || identity.addresses.len() == 1) {
             config.lone_address = own_address::of_node(config);
         }
@@ -363,13 +363,13 @@ impl Prepared {
             );
         }
         space::fit_to_volume(config)?;
-        // Nodes of a cluster order keys alike: a SCAN goes on where another one has come to lead.
-        // A lone server may become one of them.
+        // All nodes hash keys alike, so that a SCAN cursor survives a failover. This includes a
+        // standalone server, which may grow into a cluster.
         let seeds = Cluster::hash_seeds(identity.cluster);
         let (settings, hasher) = (config.engine_settings(), Hasher64::new(seeds));
         let mut recovered = recovery::recover_directory(&config.dir, &identity, &settings, hasher)?;
         if shard_count != identity.shards {
-            // The old logs go, so what they tell is said now.
+            // The split deletes the old logs, so report their damage now.
             warn_of_torn_ends(&recovered.tails);
             if is_copied(&config.dir) {
                 warn_of_torn_copy(&recovered.tails);
@@ -383,7 +383,7 @@ impl Prepared {
         let covered = Some(&covered[..]).filter(|_| !identity.is_member());
         Newest::of(&recovered.tails, covered).keep(&config.dir)?;
         for core in retired {
-            // Oldest first: no segment may be missing before others.
+            // Oldest first, so that a crash leaves no gap between segments.
             for segment in list_segments(&config.dir.join(format!("core-{core}")))? {
                 remove_file(&segment.path)?;
             }
@@ -412,8 +412,8 @@ impl Prepared {
     }
 }
 
-/// What this node has promised with a longer election timeout is over before it takes part with a
-/// shorter one. If the process ends meanwhile, the next start waits again.
+/// After the election timeout was lowered, waits until promises made under the old timeout have
+/// expired. If the process exits meanwhile, the next startup waits again.
 fn settle_election_timeout(
     config: &Config,
     identity: Option<&mut Identity>,
@@ -435,8 +435,8 @@ fn settle_election_timeout(
     noted.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()).into())
 }
 
-/// The logs of cores that this start does not have, once checkpoints have all of them: to be
-/// removed.
+/// Returns the cores that no longer exist and whose logs can be removed, because checkpoints cover
+/// them.
 fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
     let covered = |shard: ShardId| {
         recovered.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(false))
@@ -446,7 +446,7 @@ fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
     let votes = starts::votes_of(kept);
     let mut retired = Vec::new();
     for (core, tail) in (config.cores..).zip(others) {
-        // This start says a vote again, but that is not durable yet.
+        // A remaining log must have each vote: those rewritten at this startup are not durable yet.
         let mut said = tail.votes.iter();
         let covered_votes =
             said.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
@@ -458,14 +458,14 @@ fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
     retired
 }
 
-/// Every core begins with a segment to write to, so that its first client does not wait for one.
+/// Creates each core's first log segment, so that the first write need not wait for it.
 fn make_first_segments(
     config: &Config,
     identity: &Identity,
     tails: &mut Vec<Tail>,
 ) -> Result<(), StartError> {
     tails.resize(tails.len().max(config.cores), Tail::default());
-    // All of it is written: many cores with little data begin small, and go on with the full size.
+    // Segments are written in full, so with many cores the first ones are smaller than the rest.
     let share = (SEGMENT_BYTES_MOST / config.cores as u64).max(SEGMENT_BYTES_LEAST);
     let segment_bytes =
         config.log_segment_bytes.min(share / BLOCK_BYTES as u64 * BLOCK_BYTES as u64);

@@ -1,12 +1,12 @@
-//! The address of a machine that wants to become a node. Many systems have its own name at a
-//! loopback address, where only the machine itself is.
+//! Finds the address that this server advertises to peers. Many systems resolve their own host name
+//! to a loopback address, which peers cannot reach.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use crate::config::Config;
 
-/// As an operator has said it, or as this machine listens.
+/// The host from `--advertise`, or else the first bind address, with the peer port.
 #[derive(Clone)]
 pub struct OwnAddress {
     pub name: String,
@@ -14,8 +14,8 @@ pub struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// What the name leads to; if that is a loopback address and another machine is `named`, the
-    /// address from which this one connects there.
+    /// Resolves the name. If that gives a loopback address and `named` has a remote peer, returns
+    /// the source address of the route to that peer.
     pub fn look_up(&self, named: &[String]) -> Result<SocketAddr> {
         let nowhere = || Error::new(ErrorKind::NotFound, format!("cannot resolve {}", self.name));
         let own = (self.name.as_str(), self.port).to_socket_addrs()?.next().ok_or_else(nowhere)?;
@@ -29,7 +29,7 @@ impl OwnAddress {
     }
 }
 
-/// The address of a node by the flags of this start, if they give one.
+/// This node's address according to the current flags, if they give one.
 pub fn of_node(config: &Config) -> Option<SocketAddr> {
     let cluster = config.cluster.as_ref()?;
     let Some(join) = &config.join else { return cluster.told_address(cluster.node) };
@@ -38,18 +38,18 @@ pub fn of_node(config: &Config) -> Option<SocketAddr> {
     (!address.ip().is_unspecified() && address.port() != 0).then_some(address)
 }
 
-/// Where a name with a port leads; nowhere if nobody knows it.
+/// Resolves `host:port`. Empty if the lookup fails.
 pub fn found(name: &str) -> Vec<SocketAddr> {
     name.to_socket_addrs().map(Vec::from_iter).unwrap_or_default()
 }
 
-/// Whether a name that leads there is that of the machine at `own`.
+/// Whether the resolved addresses `found` refer to the server at `own`.
 pub fn is_own(own: SocketAddr, found: &[SocketAddr]) -> bool {
     let is_here = |at: &SocketAddr| at.ip().is_loopback() && at.port() == own.port();
     found.iter().any(|at| *at == own || !own.ip().is_loopback() && is_here(at))
 }
 
-/// This machine's address on the way to another one. Nothing is sent.
+/// The source address of the route to `other`. Sends no packet.
 fn source_to(other: SocketAddr) -> Result<IpAddr> {
     let any: IpAddr = match other {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

@@ -1,8 +1,8 @@
-//! Talks of a machine that waits for its cluster with whoever connects. Before the cores start, and
-//! in one thread.
+//! Incoming peer and client connections during startup. One thread polls them until the cores
+//! start.
 //!
-//! Invariant: nobody is waited for. Each talk is read as far as it has come, so one that says
-//! nothing, or goes on for ever, keeps no other waiting.
+//! Invariant: nothing blocks. Each poll reads only bytes that have arrived, so an idle or endless
+//! sender delays no other session.
 
 use std::io::{ErrorKind, Read, Result, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -23,41 +23,41 @@ use crate::resp::parser::{ParseLimits, Parsed, Parser};
 use crate::runtime::socket::{Listening, listen_early};
 use crate::runtime::tls::{Acceptor, NodeTls, Rules, Session};
 
-/// Talks at once; with one more the one ends that has been silent for longest.
+/// Maximum concurrent sessions. One more evicts the session that has been idle longest.
 const TALKS_MAX: usize = 256;
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Of one command: what is said to a machine that waits is short.
+/// Maximum size of a command. Commands served during startup are short.
 const COMMAND_BYTES_MAX: usize = 16 * 1024;
 const READ_BYTES_MAX: usize = 4096;
 
-/// Those by one port.
+/// A set of listeners and their open sessions.
 pub struct PeerSessions {
-    /// One an address, at least one.
+    /// One per address; never empty.
     listeners: Vec<TcpListener>,
     open: Vec<PeerSession>,
     /// The port that speaks TLS.
     tls: Option<(u16, Arc<Acceptor>)>,
-    /// At the port for nodes: whoever begins with TLS gets it.
+    /// Set on the peer port, which uses TLS if the peer starts a handshake.
     nodes: Option<Arc<NodeTls>>,
 }
 
 pub struct PeerSession {
     stream: TcpStream,
     session: Option<Box<Session>>,
-    /// At the port for nodes of a program that encrypts.
+    /// Set on the peer port if this server supports TLS between nodes.
     rules: Option<Arc<Rules>>,
     is_new: bool,
     heard: Instant,
-    /// What has come and was not taken.
+    /// Bytes received but not yet consumed.
     pub received: Vec<u8>,
     /// The user that a client acts as.
     user: Option<Arc<User>>,
-    /// What both sides have said before they trust each other, by the port for nodes.
+    /// The greetings exchanged on the peer port before authentication.
     pub exchange: Option<Box<Exchange>>,
 }
 
 impl PeerSessions {
-    /// At the port for nodes, of all addresses: the first one may be a loopback address.
+    /// Listens on the peer port of every bind address, since the first may be loopback.
     pub fn listen_to_nodes(
         config: &Config,
         nodes: Option<&Arc<NodeTls>>,
@@ -69,7 +69,7 @@ impl PeerSessions {
         Ok(PeerSessions { nodes: nodes.cloned(), ..PeerSessions::over(listeners) })
     }
 
-    /// With those who come by sockets that do not wait for anybody.
+    /// The listeners must be non-blocking.
     pub fn over(listeners: Vec<TcpListener>) -> PeerSessions {
         PeerSessions { listeners, open: Vec::new(), tls: None, nodes: None }
     }
@@ -83,13 +83,13 @@ impl PeerSessions {
         Ok(Listening::of(copies.collect::<Result<_>>()?))
     }
 
-    /// The first one listened on.
+    /// The first listener's address.
     pub fn address(&self) -> Result<SocketAddr> {
         self.listeners.first().ok_or(ErrorKind::AddrNotAvailable)?.local_addr()
     }
 
-    /// Gives each talk to `hear`, with what has come. A talk ends where that fails or returns
-    /// false. An error is the listener's.
+    /// Accepts and reads, then calls `hear` for each session. Closes a session if `hear` fails or
+    /// returns false. Only listener errors are returned.
     pub fn hear(&mut self, mut hear: impl FnMut(&mut PeerSession) -> Result<bool>) -> Result<()> {
         for at in 0..self.listeners.len() {
             self.accept(at)?;
@@ -108,7 +108,7 @@ impl PeerSessions {
             match self.listeners[listener].accept() {
                 Ok((stream, _)) => self.begin(stream)?,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // It was gone before it was accepted.
+                // The client disconnected before the accept.
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) if lacks_descriptors(&error) => {
                     self.end_most_silent();
@@ -154,7 +154,7 @@ impl PeerSessions {
     }
 }
 
-/// Of this process or of the machine. Who wants to talk waits until there are some.
+/// Whether the process or system is out of descriptors or memory. New connections stay queued.
 fn lacks_descriptors(error: &std::io::Error) -> bool {
     let lacks = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
     error.raw_os_error().is_some_and(|errno| lacks.contains(&errno))
@@ -195,12 +195,12 @@ impl PeerSession {
         self.stream.write_all(&records)
     }
 
-    /// Whether this side could encrypt a talk with another node.
+    /// Whether this server supports TLS on this peer session.
     pub fn encrypts(&self) -> bool {
         self.rules.is_some()
     }
 
-    /// Of a talk with another node that has said something. `None`: it is plain.
+    /// The TLS channel binding, once the peer has sent data. `None` for plaintext.
     pub fn binding(&self) -> Result<Option<Binding>> {
         let Some((rules, session)) = self.rules.as_ref().zip(self.session.as_ref()) else {
             return Ok(None);
@@ -208,7 +208,7 @@ impl PeerSession {
         rules.admit(session).map(|channel| Some(channel.binding)).map_err(std::io::Error::other)
     }
 
-    /// Fails where the other side does not read.
+    /// Sends `bytes`. Fails if the socket buffer is full.
     pub fn say(&mut self, bytes: &[u8]) -> Result<()> {
         let Some(session) = &mut self.session else { return self.stream.write_all(bytes) };
         let mut records = Vec::new();
@@ -216,8 +216,8 @@ impl PeerSession {
         self.stream.write_all(&records)
     }
 
-    /// Replies to a client of a server that waits, by `reply` once it has given the password.
-    /// False: the talk is over.
+    /// Serves a client during startup, using `reply` once the client is authenticated. Returns
+    /// false to close the session.
     pub fn obey(
         &mut self,
         startup_auth: &StartupAuth,
@@ -270,7 +270,7 @@ impl PeerSession {
         Ok(true)
     }
 
-    /// HELLO, which may have the password.
+    /// Handles the authentication part of HELLO.
     fn greet(
         &mut self,
         startup_auth: &StartupAuth,
@@ -285,7 +285,7 @@ impl PeerSession {
         }
     }
 
-    /// The words of the next command that has come whole.
+    /// The arguments of the next complete command.
     pub fn next_command(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
         let limits = ParseLimits { authenticated: false, bulk_bytes_max: COMMAND_BYTES_MAX as i64 };
         loop {
@@ -327,7 +327,7 @@ pub use self::{PeerSession as Talk, PeerSessions as Talks};
 mod tests {
     use super::*;
 
-    /// As many as there may be say nothing, another one goes on and on: who comes then is answered.
+    /// A new client is served despite a full set of idle sessions and an endless sender.
     #[test]
     fn talks_keep_nobody_waiting() {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));

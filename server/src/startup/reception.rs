@@ -1,5 +1,5 @@
-//! Clients of a server that is not ready: they hear why, from the first moment on. The sockets that
-//! listen go to the cores in the end, so that nobody who connects meanwhile is turned away.
+//! Answers clients during startup with the reason why the server is not ready. The listening
+//! sockets are then handed to the cores, so no connection attempt is refused in between.
 
 use std::io::Result;
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ use crate::storage::progress;
 pub struct Reception {
     peer_sessions: PeerSessions,
     startup_auth: StartupAuth,
-    /// What it says it is: a node leads once it is ready.
+    /// The reported role. A cluster node cannot be the leader before it is ready.
     role: &'static str,
     mode: &'static str,
 }
 
 impl Reception {
-    /// Fails where another process has the port.
+    /// Fails if a client port is in use.
     pub fn open(
         config: &Config,
         tls: Option<Arc<Acceptor>>,
@@ -54,8 +54,8 @@ impl Reception {
         self.peer_sessions.address()
     }
 
-    /// Hears all clients, as far as they have come. `obey` answers what is not asked of every
-    /// server; `why` is what it waits for.
+    /// Serves the commands received so far. `obey` may override the default replies; `why` says
+    /// what the server is waiting for.
     pub fn hear(
         &mut self,
         why: &str,
@@ -67,7 +67,7 @@ impl Reception {
         self.peer_sessions.hear(|session: &mut PeerSession| session.obey(startup_auth, &mut reply))
     }
 
-    /// Hears them on a thread of its own while the data are read. Without a thread they wait.
+    /// Serves clients on a separate thread during recovery. If the spawn fails, clients wait.
     pub fn hear_meanwhile(self) -> Hearing {
         let is_over = Arc::new(AtomicBool::new(false));
         let listeners = self.peer_sessions.copy_listeners();
@@ -87,7 +87,7 @@ impl Reception {
     }
 }
 
-/// Clients are heard until this ends.
+/// Handle of the thread that answers clients during recovery. Dropping it stops the thread.
 pub struct Hearing {
     listeners: Result<Listening>,
     is_over: Arc<AtomicBool>,
@@ -95,7 +95,7 @@ pub struct Hearing {
 }
 
 impl Hearing {
-    /// The sockets, for the cores. Who has been answered connects anew.
+    /// Stops the thread and returns the listeners for the cores. Accepted clients must reconnect.
     pub fn end(mut self) -> Result<Listening> {
         self.stop();
         let listeners = std::mem::replace(&mut self.listeners, Ok(Listening::default()))?;
@@ -105,7 +105,7 @@ impl Hearing {
 
     fn stop(&mut self) {
         self.is_over.store(true, Ordering::Release);
-        // It ends within a look.
+        // The thread exits within one `LOOK_PERIOD`.
         self.thread.take().map(JoinHandle::join);
     }
 }
@@ -116,8 +116,8 @@ impl Drop for Hearing {
     }
 }
 
-/// What a server says that is not ready: clients find it as they find a Redis that loads, and try
-/// again. What they set holds for a connection that will end.
+/// Replies like a Redis server that is loading, so that clients retry. Connection settings are
+/// acknowledged but not stored, since the connection will be closed.
 fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str) -> String {
     let is = |place: usize, name: &str| {
         words.get(place).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
@@ -131,7 +131,7 @@ fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str) -> String {
         return hello_early(protocol.unwrap_or_default(), role, mode);
     }
     if is(0, "shutdown") {
-        // Whoever listens to signals ends the process, and with it this connection.
+        // The signal thread ends the process, which closes this connection.
         signals::ask_for_end();
     }
     let is_setting = is(1, "setname") || is(1, "setinfo");

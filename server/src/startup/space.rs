@@ -1,5 +1,5 @@
-//! The volume of a data directory at a start: chooses segments that fit it, and says how much the
-//! directory may need, or that the volume has less.
+//! The disk space check at startup: chooses a log segment size that fits the volume, and reports
+//! how much space the data directory may need.
 
 use std::path::Path;
 
@@ -14,9 +14,9 @@ use crate::storage::segments::core_directories;
 /// What a directory may need, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Needs {
-    /// Of logs without which it cannot work.
+    /// The minimum log space needed to run.
     least: u64,
-    /// Of logs, as long as there is little data; with more it is some times that.
+    /// The peak log space with a small dataset. A large dataset needs several times as much.
     most: u64,
 }
 
@@ -29,8 +29,8 @@ impl Needs {
     }
 }
 
-/// Chooses what is left to the server, and sees whether the volume bears it. A new directory is
-/// refused where it does not; one that has worked is opened all the same.
+/// Chooses the segment size unless configured, and checks free space. With too little space, a new
+/// directory is refused, but an existing one is still opened.
 pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
     let directory = config.dir.clone();
     let fail = |error| format!("cannot read the free space of {}: {error}", directory.display());
@@ -67,7 +67,7 @@ pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
     Ok(())
 }
 
-/// What logs and checkpoints have already.
+/// Bytes already used by logs and checkpoints.
 fn bytes_of(directory: &Path) -> Result<u64, StartError> {
     let mut folders = core_directories(directory)?;
     folders.push(directory.join(DIRECTORY));
@@ -103,7 +103,7 @@ mod tests {
         let mut asked = Config { dir, log_segment_bytes: 1 << 50, ..config(2, false) };
         let error = fit_to_volume(&mut asked).unwrap_err().to_string();
         assert!(error.contains("smaller --log-segment-bytes"), "{error}");
-        // What worked before is opened.
+        // An existing directory is opened regardless.
         std::fs::create_dir(folder.path().join("core-0")).unwrap();
         std::fs::write(folder.path().join("core-0/0000000000000001.log"), [0; 100]).unwrap();
         fit_to_volume(&mut asked).unwrap();

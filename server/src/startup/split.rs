@@ -1,5 +1,5 @@
-//! A start with another `--shards` than its directory has: the refusals, and the split. The
-//! start that a cluster's split brings about.
+//! Splits shards at startup, if `--shards` exceeds the directory's count or the cluster has decided
+//! on a split. Also restarts the process for a cluster's split.
 
 use std::sync::atomic::Ordering;
 
@@ -17,7 +17,7 @@ use crate::storage::split::Split;
 use crate::storage::split::disk::RealDisk;
 use crate::storage::{archive, keys};
 
-/// The number of shards with which this start serves. Refuses before any data is loaded.
+/// The shard count to run with. Rejects an invalid change before any data is loaded.
 pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
     let (has, asked) = (identity.shards, config.shards.unwrap_or(identity.shards));
     if let Some(plan) = identity.decided_split() {
@@ -26,7 +26,7 @@ pub fn settle_count(config: &Config, identity: &Identity) -> Result<usize, Start
     if asked == has {
         return Ok(has);
     }
-    // Its flags are from before the split, which an order has brought about.
+    // The flag predates a split of the cluster.
     if asked < has && identity.is_member() && config.archive.policy.parent.starts_with("a split") {
         tracing::warn!("--shards {asked} is ignored: the cluster was split into {has}");
         return Ok(has);
@@ -77,7 +77,7 @@ pub fn run(
     Ok(new)
 }
 
-/// Whether a start with these settings would come as far as the split. Changes nothing.
+/// Checks that a restart with these settings would reach the split. Changes nothing.
 pub fn probe(config: &Config) -> Result<(), StartError> {
     if config.archive.is_on() {
         return Err("an archive was configured since it started".into());
@@ -88,7 +88,7 @@ pub fn probe(config: &Config) -> Result<(), StartError> {
     Ok(Identity::load(&config.dir)?.unlock(keys::unlock(&config.dir, &config.encryption)?)?)
 }
 
-/// The cores have ended. Returns unless that was for a split, and nobody has asked for the end.
+/// After the cores have stopped, restarts the process if a split is due and no stop was requested.
 pub fn start_again_if_due(
     config: &Config,
     notes: &Notes,

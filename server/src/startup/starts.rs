@@ -1,4 +1,4 @@
-//! Deals out a node's shards and logs to its cores. Pure.
+//! Assigns a node's recovered shards and logs to its cores. Does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::placement::home_of;
 use crate::storage::newest::next_incarnation;
 use crate::storage::recovery::Recovered;
 
-/// The votes of the groups, in whichever logs they lie.
+/// The latest Raft vote of each shard, across all logs.
 pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
     let mut votes = BTreeMap::new();
     for (shard, vote) in tails.iter().flat_map(|tail| &tail.votes) {
@@ -29,8 +29,8 @@ pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
     votes
 }
 
-/// What each core starts with. `log_identity` names the node whose logs these are (its `core` is of
-/// no account), `None` where there are none.
+/// Builds each core's initial state. `log_identity` identifies the node that owns the logs (its
+/// `core` is ignored), and is `None` without logs.
 pub fn deal_out(
     config: &Config,
     recovered: Recovered,
@@ -55,7 +55,7 @@ pub fn deal_out(
                 let identity = LogIdentity { core: id, ..node };
                 let mut log = open_log(config, identity, shard_count, tail, incarnation);
                 for shard in &owned {
-                    // Its own log has it from now on, wherever it lay before.
+                    // Copy the vote to this core's log: another core may have owned the shard.
                     if let Some(vote) = votes.get(&ShardId(shard.id())) {
                         log.append_vote(ShardId(shard.id()), *vote);
                     }
@@ -102,7 +102,7 @@ pub fn deal_out(
         .collect()
 }
 
-/// Where leaders are spread, a node that goes on alone must not lead a shard that it does not hold.
+/// Whether a forced quorum's survivor lacks this shard (spread leaders), and so must not lead it.
 fn lacks(cluster: &Cluster, group: &GroupStart) -> bool {
     let is_lost = |node: &NodeId| cluster.lost.contains(node);
     let is_survivor = (1..).map(NodeId).find(|node| !is_lost(node)) == Some(cluster.node);
@@ -114,7 +114,7 @@ fn lacks(cluster: &Cluster, group: &GroupStart) -> bool {
             || members.is_vacant && members.voters.iter().all(is_lost))
 }
 
-/// The group keeps a voter that never answers, and that no link is made to.
+/// Prevents elections: the group's only voter is a lost node, which is never dialed.
 fn keep_leaderless(cluster: &Cluster, group: &mut GroupStart) {
     let members = &mut group.base.members;
     (members.voters, members.learners) = (cluster.lost[..1].to_vec(), Vec::new());
@@ -139,15 +139,15 @@ fn open_log(
 
 fn set_vote(group: &mut GroupStart, vote: Option<&Vote>) {
     group.vote = vote.copied().unwrap_or_default();
-    // A checkpoint of another node may be here of which the group has not heard yet: no vote was
-    // given in its term.
+    // A checkpoint received from a peer may have a newer term than the stored vote. This node has
+    // not voted in that term.
     let last = group.entries.last().map_or(Term(group.base.term), |entry| entry.term);
     if group.vote.term < last {
         group.vote = Vote { term: last, voted_for: None };
     }
 }
 
-/// What was cut of a shard must stay cut: it is said before anything else of the shard is logged.
+/// Logs a void record before any new entry, so that entries dropped by recovery stay dropped.
 fn void_cut(log: &mut LogWriter, shard: ShardId, ending: Option<&Ending>) {
     if let Some(Ending { used, void_from: Some(from), .. }) = ending
         && !is_planted(Fault::VoidForgotten)

@@ -1,4 +1,4 @@
-//! Logins at a server that is not ready. It knows the users of its configuration alone.
+//! Authenticates clients during startup, when only the configured users are known.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ impl StartupAuth {
         StartupAuth { users: config.users(), has_data: config.dir.join(identity::FILE).exists() }
     }
 
-    /// The user of a client that has not logged in, if it need not.
+    /// The default user, if it needs no login.
     pub fn anonymous(&self) -> Option<Arc<User>> {
         Some(self.users.default_user()).filter(|user| user.is_open()).cloned()
     }
 
-    /// Where no password is set, any is right: an operator's tools may always give one. Clients
-    /// try again after LOADING, and give up after WRONGPASS.
+    /// If no password is set, accepts any, so that tools can always send one. Clients retry after
+    /// LOADING and give up after WRONGPASS.
     pub fn log_in(&self, name: Option<&[u8]>, password: &[u8]) -> Result<Arc<User>, &'static str> {
         let name = name.unwrap_or(DEFAULT);
         let user = self.users.authenticate(name, password).cloned().or_else(|| self.anonymous());
@@ -53,7 +53,7 @@ impl StartupAuth {
             Err(denial) => {
                 Some(format!("NOPERM {}", String::from_utf8_lossy(&request.explain(user, denial))))
             }
-            // The right may have been taken away.
+            // The stored ACL may have revoked this permission.
             Ok(()) if spec.name == "shutdown" && self.has_data => {
                 (!peer.to_canonical().is_loopback()).then(|| NOT_LOADED.into())
             }

@@ -1,4 +1,4 @@
-//! TLS at the start: the check of its ports, its files, and its layers around each core.
+//! Sets up TLS at startup: checks the ports, loads the files, and wraps each core in TLS layers.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct TlsStart {
     /// `None` for a server that can never have encrypted links.
     pub nodes: Option<Arc<NodeTls>>,
     ports: Vec<u16>,
-    /// Of each core.
+    /// Maximum concurrent handshakes per core.
     handshakes_max: usize,
 }
 
@@ -53,7 +53,7 @@ impl TlsStart {
         descriptors.saturating_sub(self.handshakes_max * cores).max(1)
     }
 
-    /// [`runtime::run`], with the layer for nodes, and that for clients if they have a TLS port.
+    /// Calls [`runtime::run`] with the peer TLS layer, and the client layer if there is a TLS port.
     pub fn run(
         self,
         config: runtime::Config,

@@ -1,5 +1,5 @@
-//! A start with an empty directory that may have been a node's (`docs/adr/0012`). It must not begin
-//! a second database: a marker file says so, or a node of the cluster that calls here.
+//! Keeps a former cluster member with an emptied directory from starting a second database
+//! (`docs/adr/0012`). A marker file, or a connection from a former peer, reveals the membership.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,10 +19,10 @@ use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::marker::Marker;
 
-/// For how long a new directory with cluster settings listens for such a call.
+/// How long a server with a new directory and cluster settings listens for former peers.
 const LISTENING: Duration = Duration::from_nanos(4 * FOUNDER_CALL_NS);
 
-/// Returns unless the directory is empty and known to have been a node's.
+/// Returns unless the directory is empty and is known to have belonged to a cluster member.
 pub fn check(
     config: &Config,
     clients: &mut Reception,
@@ -34,7 +34,7 @@ pub fn check(
     if !marker.found().is_empty() {
         return await_operator(&marker, clients);
     }
-    // A lone server needs no port for nodes, so it starts also if that is taken.
+    // A standalone server needs no peer port, so it starts even if the port is in use.
     if (config.token_told.is_some() || config.peer_port_told)
         && let Ok(mut peers) = PeerSessions::listen_to_nodes(config, tls)
     {
@@ -54,8 +54,8 @@ pub fn check(
     Ok(())
 }
 
-/// Tells clients and nodes why this one waits. Does not return if a node calls that has joined a
-/// cluster in which this one was.
+/// Tells clients and peers why this server is waiting. Does not return if a node that joined this
+/// server's former cluster connects.
 pub fn hear_all(
     config: &Config,
     token: &Token,
