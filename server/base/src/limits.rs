@@ -1,7 +1,7 @@
-//! The server's bounds, each with its reason and what happens at it. Where a client can see one,
-//! it is Redis's. Those that a core keeps for itself are filled by `tests/sim/src/sim/bounds.rs`
-//! and
-//! `log_bounds.rs`, those between nodes by `tests/sim/src/cluster_sim/bounds.rs`.
+//! The server's limits, each with its reason and what happens when it is reached. Limits visible to
+//! clients match Redis. A turn is one iteration of a core's event loop. Per-core limits are tested
+//! in `tests/sim/src/sim/bounds.rs` and `log_bounds.rs`, and limits between nodes in
+//! `tests/sim/src/cluster_sim/bounds.rs`.
 
 use engine::settings::EntryLimits;
 
@@ -20,7 +20,7 @@ pub const ACL_LOGGED_BYTES_MAX: usize = 4096;
 
 /// Failed logins of an address before its logins are delayed: a person's typing errors.
 pub const LOGIN_FAILURES_FREE: u32 = 10;
-/// They are forgotten after so long without another.
+/// Failed logins are forgotten after this long without another.
 pub const LOGIN_FAILURES_KEPT_NS: u64 = 60_000_000_000;
 /// Addresses whose failures a core remembers, some 130 bytes each.
 pub const LOGIN_ADDRESSES_MAX: usize = 8192;
@@ -39,7 +39,7 @@ pub const ISSUER_KEYS_MAX: usize = 256;
 pub const ISSUER_DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 /// Between two fetches that tokens with unknown keys cause.
 pub const KEYS_REFETCH_NS: u64 = 10_000_000_000;
-/// Such a login waits so long for the fetch, below the usual timeout of clients. It looks so often.
+/// How long a login waits for that fetch (below usual client timeouts), and its poll interval.
 pub const KEYS_WAIT_NS: u64 = 3_000_000_000;
 pub const KEYS_POLL_NS: u64 = 20_000_000;
 
@@ -59,11 +59,11 @@ pub const UNAUTHENTICATED_UNREAD_BYTES_MAX: u64 = 17 * 1024;
 /// Default of `client-query-buffer-limit`: a client's bytes not yet run. With more it is closed.
 pub const QUERY_BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// What holds where `client-query-buffer-limit` is more: places of words have 32 bits.
+/// Hard cap on `client-query-buffer-limit`: argument offsets are 32 bits.
 pub const QUERY_BUFFER_BYTES_POSSIBLE: usize = u32::MAX as usize;
 
-/// Room for a word that is announced, as a multiple of what has come of it: who announces much and
-/// sends little takes little, and a 64th of a word is copied while it grows.
+/// Buffer space reserved for an argument, as a multiple of the bytes received. A false length thus
+/// costs little memory, and growing copies only a 64th of the argument.
 pub const QUERY_GROWTH: usize = 64;
 
 /// Room behind a long word: for the options of its command, and the head of the next one.
@@ -96,9 +96,8 @@ pub const LOG_QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// those of clients.
 pub const LOG_WRITES_IN_FLIGHT_MAX: usize = 16;
 
-/// What a core has under way on files beside those, each one at a time: a segment in preparation,
-/// the removal of one, a step of a checkpoint. So the runtime's slots for file operations are never
-/// all taken: whoever would take one more waits before, the log's writer in its queue.
+/// A core's other file operations in flight: one segment preparation, one segment removal and one
+/// checkpoint step. Further operations queue in the core, so the runtime never runs out of slots.
 pub const OTHER_FILE_OPERATIONS_MAX: usize = 3;
 const _: () = assert!(LOG_WRITES_IN_FLIGHT_MAX + OTHER_FILE_OPERATIONS_MAX <= FILE_OPERATIONS_MAX);
 
@@ -107,23 +106,23 @@ const _: () = assert!(LOG_WRITES_IN_FLIGHT_MAX + OTHER_FILE_OPERATIONS_MAX <= FI
 /// one was larger: a start reads so much in a tenth of a second.
 pub const CHECKPOINT_LOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// So many times what brings a checkpoint of each of its shards may a core's log grow on the disk,
-/// with all that fills up blocks, until those shards that it keeps for longer have checkpoints too.
-/// Well packed it never does: each shard's own entries bring its checkpoint before. Two of a shard
-/// are kept, so the log is at most about twice that. And how often that is looked at meanwhile.
+/// When a core's log, padding included, reaches this multiple of its shards' checkpoint thresholds,
+/// the shards that pin it are checkpointed. A densely packed log never does: each shard reaches its
+/// own threshold first. Two checkpoints are kept, so the log is at most about twice that size.
+/// `LOG_LOOKS` is the number of checks while it grows.
 pub const LOG_PER_CHECKPOINT: u64 = 2;
 pub const LOG_LOOKS: u64 = 8;
 
-/// Without `log-segment-bytes` a segment is one of so many parts of what each core may have of the
-/// volume, as a power of two between these. A core has three or four: an eighth of the volume, and
-/// with the largest 512 MiB. The least holds some full writes.
+/// By default a segment is this fraction of a core's share of the volume, as a power of two within
+/// the bounds below. A core has three or four: an eighth of the volume, at most 512 MiB. The
+/// smallest segment holds several full writes.
 pub const SEGMENTS_PER_VOLUME: u64 = 32;
 pub const SEGMENTS_LEAST: u64 = 3;
 pub const SEGMENT_BYTES_LEAST: u64 = 1 << 20;
 pub const SEGMENT_BYTES_MOST: u64 = 128 << 20;
 
-/// Of the volume, less three checkpoints of everything, one of so many parts brings the next
-/// checkpoints: a log is four times as long, and grows while they are made.
+/// Checkpoints are due after this fraction of the volume, less three full checkpoints, is logged:
+/// the log gets four times as long, and grows while they are written.
 pub const LOG_PARTS: u64 = 8;
 
 /// How long clients wait for space that a checkpoint is about to free, before writes are refused:
@@ -140,7 +139,7 @@ pub const CHECKPOINT_SLICE_BYTES: usize = 128 * 1024;
 /// With a limit of bytes a second, what was not used of it is kept for so short a time.
 pub const CHECKPOINT_SLICES_PER_SECOND_MIN: u64 = 20;
 
-/// Between two looks at whether a shard is as a checkpoint needs it.
+/// Interval between checks whether a shard is ready for a checkpoint.
 pub const CHECKPOINT_LOOK_NS: u64 = 10_000_000;
 
 /// How long after a failed checkpoint the next one is tried.
@@ -151,7 +150,7 @@ pub const CHECKPOINT_RETRY_NS: u64 = 10_000_000_000;
 /// force out counts: it may be more for a time, and the walk does so much less.
 pub const CHECKPOINT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
-/// So many times faster goes a checkpoint during which the next one has become due.
+/// Speed-up of a running checkpoint once the next one is due.
 pub const CHECKPOINT_HURRY: u64 = 4;
 
 /// Messages of publishers under way to this core's subscribers and to other cores, at which further
@@ -186,7 +185,7 @@ pub const TRACKING_PREFIX_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of one command that MONITOR shows. Escaping them takes about 0.3 ms.
 pub const MONITORED_BYTES_MAX: usize = 64 * 1024;
 
-/// The promise: no turn is longer.
+/// The target maximum duration of a turn.
 pub const TURN_LONG_NS: u64 = 5_000_000;
 
 /// How exactly a long turn's share of the processor is known: a reading of the thread's CPU time
@@ -213,8 +212,8 @@ pub const COMMANDS_PER_CLIENT_AND_TURN_MAX: usize = 1024;
 /// come first in the next turn. With pipelines of 16 it is no bound to 250 clients.
 pub const COMMANDS_PER_TURN_MAX: usize = 4096;
 
-/// The same in time, for commands that evict, make a table grow, or write neighbours of their key
-/// for a checkpoint: half of the promise. What ends a turn has the other half.
+/// Time budget for commands in a turn: half of `TURN_LONG_NS`, leaving half to end the turn. It
+/// bounds commands that evict, grow a table, or copy neighbouring keys for a checkpoint.
 pub const TURN_COMMANDS_NS: u64 = 2_500_000;
 
 /// The clock is read after so many commands: 1 ns each.
@@ -232,16 +231,14 @@ pub const COMMANDS_AHEAD_MAX: usize = 32;
 /// What is left is for the next turns.
 pub const FREED_PER_TURN_MAX: usize = 4096;
 
-/// Keys whose time is over deleted a turn: some 300 µs. The rest is for the next turns; whoever
-/// reads one of them finds nothing.
+/// Expired keys deleted per turn: about 300 µs. The rest wait, and read as missing.
 pub const EXPIRED_PER_TURN_MAX: usize = 1024;
 
 /// Keys evicted between two turns: some 1 ms. The rest is for the next turns, and from
 /// `EVICTION_DEBT_BYTES_MIN` on clients wait for them.
 pub const EVICTED_PER_TURN_MAX: usize = 512;
 
-/// Keys that each command which may need memory lets go in its turn beside those: more than it
-/// can bring in, so that what is over becomes less.
+/// Extra evictions per command that may allocate: more keys than it adds, so the excess shrinks.
 pub const EVICTED_PER_COMMAND: usize = 2;
 
 /// Elements of garbage freed before such a command while memory is short, some 3 µs, or what a
@@ -275,8 +272,8 @@ pub const HOUSEKEEPING_PERIOD_NS: u64 = 100_000_000;
 /// How often a segment is asked for again for which there was no space, or no descriptor.
 pub const SEGMENT_RETRY_NS: u64 = 1_000_000_000;
 
-/// How many periods of housekeeping a log may wait for its disk until this node is not to lead:
-/// some seconds, more than a disk takes that only has much to do.
+/// Housekeeping periods that a log write may stall before this node gives up leadership: a few
+/// seconds, longer than a merely busy disk takes.
 pub const DISK_LOOKS_MAX: u32 = 30;
 
 /// Messages in one parcel to another core. The bounds of rings count parcels, so a parcel is small.
@@ -314,23 +311,22 @@ pub const ANSWERED_BYTES_PER_TURN_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of commands, or of answers, collected for another core in a turn that are sent on at once.
 pub const FORWARDED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Connections on the peers' port whose other side has not said yet who it is, on each core; with
-/// one more the one is closed that has been silent for longest. Nodes say so at once: some hundred
-/// cores of them may come at the same time.
+/// Unidentified peer connections per core. One more evicts the longest idle. Peers identify
+/// themselves at once, and a few hundred of their cores may connect together.
 pub const LINK_HELLOS_MAX: usize = 256;
 
-/// How long the other side may take to say who it is: as a connect, and some long turns.
+/// Timeout for a peer to identify itself: a connect plus a few long turns.
 pub const LINK_HELLO_NS_MAX: u64 = 3_000_000_000;
 
-/// For how long a link may bring nothing until its node may come anew while it stands. A node says
-/// something each [`GOSSIP_NS`], unless it stands still.
+/// How long a link must be idle before a new connection of its peer may replace it. A live peer
+/// sends every [`GOSSIP_NS`].
 pub const LINK_SILENCE_NS_MAX: u64 = 5 * GOSSIP_NS / 2;
 
 /// A message of this length takes 8 ms at 1 Gbit/s. Shorter ones do not hold up a heartbeat.
 pub const LINK_LONG_BYTES_MIN: usize = 1 << 20;
 
-/// Lines in the log about those who come from outside, of each kind and on each core: so many in a
-/// period, whoever they are and whatever they do. The next one tells how many were left out.
+/// Rate limit on log lines caused by remote connections, per kind and core. The next line reports
+/// how many were suppressed.
 pub const OUTSIDER_LINES_MAX: usize = 10;
 pub const OUTSIDER_LINES_PERIOD_NS: u64 = 60_000_000_000;
 
@@ -355,9 +351,8 @@ pub const ELECTION_TIMEOUT_MS_MAX: u64 = 10_000;
 pub const GROUP_ELECTION_TICKS: usize = 15;
 pub const GROUP_HEARTBEAT_TICKS: usize = 4;
 
-/// How long a leader leaves it to its next entries to tell the others what is committed; then it
-/// sends that alone. A client that writes again does so sooner; who reads at a node that follows is
-/// behind by so much more.
+/// How long a leader waits to piggyback the commit index on new entries before sending it alone. A
+/// busy client writes again sooner. Follower reads lag by this much more.
 pub const COMMITTED_UNTOLD_NS_MAX: u64 = 1_000_000;
 
 /// Reports of other shards' parts that a core keeps for entries that have not come. More are
@@ -383,11 +378,11 @@ pub const HANDOVER_DRAIN_NS_MAX: u64 = 1_000_000_000;
 pub const HANDOVER_QUIET_NS: u64 = 20_000_000;
 pub const HANDOVER_LINGER_NS_MAX: u64 = 500_000_000;
 
-/// How often a node tells the others who is in the cluster, and for how long it hears of no leader
-/// until it asks those that should connect to it whether it was removed.
+/// Interval of membership gossip, and how long a node goes without a leader before asking its peers
+/// whether it was removed.
 pub const GOSSIP_NS: u64 = 1_000_000_000;
 pub const LEADERLESS_NS_MAX: u64 = 3_000_000_000;
-/// How long after their names were looked up they are again, while a node is missed.
+/// Interval between DNS lookups of peers while one is unreachable.
 pub const LOOK_UP_NS: u64 = 2_000_000_000;
 /// Memory that is ahead of what is committed is kept for so long: an election or two. Clients that
 /// sent READONLY wait meanwhile.
@@ -396,42 +391,42 @@ pub const ASIDE_NS_MAX: u64 = LEADERLESS_NS_MAX;
 /// For how long a log lacks space until its node counts as full: a checkpoint may make room.
 pub const FULL_NS_MIN: u64 = 1_000_000_000;
 
-/// How often a node that is to lead nothing tries to hand over.
+/// Interval between a drained node's attempts to transfer leadership.
 pub const DRAIN_RETRY_NS: u64 = 2_000_000_000;
 
-/// A client's commands on their way to the primary, which are kept until they are answered: beyond
+/// A client's commands on their way to the leader, which are kept until they are answered: beyond
 /// so many bytes, or commands, its next ones wait until half of that is answered.
 pub const TUNNEL_BYTES_MAX: usize = 4 << 20;
 pub const TUNNEL_COMMANDS_MAX: usize = 8192;
 
-/// Bytes of commands that go to the primary in one send; the next ones go once it is out.
+/// Bytes of commands that go to the leader in one send; the next ones go once it is out.
 pub const TUNNEL_SEND_BYTES_MAX: usize = 1 << 20;
 
-/// How long a client's commands wait for a primary before each gets an error: an election takes by
+/// How long a client's commands wait for a leader before each gets an error: an election takes by
 /// default 0.7 s at most, and a second one may be needed.
 pub const TUNNEL_PRIMARY_NS_MAX: u64 = 3_000_000_000;
 
-/// How long commands that one node has wait for its answers once another one is known to lead.
+/// How long proxied commands wait for the old leader's replies once a new leader is known.
 pub const TUNNEL_FAREWELL_NS_MAX: u64 = 1_000_000_000;
 
-/// For how long the primary keeps what it has for clients of a node that says nothing, as long as a
-/// connection with a machine that is gone stands.
+/// For how long the leader keeps the proxied clients of a silent follower, as long as a connection
+/// with a machine that is gone stands.
 pub const TUNNEL_SILENCE_NS_MAX: u64 = 5 * GOSSIP_NS;
 
 /// Tunnels of a core that are being connected at once. Eight cores fit `LINK_HELLOS_MAX` of one
 /// core of the leader. At four round trips of 1 ms each, a core connects 8,000 clients a second.
 pub const TUNNEL_GREETINGS_MAX: usize = 32;
 
-/// Between tries to reach the primary: at once, then this, doubled so often at most.
+/// Backoff for connecting to the leader: the first delay, and the maximum number of doublings.
 pub const TUNNEL_RETRY_NS_MIN: u64 = 10_000_000;
 pub const TUNNEL_RETRIES_DOUBLED_MAX: u32 = 5;
 
-/// A node that stops waits so long for the primary's answers to its clients: they come in a moment,
+/// A node that stops waits so long for the leader's answers to its clients: they come in a moment,
 /// or once a majority is there again.
 pub const TUNNEL_DRAIN_NS_MAX: u64 = 5_000_000_000;
 
 /// How long a client of a server that stops may read nothing while there are replies for it: then
-/// it is closed. As long as the server waits for a disk or for the primary.
+/// it is closed. As long as the server waits for a disk or for the leader.
 pub const UNREAD_DRAIN_NS_MAX: u64 = 5_000_000_000;
 
 /// Entries in one message of a group, and such messages under way to one node: together what a
@@ -485,17 +480,15 @@ pub const MEMBER_ENTRY: EntryLimits =
 /// written there.
 pub const TRANSFER_PIECE_BYTES: usize = 256 << 10;
 
-/// Election timeouts that a leader bears to have nothing committed for lack of a checkpoint that
-/// cannot be made.
+/// Election timeouts after which a leader resigns if a failing checkpoint blocks all commits.
 pub const RESIGN_AFTER_TIMEOUTS: u64 = 2;
 
-/// When a piece of which nothing is heard is sent again, and when the whole is given up.
+/// Timeouts for resending an unacknowledged checkpoint piece, and for abandoning the transfer.
 pub const TRANSFER_RETRY_NS: u64 = 1_000_000_000;
 pub const TRANSFER_SILENCE_NS: u64 = 20_000_000_000;
 
-/// After a checkpoint of another node could not be written here, or came damaged, so long passes
-/// until one is taken again, twice as long each time it fails, and this at most: less than after
-/// what its sender gives it up.
+/// Exponential backoff after a received checkpoint was damaged or could not be written. The maximum
+/// is below the sender's timeout.
 pub const RECEIVE_RETRY_NS: u64 = 1_000_000_000;
 pub const RECEIVE_RETRY_NS_MAX: u64 = 8_000_000_000;
 
@@ -552,7 +545,7 @@ pub const METRICS_TICK_MS: u64 = 100;
 /// A core that does not answer for so long is stuck. The longest commands take 2 s.
 pub const CORE_STUCK_MS: u64 = 3_000;
 
-/// Data that rests gets every so many cuts: 1,440 objects a day.
+/// Idle data is archived once in this many cuts (restore points): 1,440 objects a day.
 pub const ARCHIVE_IDLE_CUTS: u64 = 60;
 
 /// A follower reads the catalogue at every so many steps of a leader, to let go of its log.

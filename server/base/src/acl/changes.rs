@@ -20,7 +20,7 @@ pub type Changes = Vec<Edit>;
 /// The users as a command finds them.
 pub struct Present<'a> {
     pub users: &'a Users,
-    /// The newest records, which `users` has only once they are released.
+    /// The newest records. `users` reflects them only once they are durable and committed.
     pub records: &'a Records,
 }
 
@@ -63,7 +63,7 @@ impl Present<'_> {
             .collect())
     }
 
-    /// These users take the place of all. An empty file is more likely a failed copy than the wish
+    /// Replaces all users. Rejects an empty file, which is more likely a failed copy than a request
     /// to open the cluster.
     pub fn load(&self, users: Vec<User>) -> Result<Changes, CommandError> {
         if users.is_empty() {

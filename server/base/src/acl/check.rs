@@ -11,7 +11,7 @@ use super::commands::name_of;
 use super::selector::{READ, Selector, WRITE};
 use super::user::User;
 
-/// Of a refusal. Among several selectors the greatest is reported, as in Valkey.
+/// Why access was denied. With several selectors the greatest is reported, as in Valkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Database,
@@ -125,7 +125,7 @@ impl<'a> Request<'a> {
             "flushall" | "exportbegin" | "exportread" => return Some(0),
             "select" | "swapdb" => (1..args.len(), false),
             "move" => (2..3, true),
-            // Of its options only the word behind DB can be a number.
+            // Among COPY's options, only the argument after DB can be a number.
             "copy" => (3..args.len(), true),
             _ => (0..0, has_data),
         };

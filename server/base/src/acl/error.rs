@@ -1,4 +1,4 @@
-//! The faults of ACL rules, in Redis's words.
+//! Errors in ACL rules, with Redis's messages.
 
 use engine::error::{CommandError, c_text};
 

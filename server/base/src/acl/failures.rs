@@ -1,4 +1,4 @@
-//! Failed logins by address, and the delay that follows from them. Each core hears of all.
+//! Failed logins by address, and the resulting login delay. Every core counts all failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};

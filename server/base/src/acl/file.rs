@@ -7,7 +7,7 @@ use super::selector::Reading;
 use super::user::{User, words_of};
 use crate::limits::ACL_USER_BYTES_MAX;
 
-/// The users of a text, or its first fault behind `source` and the line. No error has a password.
+/// Parses users. An error names `source` and the line, and never contains a password.
 pub fn parse(source: &str, text: &str, reading: Reading) -> Result<Vec<User>, String> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut users = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! A user's way to log in: the rules `login=…` and `resetlogin`.
+//! A user's authentication method: the rules `login=…` and `resetlogin`.
 
 use engine::command::glob;
 

@@ -21,7 +21,7 @@ impl Hash {
         bytes.collect::<Option<Vec<u8>>>()?.try_into().ok().map(Hash)
     }
 
-    /// Takes the same time whichever of them is equal, and however much of it.
+    /// Compares with all `hashes` in constant time.
     pub fn is_among(&self, hashes: &[Hash]) -> bool {
         hashes.iter().fold(Choice::from(0), |found, hash| found | hash.0.ct_eq(&self.0)).into()
     }

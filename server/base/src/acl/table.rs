@@ -1,7 +1,7 @@
-//! The users that a core knows. A record counts before the configuration, name by name.
+//! A core's user table. A stored record overrides the configured user of the same name.
 //!
-//! `requirepass` is the password of `default`, unless a command has set that user's passwords
-//! while `requirepass` was the same.
+//! `requirepass` is the password of `default`, unless a command has set that user's passwords while
+//! `requirepass` was the same.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

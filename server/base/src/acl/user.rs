@@ -1,6 +1,6 @@
 //! A user, and the rules of ACL SETUSER.
 //!
-//! Invariant: [`User::describe`] gives rules that make an equal user of a new one.
+//! Invariant: [`User::describe`] gives rules that recreate the user.
 
 use super::error::{
     NO_HASH, NO_SUCH_PASSWORD, RuleError, SYNTAX, TAKES_NO_PASSWORD, UNMATCHED, Why, push_bounded,
@@ -32,7 +32,7 @@ pub struct User {
 }
 
 impl User {
-    /// It is off, and may do nothing.
+    /// Creates a disabled user without permissions.
     pub fn new(name: &[u8], reading: Reading) -> User {
         User {
             name: name.to_vec(),

@@ -40,7 +40,7 @@ pub struct Access {
 pub struct Audit {
     pub file: Option<PathBuf>,
     pub file_bytes_max: u64,
-    /// Beside the one that is written.
+    /// Not counting the current file.
     pub files_kept: u32,
 }
 

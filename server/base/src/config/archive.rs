@@ -16,7 +16,7 @@ pub struct Archive {
     pub policy: Policy,
     pub every_ms: u64,
     pub rehearse_every_ms: Option<u64>,
-    /// Of each core's log, beside what a start needs.
+    /// Log bytes per core retained for the archive, beyond what recovery needs.
     pub log_bytes: u64,
     /// A second, except in simulations.
     pub cut_ms: u64,

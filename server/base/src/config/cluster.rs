@@ -1,5 +1,4 @@
-//! The cluster that a node is part of, as an operator names it: the same on all its nodes but for
-//! which of them this is.
+//! The configured cluster membership. It is identical on all nodes except for the local node id.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -15,31 +14,28 @@ pub const NODES_MAX: usize = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// Drawn when it was formed; of one that an older program formed a hash of the token.
+    /// Random, chosen when the cluster formed. Older versions used a hash of the token.
     pub id: u128,
     /// From the token that its nodes share; `None` where the id is a hash of that.
     pub keys: Option<Keys>,
     pub node: NodeId,
-    /// All nodes as far as they were known when this was written, with the addresses of their ports
-    /// for nodes, ascending by id.
+    /// The known nodes with their peer addresses, sorted by id.
     pub nodes: Vec<(NodeId, SocketAddr)>,
-    /// Those that `--nodes` has by a name, as HOST:PORT. Some may have had no address at this
-    /// start, and are not in `nodes` then.
+    /// Nodes that `--nodes` gives as HOST:PORT names. Unresolved ones are missing from `nodes`.
     pub names: Vec<(NodeId, String)>,
-    /// Those whose addresses an operator has said at this start, whatever the nodes know each other
-    /// by.
+    /// Nodes whose addresses were configured at this startup, overriding the stored ones.
     pub told: Vec<NodeId>,
-    /// Those that the cluster began with: members of every group before its first entry.
+    /// The initial members of every Raft group.
     pub founders: Vec<NodeId>,
-    /// The version that it began with.
+    /// The initial cluster version.
     pub founded: Version,
-    /// How often a survivor went on alone without a majority of the others.
+    /// How many times quorum was forced.
     pub epoch: u8,
-    /// Those that do not count any more since then.
+    /// Nodes excluded by a forced quorum.
     pub lost: Vec<NodeId>,
-    /// This node was taken out of it with a copy of its directory: it has no others, nor ever will.
+    /// This node was permanently detached from the cluster, and has no peers.
     pub detached: bool,
-    /// This node began it as a lone server.
+    /// The cluster grew from this node, formerly a standalone server.
     pub grown: bool,
 }
 
@@ -55,7 +51,7 @@ impl Cluster {
             (Some(token), Some(node), Some(nodes)) => (token, node, nodes),
             _ => return Err("cluster-token, node and nodes must be set together".into()),
         };
-        // Until the data directory, or another node, says which it is.
+        // Provisional, until the data directory or a peer supplies the id.
         let id = id_of_token(token)?;
         let (nodes, names) = parse_nodes(nodes)?;
         let mut cluster = Cluster { names, ..Cluster::of(id, NodeId(node), nodes) };
@@ -105,13 +101,13 @@ impl Cluster {
         self.nodes.sort_unstable();
     }
 
-    /// What `--nodes` calls this one, where that is no address.
+    /// This node's host name in `--nodes`, unless it is an IP address.
     pub fn own_name(&self) -> Option<&str> {
         let (_, name) = self.names.iter().find(|(node, _)| *node == self.node)?;
         name.rsplit_once(':').map(|(host, _)| host)
     }
 
-    /// What every group begins with. Directories are not known: nodes meet, and note them.
+    /// The initial Raft membership. Directory ids are recorded later, when peers connect.
     pub fn members(&self) -> Members {
         let known = |(node, address): &(NodeId, SocketAddr)| Known {
             node: *node,
@@ -136,14 +132,14 @@ impl Cluster {
         Members { voters, roster, ..Members::default() }.without(&self.lost)
     }
 
-    /// For the hash of keys: the same on all nodes, whatever token they have, and known to nobody
-    /// who reads neither their files nor what is said between them.
+    /// Seeds for hashing keys. They are equal on all nodes regardless of the token, and secret from
+    /// anyone who can read neither the nodes' files nor their traffic.
     pub fn hash_seeds(id: u128) -> [u64; 4] {
         let mut rng = Rng::new(id as u64 ^ (id >> 64) as u64);
         std::array::from_fn(|_| rng.next_u64())
     }
 
-    /// The port for nodes of this one.
+    /// This node's peer port.
     pub fn own_port(&self) -> Option<u16> {
         let known = self.nodes.iter().find(|(id, _)| *id == self.node);
         let named = || self.nameless().find(|(id, _)| *id == self.node)?.1.rsplit_once(':');
@@ -156,7 +152,7 @@ impl Cluster {
         self.nodes.iter().map(name).collect::<Vec<_>>().join(",")
     }
 
-    /// Where a node is by what an operator has said at this start.
+    /// A node's address as configured at this startup.
     pub fn told_address(&self, node: NodeId) -> Option<SocketAddr> {
         let told = self.nodes.iter().find(|(id, _)| *id == node && self.told.contains(id));
         told.map(|(_, address)| *address)
@@ -210,7 +206,7 @@ fn parse_nodes(text: &str) -> Result<(Addresses, Names), String> {
             Err(_) => names.push((NodeId(id), place.to_owned())),
         }
     }
-    // A name that has none may get one as soon as its machine starts.
+    // An unresolved name may resolve once its host starts.
     let found = names.iter().filter_map(|(id, name)| Some((*id, address_of(name)?)));
     nodes.extend(found.collect::<Vec<_>>());
     nodes.sort_unstable();

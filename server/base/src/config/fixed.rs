@@ -1,11 +1,11 @@
-//! Settings of Redis and Valkey that can be only one thing here. CONFIG shows them; to set one to
-//! just that is allowed, and anything else is refused, or passed over where a `redis.conf` has it.
+//! Redis and Valkey settings that have a fixed value in Quoring. CONFIG shows them and accepts that
+//! value. Any other value is rejected, or ignored in a `redis.conf`.
 
 /// A setting with its one value.
 pub struct Fixed {
     pub name: &'static str,
     pub value: &'static str,
-    /// What an operator who wants something else does, or need not do.
+    /// Advice for an operator who wants another value.
     pub instead: &'static str,
 }
 
@@ -45,7 +45,7 @@ pub fn find(name: &str) -> Option<&'static Fixed> {
     FIXED.iter().find(|fixed| fixed.name.eq_ignore_ascii_case(name))
 }
 
-/// Takes what holds, and says of anything else why it is not taken.
+/// Accepts the fixed value, and explains why any other is rejected.
 pub fn take(name: &str, value: &str) -> Result<(), String> {
     let fixed = find(name).ok_or("unknown option")?;
     let holds = fixed.value.eq_ignore_ascii_case(value);

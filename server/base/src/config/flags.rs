@@ -34,11 +34,11 @@ pub struct Flags {
     file: Option<PathBuf>,
     named: Named,
     of_environment: Named,
-    /// Flags of redis-server that say nothing here.
+    /// Ignored redis-server flags.
     passed_over: Vec<String>,
 }
 
-/// A setting that cannot be: what, and what to do.
+/// An invalid setting, with the remedy.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ConfigError(pub String);
 
@@ -104,7 +104,7 @@ impl Flags {
 const ABOUT: &str =
     "A Redis-compatible in-memory database that acknowledges a write once it cannot be lost";
 
-/// A flag for each setting. Those that can be one thing only are taken, and not shown.
+/// Builds a flag for each setting. Flags of fixed settings are accepted but hidden.
 fn command() -> clap::Command {
     let of = |setting: &'static Setting| {
         let default = match setting.default_text() {
@@ -293,7 +293,7 @@ fn bytes_of(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
 
 fn check(config: &Config) -> Result<(), ConfigError> {
     let refuse = |text: String| Err(ConfigError(text));
-    // Stored users may protect the server: then the start asks once it has loaded them.
+    // Stored users may protect the server, so an existing directory is checked after recovery.
     if !config.dir.join("node.toml").exists() {
         config.check_protection().map_err(ConfigError)?;
     }
@@ -310,7 +310,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
 }
 
 impl Config {
-    /// What makes this machine a node is one thing, wherever each part of it is said.
+    /// Combines the cluster options from the file, environment and flags.
     fn take_told_cluster(&mut self) -> Result<(), String> {
         let Told { token, join, advertise, nodes, node, own } = std::mem::take(&mut self.told);
         self.told.own = own;
@@ -342,7 +342,7 @@ impl Config {
     }
 }
 
-/// What a node of a cluster cannot have yet.
+/// Rejects settings that cluster nodes do not support.
 fn check_member(config: &Config) -> Result<(), ConfigError> {
     let refuse = |text: &str| Err(ConfigError(text.into()));
     if config.durability != Durability::Sync {

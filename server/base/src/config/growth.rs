@@ -1,4 +1,4 @@
-//! The settings of a lone server that becomes the first node of a cluster.
+//! The settings of a standalone server that becomes the first node of a cluster.
 
 use replication::group::NodeId;
 
@@ -9,7 +9,7 @@ use crate::limits::MEMBER_ENTRY;
 use crate::machine::founding::Founding;
 
 impl Config {
-    /// The port for nodes with which this lone server can grow, or the reason why it cannot.
+    /// The peer port to use when growing into a cluster, or why this server cannot grow.
     pub fn port_to_grow(&self, asked: Option<u16>) -> Result<u16, String> {
         let port = asked.unwrap_or(self.peer_port);
         Err(match self.durability {
@@ -58,7 +58,7 @@ impl Config {
 }
 
 impl Cluster {
-    /// The cluster of one that a lone server has become.
+    /// The cluster of one that a standalone server has become.
     pub fn grown(id: u128, node: NodeId, founding: &Founding) -> Cluster {
         let (keys, founded) = (Some(founding.key.into()), founding.version);
         let nodes = vec![(node, founding.address)];

@@ -1,4 +1,4 @@
-//! `--join`: whom a machine asks that has no cluster yet.
+//! The `--join` settings: the peers that a new server contacts to find its cluster.
 
 use super::cluster::{Token, id_of_token};
 
@@ -6,9 +6,9 @@ use super::cluster::{Token, id_of_token};
 pub struct Join {
     /// Of the token that the nodes share.
     pub token: Token,
-    /// Ports for nodes of those that may know: HOST:PORT.
+    /// Peer addresses to contact, as HOST:PORT.
     pub named: Vec<String>,
-    /// The name by which others reach this one.
+    /// The name by which peers reach this server.
     pub advertise: Option<String>,
 }
 

@@ -6,8 +6,8 @@ use super::flags::ConfigError;
 const LEVELS: &[&str] = &["off", "error", "warn", "info", "debug", "trace"];
 const DEFAULT: &str = "info";
 
-/// The filter that a value means: a level, or levels of parts of the program. Whatever else is
-/// taken for a part's name by the library, and silences all others.
+/// Validates a filter: a level, or levels per module. The library would take any other word for a
+/// module name, and silence all other modules.
 pub fn log_filter(value: Option<&str>) -> Result<&str, ConfigError> {
     let value = value.map_or("", str::trim);
     if value.is_empty() {

@@ -1,18 +1,15 @@
-//! The configuration: by flag, in the file, or while the server runs with CONFIG, under the same
-//! names.
+//! Server configuration. Flags, the file and CONFIG use the same setting names.
 //!
 //! - [`flags`]: the command line and the file.
-//! - [`cluster`]: the nodes that this one is one of. `growth`: a lone server becomes the first.
-//! - [`tls`]: the ports that speak TLS.
-//! - [`access`]: users and logins.
-//! - [`join`]: whom it asks that has no cluster yet. [`discovery`]: cluster and Sentinel clients.
-//! - [`settings`]: a row for each setting, of which all else is made.
-//! - [`shared`]: the settings that belong to a cluster.
-//! - [`fixed`]: those of Redis's that can be only one thing. [`redis_conf`]: its file;
-//!   [`redis_flags`]: its command line.
-//! - [`log_filter`]: what is logged, which only the environment says.
-//! - [`rewrite`]: the file with the values that hold now. [`nearest`]: what a wrong name may mean.
-//! - [`memory_text`], [`output_limits`]: values that have a form of their own.
+//! - [`cluster`], [`join`]: membership. `growth`: a standalone server becomes a cluster.
+//! - [`tls`]: TLS ports. [`access`]: users and logins.
+//! - [`discovery`]: cluster and Sentinel clients.
+//! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
+//! - [`fixed`]: Redis settings with a fixed value.
+//! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
+//! - [`log_filter`]: log levels, set only by the environment.
+//! - [`rewrite`]: CONFIG REWRITE. [`nearest`]: suggestions for misspelled names.
+//! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
 
 pub mod access;
 pub mod archive;
@@ -94,7 +91,7 @@ impl DebugAccess {
     }
 }
 
-/// What a start was told of its cluster, of which [`cluster`] and [`join`] are made.
+/// The raw cluster options, from which [`cluster`] and [`join`] are built.
 #[derive(Clone, Debug, Default)]
 pub struct Told {
     pub token: Option<String>,
@@ -115,15 +112,15 @@ pub struct Config {
     pub port: u16,
     /// Port of other nodes, on the same addresses as that of clients.
     pub peer_port: u16,
-    /// It was named at this start: the data directory may know another one.
+    /// Whether `peer_port` was set explicitly. The data directory may record another port.
     pub peer_port_told: bool,
-    /// What comes of the token that was named at this start.
+    /// Derived from the token given at this startup.
     pub token_told: Option<Token>,
     /// Only `own` stays once the start has taken it.
     pub told: Told,
     /// The cluster that the node is part of.
     pub cluster: Option<Cluster>,
-    /// Whom to ask while the data directory is empty.
+    /// The peers to contact while the data directory is empty.
     pub join: Option<Join>,
     pub discovery: Discovery,
     pub tls: tls::Tls,
@@ -134,7 +131,7 @@ pub struct Config {
     pub catch_up_memory_bytes: usize,
     /// Bytes of each core's log kept for such replicas; 0: they get checkpoints.
     pub catch_up_log_bytes: u64,
-    /// What each core reads of log and checkpoints for them; 0: no limit.
+    /// Each core's read rate limit for follower catch-up; 0: no limit.
     pub catch_up_bytes_per_second: u64,
     pub bind: Vec<IpAddr>,
     pub metrics: MetricsPort,
@@ -143,7 +140,7 @@ pub struct Config {
     /// Shards of a new data directory; an existing one keeps its own.
     pub shards: Option<usize>,
     pub durability: Durability,
-    /// At a start without one it fits the volume, and gets smaller with that.
+    /// Unless configured, sized to fit the volume.
     pub log_segment_bytes: u64,
     pub fits_segments: bool,
     pub log_writes_in_flight: usize,
@@ -163,7 +160,7 @@ pub struct Config {
     /// Seconds after which an idle client is closed; 0 never.
     pub timeout_s: u64,
     pub tcp_keepalive_s: u32,
-    /// By what cores use sockets and files. Where nothing was asked for, the start finds out.
+    /// The I/O backend. If `None`, it is detected at startup.
     pub io: Option<Io>,
     pub poll_us: u32,
     pub proto_max_bulk_len: usize,
@@ -174,9 +171,9 @@ pub struct Config {
     pub maxmemory_bytes: u64,
     pub maxmemory_clients: ClientMemory,
     pub eviction: Eviction,
-    /// No setting of an operator's.
+    /// Not configurable.
     pub entry: EntryLimits,
-    /// Nor this: versions of the cluster that this program applies.
+    /// The cluster versions that this binary supports. Not configurable.
     pub applied: Versions,
     /// Microseconds from which on a command is in SLOWLOG; 0 every command, negative none.
     pub slowlog_slower_than_us: i64,
@@ -345,7 +342,7 @@ impl Config {
         self.cluster.is_some()
     }
 
-    /// Bytes of one client not yet run with which it is closed.
+    /// The query buffer size at which a client is disconnected.
     pub fn query_bytes_max(&self) -> usize {
         self.query_buffer_bytes_max.min(QUERY_BUFFER_BYTES_POSSIBLE)
     }
@@ -378,7 +375,7 @@ impl Config {
         advertised.or(self.cluster.as_ref().and_then(Cluster::own_name))
     }
 
-    /// By which operators have said at this start that nodes are, as HOST:PORT, whichever is where.
+    /// The HOST:PORT names configured in `--join` and `--nodes`.
     pub fn names_of_nodes(&self) -> impl Iterator<Item = &String> {
         let of_cluster = self.cluster.iter().flat_map(|cluster| &cluster.names);
         self.join.iter().flat_map(|join| &join.named).chain(of_cluster.map(|(_, name)| name))
@@ -390,12 +387,12 @@ impl Config {
         bind.filter(|_| self.metrics.port != 0).map(|ip| (*ip, self.metrics.port).into()).collect()
     }
 
-    /// Whether other nodes may come.
+    /// Whether this server accepts peer connections.
     pub fn has_port_for_nodes(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.detached)
     }
 
-    /// There are descriptors for so many clients: as Redis, fewer clients rather than no start.
+    /// Lowers `maxclients` to fit the descriptor limit instead of failing, as Redis does.
     pub fn limit_clients(&mut self, possible: usize) {
         self.clients_possible = possible;
         if possible < self.maxclients {

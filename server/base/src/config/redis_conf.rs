@@ -1,13 +1,12 @@
-//! A `redis.conf` or `valkey.conf` as configuration file. What holds here too is applied. What does
-//! not is named in the log, and refused where passing over it would let somebody in, or leave data
-//! elsewhere than its author thinks.
+//! Reads a `redis.conf` or `valkey.conf`. Supported settings are applied. Others are logged and
+//! ignored, or rejected if ignoring them would weaken access control or put data in an unexpected
+//! place.
 
 use super::access::{USER, join_rules};
 use super::nearest::nearest;
 use super::{fixed, settings};
 
-/// Of settings that only say how Redis keeps its files, or copies them: passed over by their
-/// beginnings.
+/// Name prefixes of ignored settings, such as those of Redis's persistence and replication.
 const PASSED_OVER: &[(&str, &str)] = &[
     ("active-defrag-", ""),
     ("aof", "the log takes the place of the AOF"),
@@ -68,7 +67,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("vset-", ""),
 ];
 
-/// Settings that are not passed over: whoever has them relies on them.
+/// Unsupported settings that are rejected, because a deployment would depend on them.
 const RELIED_ON: &[(&str, &str)] = &[
     ("loadmodule", "there are no modules"),
     ("rename-command", "commands cannot be renamed or switched off"),
@@ -85,7 +84,7 @@ fn is_list(name: &str) -> bool {
 /// How deep files may include each other, as in Redis.
 const INCLUDES_MAX: usize = 16;
 
-/// What a file says that counts, and what does not.
+/// The applied and the ignored settings of a file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Name and value, in the file's order.
@@ -179,7 +178,7 @@ fn parse_into(
     Ok(())
 }
 
-/// `None`: it counts. Otherwise what is to be said of it.
+/// Returns `None` if the setting applies, or else a note on why it is ignored.
 pub fn take(
     name: &str,
     value: &str,

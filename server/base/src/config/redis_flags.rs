@@ -1,5 +1,5 @@
-//! A command line as `redis-server` has it, in Compose files and unit files. What only says how
-//! Redis keeps its files is passed over, as in a `redis.conf`.
+//! Accepts `redis-server` command lines, as found in Compose and unit files. Flags about Redis's
+//! own files are ignored, as in a `redis.conf`.
 
 use std::ffi::{OsStr, OsString};
 
@@ -53,7 +53,7 @@ pub fn split(
             Ok(Some("")) => {}
             Ok(Some(instead)) => passed_over.push(format!("--{name} ({instead})")),
             Err(why) if redis_conf::is_known(&name) => return Err(format!("--{name}: {why}")),
-            // Whoever reads the flags says what is wrong.
+            // Leave it to clap to report the error.
             Ok(None) | Err(_) => own.extend([argument].into_iter().chain(values)),
         }
     }

@@ -1,5 +1,5 @@
-//! CONFIG REWRITE: the configuration file with the values that hold now. What stood there keeps its
-//! place, its order and its comments; what is new comes at the end.
+//! CONFIG REWRITE: writes the current values to the configuration file. Existing lines keep their
+//! order and comments, and new settings are appended.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

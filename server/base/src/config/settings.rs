@@ -86,7 +86,7 @@ pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     own.chain(FIXED.iter().map(|Fixed { name, value, .. }| (*name, value.as_bytes().to_vec())))
 }
 
-/// What a start is told, in whichever order: of two names for one thing the second counts.
+/// Applies startup settings in table order, so of two aliases the later row wins.
 pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result<(), String> {
     told.sort_by_key(|(name, _)| rows().position(|setting| setting.name == *name));
     for (name, value) in told {
@@ -156,7 +156,7 @@ impl Config {
         };
         let text = || std::str::from_utf8(value).map_err(|_| "argument must be text");
         match setting.change {
-            // As it is, it may be set to.
+            // Setting the current value is allowed.
             Change::Never if (setting.get)(self).eq_ignore_ascii_case(text()?) => return Ok(()),
             Change::Never => return Err(IMMUTABLE.into()),
             Change::Always => {}

@@ -1,6 +1,6 @@
-//! The checkpoint files of one shard: the two newest are kept, so that the log together with the
-//! older one still has everything if the newer one is damaged. Where space is short, one is: the
-//! newest, once it was read whole since it was written.
+//! Tracks one shard's checkpoint files. The two newest are kept, so that the older plus the log can
+//! replace a damaged newer one. When disk space is short only the newest is kept, once it has been
+//! verified by a full read.
 
 use replication::checkpoint::catalogue::file_name;
 use replication::ids::{Index, ShardId};
@@ -12,9 +12,9 @@ const KEPT: usize = 2;
 pub struct Files {
     /// Index and size of each, ascending.
     there: Vec<(Index, u64)>,
-    /// Of those, the ones that are not counted on.
+    /// Checkpoints that may be damaged.
     distrusted: Vec<Index>,
-    /// The last one that was read whole.
+    /// The checkpoint last verified by a full read.
     sound: Option<Index>,
 }
 
@@ -46,14 +46,14 @@ impl Files {
         self.sound = Some(index);
     }
 
-    /// The newest one, if others or the log could go once it was read.
+    /// The newest checkpoint, if verifying it could free older ones or the log.
     pub fn to_read(&self) -> Option<Index> {
         let (newest, _) = self.there.last()?;
         let known = self.sound == Some(*newest) || !self.is_trusted(*newest);
         (!known).then_some(*newest)
     }
 
-    /// The newest one, if it may be the only one.
+    /// The newest checkpoint, if it is safe to keep no other.
     fn alone(&self) -> Option<Index> {
         let newest = self.there.last().map(|(index, _)| *index);
         newest.filter(|index| self.sound == Some(*index) && self.is_trusted(*index))

@@ -1,6 +1,6 @@
-//! The identity of a data directory: the file `node.toml`, written when the directory is made, at
-//! each start of a node of a cluster, and whenever another node is met that was not here before, or
-//! has started since. It is a secret of the nodes: its owner alone may read it.
+//! The identity of a data directory, stored in `node.toml`. The file is written when the directory
+//! is created, at each startup of a cluster node, and when a new or restarted peer connects. It
+//! holds cluster secrets, so only its owner may read it.
 
 mod file;
 
@@ -47,27 +47,26 @@ pub struct Identity {
     pub voters: Vec<u64>,
     /// The node began as a lone server: logs and checkpoints of that time may be there.
     pub grown: bool,
-    /// Of this directory, whatever node it is of; zeros in one of format 1, until its next start.
+    /// The directory's id, independent of the node id. Zero in format 1 until the next startup.
     pub directory: DirectoryId,
     /// The directories that other nodes had when they were first met.
     pub met: BTreeMap<u64, DirectoryId>,
     /// Where the nodes were when the directory was made; none in one of an older format.
     pub addresses: BTreeMap<u64, SocketAddr>,
-    /// How often a survivor went on alone, and who does not count since then.
+    /// How many times quorum was forced, and the nodes that this excluded.
     pub epoch: u8,
     pub lost: Vec<u64>,
-    /// With which this node of a cluster took part last; 0 in a directory of an older format, and
-    /// without a cluster.
+    /// The election timeout last used; 0 in older formats and for a standalone server.
     pub election_timeout_ms: u64,
     /// The node has agreed to split the cluster's shards.
     pub split: Option<SplitPlan>,
-    /// What tells it from copies of it, and from what it was before.
+    /// Distinguishes the directory from its copies and earlier states.
     pub origin: Origin,
     /// The data keys, once they are unwrapped. They have a file of their own.
     pub keyring: Keyring,
 }
 
-/// Its user expects what is there to be served.
+/// Rejects a Redis data directory: the operator would expect its data to be served.
 fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
     const FILES: [&str; 3] = ["dump.rdb", "appendonlydir", "appendonly.aof"];
     match FILES.iter().find(|name| directory.join(name).exists()) {
@@ -81,9 +80,9 @@ fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
     }
 }
 
-/// For how long a node that starts with this election timeout takes no part yet. With a longer one
-/// before, a leader that still has that may hold a lease that rests on what this node promised it
-/// before the start, and the new timeout would forget too early (`docs/adr/0017`).
+/// How long a node must wait at startup after its election timeout was lowered. A leader may still
+/// hold a lease based on this node's promise under the old timeout, which the new timeout would end
+/// too early (`docs/adr/0017`).
 pub fn owed_ms(before_ms: u64, now_ms: u64) -> u64 {
     let owed = before_ms > now_ms && !is_planted(Fault::ShorterAtOnce);
     if owed { before_ms } else { 0 }
@@ -217,10 +216,10 @@ impl Identity {
         self.create(directory)
     }
 
-    /// With which it may have promised something before this start.
+    /// The election timeout under which the node may have granted a lease before this startup.
     pub fn promised_with_ms(&self) -> u64 {
         match self.election_timeout_ms {
-            // It was no setting.
+            // Older versions had a fixed timeout.
             0 => ELECTION_TIMEOUT_MS,
             ms => ms,
         }
@@ -253,14 +252,14 @@ impl Identity {
         })
     }
 
-    /// An operator who changes these may think that it is done.
+    /// Warns of changed flags that an operator may wrongly expect to take effect.
     pub fn warn_of_flags(&self, config: &Config) {
         if !self.is_grouped() || self.origin.detached {
             return;
         }
         self.warn_of_token(config.token_told);
         let known = self.addresses.get(&self.node).copied();
-        // One that is alone is looked for by nobody.
+        // A node without peers can change its port freely.
         let is_sought =
             self.addresses.keys().any(|node| *node != self.node && !self.lost.contains(node));
         let moved = known.filter(|known| is_sought && known.port() != config.peer_port);
@@ -344,7 +343,7 @@ pub fn new_directory() -> Result<DirectoryId, String> {
     random().map(|number| DirectoryId(number.to_be_bytes()))
 }
 
-/// Keys of the hash function and of chance: clients must not be able to guess them.
+/// Seeds for hashing and random numbers: clients must not be able to guess them.
 pub fn random_seeds() -> Result<[u64; 4], StartError> {
     use std::io::Read;
     let mut bytes = [0u8; 32];

@@ -1,4 +1,4 @@
-//! A core's orders to its files and to jobs beside it, and their results. Plain data.
+//! A core's requests (orders) for file I/O and background jobs, and their results. Plain data.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -54,8 +54,8 @@ pub enum StorageOperation {
     RunLarge(LargeWork),
 }
 
-/// Which shard, and up to where. All of that is on stable storage and decided; what is in the logs
-/// behind it does not count.
+/// A request to reload a shard up to an index. Entries up to there are durable and committed; later
+/// ones are ignored.
 #[derive(Clone)]
 pub struct RebuildOrder {
     pub shard: ShardId,
@@ -82,7 +82,7 @@ pub struct Rebuilt {
     pub ended: Option<Index>,
 }
 
-/// A piece of a checkpoint's file, to be read beside the core.
+/// A piece of a checkpoint's file, to be read in the background.
 #[derive(Clone, Debug)]
 pub struct PieceOrder {
     pub shard: ShardId,
@@ -116,7 +116,7 @@ pub struct Piece {
     pub bytes: Vec<u8>,
 }
 
-/// A checkpoint to be read beside the core, all of it.
+/// A request to verify a whole checkpoint in the background.
 #[derive(Clone, Debug)]
 pub struct VerifyOrder {
     pub shard: ShardId,
@@ -147,7 +147,7 @@ impl VerifyOrder {
     }
 }
 
-/// A piece of a core's log, to be read beside the core.
+/// A piece of a core's log, to be read in the background.
 #[derive(Clone, Debug)]
 pub struct LogPieceOrder {
     pub core: u16,

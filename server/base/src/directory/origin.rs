@@ -1,8 +1,7 @@
-//! The marks that tell a node's data directory from copies of it, and from what it was before
-//! (`docs/adr/0024`): the part of `node.toml` that is about the file itself.
+//! The part of `node.toml` that detects a copied or rolled-back data directory (`docs/adr/0024`).
 //!
-//! The file names the time at which it was made, as the file system has it. A copy was made at
-//! another; a directory that was moved within its file system, or with its disk, was not.
+//! The file records its own creation time. A copy has a different creation time; a directory moved
+//! within its file system, or with its disk, keeps it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -17,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::{FILE, Identity};
 
-/// Files that give away how to speak to the nodes.
+/// For files that contain cluster secrets.
 const SECRET_MODE: u32 = 0o600;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,7 +38,7 @@ pub struct Origin {
 #[derive(Serialize, Deserialize)]
 pub struct OriginFile {
     starts: u32,
-    /// Count and chance of the last ones.
+    /// Counter and random tag of the latest startups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     last: Vec<[u32; 2]>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -50,7 +49,7 @@ pub struct OriginFile {
     detached: bool,
     /// CRC32C of the others, and of the cluster.
     check: String,
-    /// By node: count and chance.
+    /// By peer: counter and random tag of its latest startup.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     met: BTreeMap<String, [u32; 2]>,
 }
@@ -156,7 +155,7 @@ fn born_ns(found: &fs::Metadata) -> Option<i64> {
     i64::try_from(since.as_nanos()).ok().filter(|ns| *ns > 0)
 }
 
-/// Under another name first, so that it is whole or absent. `text` hears when the file was made.
+/// Writes a file atomically, by rename. `text` receives the file's creation time.
 pub fn write_whole(
     directory: &Path,
     name: &str,

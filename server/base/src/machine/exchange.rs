@@ -1,5 +1,5 @@
-//! Commands for another server, and their outcome. A core orders the exchange, and a thread beside
-//! it does the talking.
+//! The commands that MIGRATE sends to another server, and their outcome. A core requests the
+//! exchange, and a background thread does the I/O.
 
 use std::any::Any;
 

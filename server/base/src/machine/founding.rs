@@ -1,4 +1,4 @@
-//! The order that makes a lone server the first node of a cluster, and what is stored of it.
+//! NODES GROW, which turns a standalone server into a cluster: its request and stored state.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -25,7 +25,7 @@ impl std::fmt::Debug for GrowthOrder {
     }
 }
 
-/// The part of an order that blocks, and runs beside the core.
+/// The blocking part of the request, run on a background thread.
 #[derive(Debug)]
 pub struct Preparation {
     pub order: GrowthOrder,

@@ -1,5 +1,5 @@
-//! A core's questions to its machine in the middle of a turn: the few things that cannot wait for
-//! the turn's outputs. The runtime answers with the real machine, a simulator with its own.
+//! Synchronous calls from a core to its host, for the few things that cannot wait for the end of
+//! the turn (one event loop iteration). The runtime and the simulators implement them.
 
 use std::io;
 use std::path::Path;
@@ -38,10 +38,10 @@ pub trait Host: Send {
     /// Returns the calling thread's free memory to the system.
     fn purge_memory(&self) {}
 
-    /// Does nothing for so long, and lets this core do nothing (DEBUG SLEEP).
+    /// Blocks this core (DEBUG SLEEP).
     fn sleep_ns(&self, ns: u64);
 
-    /// Whom this node knows.
+    /// The peers known to this node.
     fn acquaintances(&self) -> Arc<dyn KnownPeers>;
 
     /// What the volume of a directory has left for this process. A system call that asks no disk:
@@ -52,11 +52,11 @@ pub trait Host: Send {
     /// call: not for every turn.
     fn file_number(&self, path: &Path) -> io::Result<Option<u64>>;
 
-    /// The log of a core has this record on stable storage: a later start misses it where it is
-    /// gone. Changes a name in the data directory: not for every write.
+    /// Records that a core's log is durable up to `record`, so that recovery detects its loss.
+    /// Renames a file: too slow for every write.
     fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()>;
 
-    /// The log's files of one core more are not where they were, or of one less.
+    /// Reports that a core's log files have disappeared, or are back.
     fn note_removed(&self, is_removed: bool);
 
     /// SIGTERM or SHUTDOWN has come: the process does not start again for a split.

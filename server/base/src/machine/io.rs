@@ -1,8 +1,7 @@
-//! The boundary between a core's logic and the world: what goes in, what comes out.
+//! A core's inputs and outputs. A core is a deterministic state [`Machine`] that runs in turns
+//! (event loop iterations) and messages other cores over the mesh.
 //!
-//! Everything above this file is deterministic. `runtime` feeds [`Input`]s from io_uring and
-//! carries
-//! [`Output`]s out; the simulator does the same with a virtual disk, network and clock.
+//! The runtime supplies [`Input`]s and executes [`Output`]s; the simulator does so virtually.
 
 use std::net::SocketAddr;
 
@@ -34,7 +33,7 @@ pub struct Now {
 pub enum Port {
     #[default]
     Client,
-    /// That of other nodes.
+    /// The port for other nodes.
     Peer,
 }
 
@@ -47,7 +46,7 @@ pub enum Input<'a, M, W> {
     /// Somebody connected and belongs to this core from now on; or another core handed a connection
     /// over ([`Output::HandOver`]), then what that core gave along follows as `Received`.
     Accepted { conn: ConnId, port: Port, peer: SocketAddr, local: SocketAddr },
-    /// What became of an [`Output::Connect`]: one for each.
+    /// The result of an [`Output::Connect`]; exactly one per attempt.
     Connected { attempt: u64, result: Result<ConnId, OsError> },
     /// Bytes of the other side, valid during the call only.
     Received { conn: ConnId, bytes: &'a [u8] },
@@ -92,8 +91,8 @@ pub enum Output<M, L> {
     Close {
         conn: ConnId,
     },
-    /// Say that no more bytes follow, once those of a send under way are out. The other side may
-    /// still answer. No [`Output::Send`] follows.
+    /// Shut down the write side after any send in flight. The remote side may still reply. No
+    /// [`Output::Send`] follows.
     EndSend {
         conn: ConnId,
     },
@@ -118,8 +117,8 @@ pub enum Output<M, L> {
         attempt: u64,
         address: SocketAddr,
     },
-    /// Give a connection to another core, with bytes of it that came already. This core hears no
-    /// more of it. Nothing may be under way on it but a receive: what that still brings goes along.
+    /// Move a connection to another core, with the bytes received so far. This core gets no more
+    /// events for it. Only a receive may be in flight; its bytes are forwarded too.
     HandOver {
         conn: ConnId,
         to: u16,
@@ -133,7 +132,7 @@ pub enum Output<M, L> {
     Log(L),
     /// This core has drained; its thread ends once every core has said so.
     Stop,
-    /// Nothing may be done any more, by any core: the process ends with this message.
+    /// Fatal error: stop all cores and exit with this message.
     Fail(String),
 }
 
@@ -160,15 +159,15 @@ pub trait Machine {
     /// this side: back-pressure is the machine's to apply.
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]);
 
-    /// A connection ends, which [`Input::ReceiveEnded`] says behind its last bytes. Called before
-    /// any mesh message of the turn is delivered: one may come from what was done after that end.
+    /// Early notice of a disconnect; [`Input::ReceiveEnded`] follows the last bytes. Called before
+    /// the turn's mesh messages, which may result from actions after the disconnect.
     fn on_end_ahead(&mut self, _conn: ConnId) {}
 
     /// A client's verified certificate has these names for its user. Called between
     /// [`Input::Accepted`] and its first bytes.
     fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}
 
-    /// Whether a connection to another node is to do without TLS. Asked right behind its
+    /// Whether a connection to another node is to do without TLS. Asked right after its
     /// [`Input::Connected`].
     fn stays_plain(&self, _conn: ConnId) -> bool {
         false

@@ -1,4 +1,4 @@
-//! The trusted issuers and their keys. Threads beside the cores write them, and the cores read.
+//! The trusted issuers and their keys. Background threads write them, and the cores read.
 //!
 //! Invariant: a lock is held only to copy or to replace pointers, never during I/O.
 

@@ -1,7 +1,7 @@
-//! The nodes that a node knows, by their data directories. A directory has an identity, made with
-//! it; a node whose directory was lost and that comes back under its old number has forgotten what
-//! it voted for and acknowledged, and must not be taken for the one that it was (`docs/adr/0012`).
-//! So has one that comes with a copy of its directory, or an old state: its starts say so (0024).
+//! Identifies peers by the ids of their data directories. A node that returns under its old node id
+//! with a new directory has forgotten its votes and acknowledgements, and must be rejected
+//! (`docs/adr/0012`). The same holds for a copied or rolled-back directory, which its startup
+//! history reveals (0024).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +14,12 @@ use replication::link::start::{KnownStart, Start, Starts};
 use super::founding::{Founding, FoundingError};
 use super::split::SplitPlan;
 
-/// What this node's directory knows, on every core the same. Asked once a connection.
+/// The peer records in this node's directory, shared by all cores. Queried once per connection.
 pub trait KnownPeers: Send + Sync {
     /// This node's own directory.
     fn own(&self) -> DirectoryId;
 
-    /// Which start of it this is.
+    /// The current startup of this directory.
     fn start(&self) -> Start;
 
     /// Whether another node knows of a start of this node's directory that this one has not had: it
@@ -32,23 +32,22 @@ pub trait KnownPeers: Send + Sync {
     /// The last start of that directory that is known of.
     fn known_start(&self, node: u64) -> Start;
 
-    /// A node is here with this directory: durably the one that it is known by from now on, if it
-    /// was not met before. Returns which that is; if it is this one, `start` is its last one that
-    /// is known of, durably, unless that came before. May take as long as a small file is written:
-    /// once for each start of another node.
+    /// Durably records a peer's directory on first contact, and returns the recorded id. If that
+    /// matches, also records `start` if it is newer. May block for a small file write, once per
+    /// peer startup.
     fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId>;
 
     fn announced(&self) -> &Announced;
 
-    /// This node's own directory lacks what this node had confirmed: no later start takes part.
+    /// Records that this directory lacks acknowledged writes, which bars it from the cluster.
     fn note_outdated(&self) -> io::Result<()>;
 
     fn is_outdated(&self) -> bool;
 
-    /// All nodes have the newest token: durably, the one before holds no more.
+    /// Durably revokes the previous token, once all nodes have the newest.
     fn end_token_before(&self) -> io::Result<()>;
 
-    /// Durably, the directory of a lone server is that of a cluster's only node.
+    /// Durably converts a standalone server's directory to that of a single-node cluster.
     fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError>;
 
     /// The split of the cluster's shards that this node has agreed to.
@@ -58,8 +57,8 @@ pub trait KnownPeers: Send + Sync {
     fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()>;
 }
 
-/// Starts that nodes came with and that do not count yet: by its first message a node has seen that
-/// none is known here that its directory lacks. Of this process, for all its cores.
+/// Peers' announced startups, not yet recorded. A peer's first message confirms that its directory
+/// has every startup known here. Shared by all cores.
 #[derive(Debug, Default)]
 pub struct Announced(Mutex<BTreeMap<u64, Start>>);
 
@@ -91,7 +90,7 @@ impl KnownPeer {
     }
 }
 
-/// Kept in memory alone: what a simulator, or a test, does without a directory.
+/// An in-memory implementation for simulators and tests.
 #[derive(Clone, Debug)]
 pub struct Remembered {
     own: DirectoryId,

@@ -1,6 +1,6 @@
-//! A large command or entry on its way to a thread beside its core, and back (`docs/adr/0053`).
+//! A large command or log entry that a core runs on a background thread (`docs/adr/0053`).
 //!
-//! Invariant: it owns its shards meanwhile, and touches nothing else.
+//! Invariant: the work owns its shards meanwhile, and touches nothing else.
 
 use bytes::Bytes;
 use engine::args::{Args, OwnedArgs};

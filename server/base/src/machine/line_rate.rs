@@ -1,9 +1,8 @@
-//! Log lines about those who come from outside: a bounded number of lines, whoever they are and
-//! whatever they do. Lives on its core.
+//! A per-core rate limit on log lines that remote connections can cause.
 
 use crate::limits::{OUTSIDER_LINES_MAX, OUTSIDER_LINES_PERIOD_NS};
 
-/// Decides which events get a line. `K` tells those apart that are worth one of their own.
+/// Decides which events are logged. Events with equal `K` are duplicates.
 #[derive(Clone, Debug)]
 pub struct LineRate<K> {
     /// What got a line in this period.

@@ -1,10 +1,10 @@
-//! The boundary between a core and the world. The runtime and the simulators stand behind it.
+//! The interface between a core (a deterministic state machine) and the runtime or a simulator.
 //!
-//! - [`io`]: inputs and outputs. [`host`]: questions within a turn. [`known_peers`]: known nodes.
-//! - [`line_rate`]: the bound on log lines that outsiders cause.
-//! - [`exchange`]: commands for another server. [`founding`]: a lone server becomes a node.
-//! - [`tls`]: settings and figures of TLS. [`large`]: work for a thread beside its core.
-//! - [`keyring`]: the issuers of tokens. [`audit`]: the queue of the audit log.
+//! - [`io`]: inputs and outputs. [`host`]: synchronous calls. [`known_peers`]: peer identities.
+//! - [`line_rate`]: log rate limiting.
+//! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
+//! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
+//! - [`keyring`]: token issuers. [`audit`]: the audit log's queue.
 
 pub mod audit;
 pub mod exchange;

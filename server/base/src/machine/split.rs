@@ -1,4 +1,4 @@
-//! A split of the shards: what a cluster's node keeps of it (`docs/adr/0059`), and its memory.
+//! A node's stored plan for a shard split (`docs/adr/0059`), and the split's memory check.
 
 use replication::group::Members;
 use replication::group::roster::take;

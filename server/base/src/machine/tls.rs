@@ -1,4 +1,4 @@
-//! The settings of TLS that can change while the server runs, and its figures. Plain data.
+//! The settings of TLS that can change while the server runs, and its statistics. Plain data.
 
 use clap::ValueEnum;
 

@@ -6,8 +6,8 @@ pub mod parser;
 
 use engine::reply::{Protocol, Reply};
 
-/// What a browser says first, which a web page can make it send to any address with commands behind
-/// it. As in Redis its connection ends there.
+/// Detects an HTTP request, by which a web page could smuggle commands to any address. As in Redis,
+/// the connection is then closed.
 #[cold]
 pub fn is_of_a_browser(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")

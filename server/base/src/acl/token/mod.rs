@@ -1,4 +1,4 @@
-//! Tokens in the place of passwords (ADR 49). Pure: the caller brings the time and the keys.
+//! Token authentication (ADR 49). Pure: the caller supplies the time and the keys.
 //!
 //! - [`issuers`]: the file of trusted issuers. [`jwt`]: signed claims. [`jwks`]: their keys.
 //! - [`iam`]: the presigned requests of MemoryDB's and ElastiCache's clients. [`sigv4`]: their
@@ -17,7 +17,7 @@ use crate::limits::TOKEN_BYTES_MAX;
 /// Characters of a token's field that a rejection repeats.
 const QUOTED_CHARS_MAX: usize = 128;
 
-/// The reason for a refused login. It is for the operator: the client hears WRONGPASS.
+/// The reason for a refused login. It is for the operator: the client gets WRONGPASS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     /// One of those that `docs/operate/security.md` lists.

@@ -1,4 +1,4 @@
-//! The arithmetic of AWS Signature Version 4, for those who sign and those who check.
+//! AWS Signature Version 4, for both signing and verification.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};

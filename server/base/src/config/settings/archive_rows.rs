@@ -1,4 +1,4 @@
-//! The rows about the archive.
+//! Definitions of the archive settings.
 
 use super::row::Change::Always;
 use super::row::Set::Text;

@@ -1,4 +1,4 @@
-//! The rows about clusters.
+//! Definitions of the cluster settings.
 
 use super::Change::Always;
 use super::Set::Text;

@@ -1,4 +1,4 @@
-//! The rows about encryption at rest.
+//! Definitions of the settings for encryption at rest.
 
 use super::row::Set::Text;
 use super::row::Setting;

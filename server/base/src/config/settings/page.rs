@@ -1,5 +1,4 @@
-//! The page of settings: `docs/reference/configuration.md` has these tables between two marks,
-//! and a test keeps it so.
+//! Generates the tables in `docs/reference/configuration.md`. A test checks that they are current.
 
 use std::fmt::Write;
 

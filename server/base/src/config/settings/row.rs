@@ -1,4 +1,4 @@
-//! The row of one setting.
+//! The definition of one setting: a row of the settings table.
 
 use std::ffi::OsStr;
 
@@ -21,7 +21,7 @@ pub enum Change {
     /// It is fixed at the start.
     Never,
     Always,
-    /// If the value may follow the one that holds.
+    /// Only if the function allows the transition from the current value.
     If(fn(&Config, &str) -> Result<(), SetError>),
 }
 
@@ -38,11 +38,11 @@ pub struct Setting {
     pub is_cluster_wide: bool,
     /// The default, where that depends on the machine.
     pub(super) usual: Option<&'static str>,
-    /// A variable that counts before the file, and behind the flag.
+    /// Environment variable. It overrides the file; the flag overrides it.
     pub variable: Option<&'static str>,
-    /// It is another name of this setting.
+    /// The setting of which this is an alias.
     pub second_name_of: Option<&'static str>,
-    /// A start does not take it, and says what to use instead.
+    /// If set, the setting is ignored at startup, and this advice is logged.
     pub(super) passed_over: Option<&'static str>,
 }
 
@@ -71,7 +71,7 @@ impl Setting {
         }
     }
 
-    /// CONFIG GET alone has it.
+    /// A read-only setting, visible only in CONFIG GET.
     pub(super) const fn shown(
         name: &'static str,
         help: &'static str,

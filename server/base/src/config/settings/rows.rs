@@ -1,4 +1,4 @@
-//! The rows, by topic, in the order in which a start takes what it is told.
+//! The settings table, by topic, in the order in which startup applies it.
 
 use engine::settings::Policy;
 

@@ -1,4 +1,4 @@
-//! The rows of TLS. A row only stores its value: the runtime checks them together, with the files.
+//! Definitions of the TLS settings. The runtime validates them together, with their files.
 
 use clap::ValueEnum;
 

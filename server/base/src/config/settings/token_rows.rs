@@ -1,4 +1,4 @@
-//! The rows about tokens and the audit log.
+//! Definitions of the token and audit log settings.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Values as texts. The errors are Redis's.
+//! Parses and formats setting values, with Redis's error messages.
 
 use std::net::{IpAddr, ToSocketAddrs};
 

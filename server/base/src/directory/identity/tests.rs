@@ -1,4 +1,4 @@
-//! `node.toml`: kept, checked, and of older programs.
+//! Tests of `node.toml`: persistence, validation and older formats.
 
 use replication::cipher::{DataKey, KeyId};
 use replication::link::proof::Key;
