@@ -1,4 +1,4 @@
-//! The choice between io_uring and epoll, made once at the start.
+//! The choice between io_uring and epoll, made once at startup.
 //!
 //! JUSTIFICATION: a trial registers buffers with a ring, as a core does.
 #![allow(unsafe_code)]
@@ -9,8 +9,8 @@ use super::error::RuntimeError;
 use super::ring::Ring;
 use super::timer::Wait;
 
-/// By what so many cores use sockets and files: as asked or, where nothing was, by io_uring if
-/// there is enough of it. Lets main refuse before it touches anything else.
+/// Chooses the I/O backend: the requested one, or else io_uring if it works for all cores. Lets
+/// startup fail before it changes anything.
 pub fn settle_io(asked: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
     if asked == Some(Io::Epoll) {
         return Ok(Io::Epoll);
@@ -27,7 +27,7 @@ pub fn settle_io(asked: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
     }
 }
 
-/// Makes the rings of all cores and throws them away: the memory that they may lock is that of all.
+/// Creates and drops the rings of all cores together, since they share the locked-memory limit.
 fn try_rings(cores: usize) -> Result<(), RuntimeError> {
     let sizes = Sizes::default();
     let mut rings = Vec::new();

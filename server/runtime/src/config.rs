@@ -18,11 +18,11 @@ pub struct Config {
     pub listening: Listening,
     /// Addresses on which one core accepts. Their clients stay with it.
     pub core_listen: Vec<(CoreId, SocketAddr)>,
-    /// The same for other nodes; empty for a node without others. Who comes by these is no client:
-    /// not counted, and left with the core that accepted it.
+    /// Peer addresses; empty for a standalone server. These connections do not count as clients,
+    /// and stay on the core that accepted them.
     pub peer_listen: Vec<SocketAddr>,
-    /// Cores, each a thread; `None` for one a processor this process may use. As many as those are
-    /// pinned.
+    /// The number of core threads; `None` for one per available CPU. Threads are pinned if there is
+    /// exactly one per CPU.
     pub cores: Option<usize>,
     pub io: Io,
     /// Spin this long for work before a core sleeps.

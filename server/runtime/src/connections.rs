@@ -1,10 +1,9 @@
-//! The connections of one core, with clients and other nodes: a table of slots with generations,
-//! what is under way on each socket, and the submissions that keep it going. Must be dropped after
-//! its ring.
+//! A core's client and peer connections: a table of slots with generations, and the operations in
+//! flight on each socket. Must be dropped after the core's ring.
 //!
-//! A slot: free → open (receive armed or paused, a send or none) → closing (nothing new begins,
-//! what is under way is cancelled) or leaving (the same, but what is received goes along to another
-//! core) → free, once the last completion has come.
+//! Slot states: free → open (receive armed or paused, at most one send) → closing (operations are
+//! cancelled) or leaving (the same, but received bytes move to another core) → free, after the last
+//! completion.
 //!
 //! JUSTIFICATION: operations lend buffers to the ring; there is no safe way to do that.
 #![allow(unsafe_code)]
@@ -31,9 +30,9 @@ pub struct Connections {
     free: Vec<u32>,
     /// Sends asked for in this turn, submitted at its end, after what other cores wait for.
     ready: Vec<u32>,
-    /// Sends submitted that complete at once or say so, not yet known to be done.
+    /// Submitted quick (non-blocking) sends whose outcome is not yet known.
     quick: Vec<u32>,
-    /// On their way to other cores.
+    /// Connections being moved to other cores.
     handed: Vec<(u16, Handover)>,
     /// Receives that have ended, which the machine is to be told before anything else.
     ends: Vec<Token>,
@@ -63,7 +62,7 @@ struct Slot {
     scattered: Option<Box<Scattered>>,
     sent_bytes: usize,
     await_sent: bool,
-    /// Nothing is sent behind what is under way.
+    /// Shut down the write side after the send in flight.
     ends_send: bool,
 }
 
@@ -82,8 +81,8 @@ enum Send {
     Idle,
     /// Asked for in this turn; the kernel knows nothing of it.
     Queued,
-    /// Submitted so that it is over when the submission is: all bytes were taken and nothing is
-    /// said, or a completion says how many were.
+    /// A non-blocking send that ends with its submission. It yields a completion only if the socket
+    /// did not take all bytes.
     Quick,
     /// Completes when all bytes were taken, be that later.
     UnderWay,
@@ -182,8 +181,8 @@ impl Connections {
         }
     }
 
-    /// Tells the machine whose end is among what was collected: called before anything of that is
-    /// delivered, so that the slots are still those connections'.
+    /// Notifies the machine of disconnects among the collected completions. Call before delivering
+    /// any of them, while the slots still belong to those connections.
     pub fn tell_ends<M: Machine>(&mut self, machine: &mut M) {
         for token in self.ends.drain(..) {
             let slot = &self.slots[token.index as usize];
@@ -249,12 +248,12 @@ impl Connections {
         Ok(self.free_if_done(ring, conn.index))
     }
 
-    /// Those that nothing more can come of here.
+    /// Drains the connections that are ready to move to another core.
     pub fn take_handed(&mut self) -> std::vec::Drain<'_, (u16, Handover)> {
         self.handed.drain(..)
     }
 
-    /// Ends this side of a connection behind the send that is under way.
+    /// Shuts down the write side after the send in flight.
     pub fn end_send(&mut self, conn: ConnId) {
         let Some(slot) = self.get(conn) else { return };
         slot.ends_send = true;
@@ -402,7 +401,7 @@ impl Connections {
         if let Some(fd) = &fd {
             ring.forget(fd.as_fd());
         }
-        // Without two ends it is gone already, and nobody has to hear of it.
+        // If the addresses are unavailable, the socket is already disconnected: drop it.
         if let (Some((to, bytes)), Some(fd)) = (leaving, fd)
             && let Ok((peer, local)) = socket::ends(&fd)
         {

@@ -1,8 +1,8 @@
-//! Connects to other nodes that are under way, each with a time limit. One a core, on its thread;
-//! must be dropped after its ring.
+//! Outgoing peer connection attempts, each with a timeout. One table per core, on its thread; must
+//! be dropped after its ring.
 //!
-//! JUSTIFICATION: a connect passes the address of a socket address, and its time limit that of a
-//! time, to the kernel.
+//! JUSTIFICATION: a connect passes the address of a socket address, and its timeout that of a
+//! timespec, to the kernel.
 #![allow(unsafe_code)]
 
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use super::ring::Ring;
 use super::socket;
 use super::token::{Completion, GENERATION_MASK, Kind, Target, Token};
 
-/// What became of a connect.
+/// The result of a connection attempt.
 pub struct Dialed {
     pub attempt: u64,
     pub result: Result<OwnedFd, OsError>,
@@ -129,7 +129,7 @@ impl Dials {
         !self.failed.is_empty()
     }
 
-    /// Something is under way.
+    /// Whether any connect is in flight.
     pub fn is_busy(&self) -> bool {
         self.slots.iter().any(|slot| slot.dial.is_some())
     }

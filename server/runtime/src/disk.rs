@@ -1,5 +1,5 @@
-//! Blocking file work for start-up and for tools: the data directory's lock, which segments and
-//! other files there are, reading them. Must not be called from a running core.
+//! Blocking file I/O for startup and tools: locks the data directory, and lists and reads log
+//! segments and other files. Must not be called from a running core.
 //!
 //! JUSTIFICATION: memory aligned for O_DIRECT needs the allocator's own interface.
 #![allow(unsafe_code)]
@@ -25,7 +25,7 @@ use super::limits::BLOCK_BYTES;
 /// A disk that has not done a write for so long does not come back by itself.
 const OLD_WRITES_MAX: Duration = Duration::from_secs(60);
 
-/// The right to a data directory, held until dropped or until the process ends in any way.
+/// An exclusive lock on a data directory, held until dropped or until the process exits.
 #[derive(Debug)]
 pub struct DataLock {
     file: File,
@@ -113,8 +113,8 @@ pub fn is_copied(directory: &Path) -> bool {
     file.is_ok_and(|mut file| LockText::read(&mut file).is_copied(&file))
 }
 
-/// What a lock file says: the process that has it, and when it was made itself, which is no longer
-/// true in a copy. An unreadable one says nothing.
+/// A lock file's contents: the holding process, and the file's creation time, which no longer
+/// matches in a copy. Empty if the file is unreadable.
 #[derive(Default)]
 struct LockText {
     holder: String,
@@ -186,9 +186,9 @@ pub fn list_segments(directory: &Path) -> Result<Vec<SegmentFile>, RuntimeError>
     Ok(segments)
 }
 
-/// A process that was killed may have left writes that the disk has not carried out yet: waits for
-/// them, so that what is read stays as it is. Whoever writes to a segment has a lock on it
-/// ([`open_for_writing`]), and such a write keeps it.
+/// Waits for writes that a killed process left in flight, so that files do not change during
+/// recovery. Writers lock each segment ([`open_for_writing`]), and a write in flight keeps the lock
+/// held.
 pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
     let since = Instant::now();
     let mut is_told = false;
@@ -454,8 +454,8 @@ pub(super) fn open_for_writing(path: &Path, direct: bool, sync: LogSync) -> io::
     Ok(file.into())
 }
 
-/// The next start sees by it whether writes to this descriptor are still under way. Where the file
-/// system has no locks it does not.
+/// Locks a segment so that the next startup can detect writes still in flight. Has no effect on
+/// file systems without locks.
 pub(super) fn lock_for_writing(file: &impl AsFd) {
     let _ = rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive);
 }

@@ -1,5 +1,5 @@
-//! One core's loop: waits, feeds its machine, carries out what it wants. Lives on the core's thread
-//! from start to end; must never block but in `Ring::enter`.
+//! A core's event loop. Each iteration (turn) waits for events, passes them to the core's state
+//! machine, and executes its outputs. Runs on the core's thread, and blocks only in `Ring::enter`.
 //!
 //! JUSTIFICATION: the receive buffers must outlive the ring that knows them.
 #![allow(unsafe_code)]
@@ -43,9 +43,9 @@ pub struct Driver<M: Drives> {
     listeners: Listeners,
     event_armed: bool,
     completions: Vec<Completion>,
-    /// The completions wait for a consistent cut of the mesh.
+    /// Completions are held back until the inter-core queues yield a consistent snapshot.
     held: bool,
-    /// The kernel has nothing to take or to tell: what it has not spoken of is done.
+    /// Everything is submitted and collected, so quick sends without a completion succeeded.
     settled: bool,
     /// Log operations that ended without the kernel.
     done: Vec<Done<M::Buffer>>,
@@ -118,7 +118,7 @@ impl<M: Drives> Driver<M> {
         let result = self.run_turns();
         let drained = self.drain();
         if !matches!(drained, Ok(true)) {
-            // The kernel may still use what this core owns: better lost than freed under it.
+            // The kernel may still use this core's buffers, so leak them.
             tracing::error!(core = self.core.0, "timeout waiting for pending I/O operations");
             std::mem::forget(self);
         }
@@ -249,7 +249,7 @@ impl<M: Drives> Driver<M> {
         if self.shutdown_told || !self.shared.shutdown.load(Ordering::Acquire) {
             return Ok(());
         }
-        // Whoever connects until the machine stops is told so by it, or where to go.
+        // Keep accepting until the machine stops: it rejects or redirects new clients.
         self.shutdown_told = true;
         self.machine.on_input(Input::Shutdown);
         Ok(())
@@ -491,7 +491,7 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    /// Connections of which nothing more can come here go to the cores that they are for.
+    /// Sends connections with no operation left in flight to their target cores.
     fn send_handovers(&mut self) {
         for (to, handover) in self.connections.take_handed() {
             if handover.port == Port::Client {

@@ -1,12 +1,12 @@
-//! Operations without io_uring: epoll says which sockets are ready, and the core's own thread does
-//! what is due on them, when it is pushed or in `enter`; `files` has threads for calls on files.
-//! One a core, made and used on that core's thread only.
+//! The epoll backend, used without io_uring. The core's thread does socket I/O when an operation is
+//! pushed or in `enter`; `files` runs file I/O on a thread pool. One per core, used only on that
+//! core's thread.
 //!
-//! Sockets are known to epoll once, edge-triggered: it tells what has changed, and [`Socket`] keeps
-//! how things stand. So a command costs a receive and a send, and nothing more a connection.
+//! Sockets are registered once, edge-triggered, and [`Socket`] tracks their readiness. A command
+//! thus costs one receive and one send, and no other system call per connection.
 //!
-//! JUSTIFICATION: `rustix` waits for whole milliseconds only, and bytes of sends are known by
-//! address until they are taken.
+//! JUSTIFICATION: `rustix` waits for whole milliseconds only, and pending sends refer to their
+//! bytes by raw pointer.
 #![allow(unsafe_code)]
 
 mod files;
@@ -35,7 +35,7 @@ pub struct Epoll {
     poll: OwnedFd,
     /// By descriptor.
     sockets: Vec<Socket>,
-    /// Descriptors of which something may be taken, in turn. They may have been forgotten since.
+    /// Queue of descriptors that may be readable. Some may have been deregistered since.
     ready: VecDeque<RawFd>,
     connects: Vec<Connect>,
     completions: VecDeque<Completion>,
@@ -47,7 +47,7 @@ pub struct Epoll {
 /// A socket, a listener or an eventfd.
 #[derive(Clone, Copy, Default)]
 struct Socket {
-    /// Epoll has it.
+    /// Registered with epoll.
     is_known: bool,
     /// There may be something to take.
     is_readable: bool,
@@ -257,7 +257,7 @@ impl Epoll {
         !self.completions.is_empty()
     }
 
-    /// Epoll tells of a descriptor from now on, and at once how it stands.
+    /// Registers a descriptor with epoll, which reports its current state at once.
     fn know(&mut self, fd: BorrowedFd<'_>) -> Result<(), Errno> {
         let index = fd.as_raw_fd() as usize;
         if self.sockets.len() <= index {
@@ -282,7 +282,7 @@ impl Epoll {
         self.line_up(fd.as_raw_fd());
     }
 
-    /// Puts a socket into the line of those that something can be taken of.
+    /// Queues a socket if it is readable and has a pending operation.
     fn line_up(&mut self, fd: RawFd) {
         let socket = &mut self.sockets[fd as usize];
         if socket.is_readable && socket.take.is_some() && !socket.is_in_line {
@@ -307,7 +307,7 @@ impl Epoll {
         }
     }
 
-    /// Takes of each socket in line once, and of few ones more, while there are buffers.
+    /// Reads each queued socket once, or more often if there are few, while buffers last.
     fn take_ready(&mut self, buffers: &mut Buffers) {
         for _ in 0..self.ready.len().max(TAKES_ENTER) {
             let Some(fd) = self.ready.pop_front() else { return };
@@ -436,7 +436,7 @@ impl Epoll {
         self.completions.push_back(Completion::last(connect.limit_token, limit_result));
     }
 
-    /// For how many events.
+    /// Waits, and returns the number of events.
     fn wait(&mut self, wait: Wait) -> Result<usize, RuntimeError> {
         let milliseconds = match wait {
             Wait::No => 0,

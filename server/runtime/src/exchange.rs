@@ -1,4 +1,4 @@
-//! An exchange with another server. It blocks, so it runs as a job.
+//! Sends MIGRATE's commands to another server. It blocks, so it runs as a background job.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};

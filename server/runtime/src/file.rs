@@ -1,5 +1,5 @@
 //! A core's log files: writes, syncs, new segments and their removal, all through the ring, so that
-//! no disk ever holds up the loop; and what a core writes beside its log. Must be dropped after its
+//! no disk ever holds up the loop; and side files such as checkpoints. Must be dropped after its
 //! ring.
 //!
 //! The types mirror what a log writer asks for and gets back; they are generic over its buffers.
@@ -102,7 +102,7 @@ pub struct LogFiles<B> {
     sync: LogSync,
     direct: bool,
     segments: Vec<(u64, OwnedFd)>,
-    /// Says which of them is the newest.
+    /// The marker file that records the newest segment.
     newest: Option<NewestFile>,
     side: SideFile,
     /// Segments to remove, the one under way in front.
@@ -271,7 +271,7 @@ impl<B: LogBuffer> LogFiles<B> {
         Ok(Some(self.finish(slot, result)))
     }
 
-    /// What is due of an operation.
+    /// The next system call of an operation.
     fn call(&self, slot: u32) -> FileCall {
         match &self.operations[slot as usize] {
             None => unreachable!("the slot holds the operation that is due"),

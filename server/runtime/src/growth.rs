@@ -1,5 +1,5 @@
-//! The blocking work before a lone server grows: its key, its address, and a trial of its port for
-//! nodes. Runs on a thread beside the first core, and changes nothing.
+//! Prepares a standalone server to grow into a cluster: derives the key, resolves its address and
+//! tests the peer port. Runs on a background thread, and changes nothing.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 

@@ -1,4 +1,4 @@
-//! The real machine behind [`Host`]. Any core; blocks, since who asks wants to wait.
+//! The operating system's implementation of [`Host`]. Calls block the calling core.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};

@@ -1,5 +1,5 @@
-//! Work that blocks for long: each by a thread of its own, which rings its core's bell when it is
-//! done. Where there is no thread to be had (RLIMIT_NPROC, pids.max), which passes, the work waits.
+//! Background jobs for long blocking work. Each gets a thread, which wakes its core when done. Jobs
+//! queue while threads cannot be created (RLIMIT_NPROC, pids.max).
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -79,7 +79,7 @@ impl Jobs {
         }
     }
 
-    /// Until one is refused: why.
+    /// Starts queued jobs until a spawn fails, and returns that error.
     fn give_threads(&mut self, spawn: impl Fn(Job) -> io::Result<()>) -> Option<io::Error> {
         while let Some(job) = self.waiting.pop_front() {
             // A refused thread drops what it was to do.
@@ -127,7 +127,7 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
     }
 }
 
-/// What one of two takes: the thread that was made, or who could make none.
+/// Takes the work, either in the new thread or in the caller if the spawn failed.
 fn take<T>(place: &Mutex<Option<T>>) -> T {
     let taken = place.lock().ok().and_then(|mut place| place.take());
     taken.unwrap_or_else(|| unreachable!("it is taken once, and nothing panics meanwhile"))

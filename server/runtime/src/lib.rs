@@ -1,7 +1,7 @@
 //! The only place that knows io_uring, epoll, threads, sockets and files: it drives one [`Machine`]
 //! a core.
 //!
-//! A turn of a core, in `driver`:
+//! A turn (one iteration of the event loop), in `driver`:
 //! ```text
 //! enter (submit everything, wait) → collect completions → snapshot of the mesh rings → begin_turn
 //! →
@@ -11,20 +11,20 @@
 //! is no io_uring, epoll and threads do the same with more system calls.
 //!
 //! # Layout
-//! - [`threads`]: start, readiness, the end. Read first. [`signals`]: what asks for the end.
-//! - [`supervisor`]: what systemd hears. [`config`]: what a start can ask for.
-//! - [`processors`]: those it may use.
+//! - [`threads`]: startup and shutdown. Read first. [`signals`]: shutdown signals.
+//! - [`supervisor`]: systemd notifications. [`config`]: runtime options.
+//! - [`processors`]: CPU affinity.
 //! - [`error`]: every way it can fail. [`limits`]: every constant.
-//! - [`probe`]: is this kernel enough, and if not, what to do.
+//! - [`probe`]: checks the kernel for io_uring support.
 //! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
 //!   `epoll`. `token`: what a completion belongs to.
 //! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
-//!   connecting to other nodes. `connections`: what a core is connected with.
+//!   connecting to other nodes. `connections`: open connections.
 //! - `mesh`: rings between cores, hand-over of connections. `wake`: how a sleeping core is woken.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
 //! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
-//!   [`newest`]: which segments a start must find. [`disk`]: blocking reads at start, locks.
+//!   [`newest`]: detection of lost segments. [`disk`]: blocking reads at start, locks.
 //!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
 //!
 //! Invariant: an operation owns its buffer until its completion has been collected; a ring is

@@ -1,5 +1,5 @@
-//! Every constant of the runtime, each with its arithmetic. No core; plain numbers. Queues and
-//! pools that the kernel or other cores fill are made small and filled by `runtime/tests`.
+//! The runtime's limits, each with its arithmetic. A turn is one iteration of a core's event loop.
+//! The runtime's tests shrink and fill the queues and pools that the kernel or other cores feed.
 
 pub use base::machine::limits::*;
 
@@ -48,8 +48,8 @@ pub const LONG_RECEIVE_BYTES_MIN: usize = 4096;
 /// Bytes of one receive into a machine's buffer. With fresh pages they take some 0.3 ms.
 pub const FILL_BYTES_MAX: usize = 512 * 1024;
 
-/// Receives behind a long word that take one buffer each. A multishot would take all of the next
-/// long word before the machine has seen its head.
+/// Receives after a long argument that take one buffer each. A multishot would take all of the next
+/// argument before the machine has seen its head.
 pub const SINGLE_RECEIVES: u8 = 16;
 
 /// Events taken from epoll at once, where there is no io_uring: as many as there are buffers for.

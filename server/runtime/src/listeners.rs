@@ -1,5 +1,5 @@
-//! The listening sockets of one core: accepting, and going on after it failed. Must be dropped
-//! after its ring.
+//! The listening sockets of one core: accepts connections, and retries after errors. Must be
+//! dropped after its ring.
 //!
 //! JUSTIFICATION: accept answers with a bare descriptor.
 #![allow(unsafe_code)]

@@ -1,10 +1,9 @@
-//! The destination of log lines: stderr, as far as it takes them. On whichever thread logs.
+//! Writes log lines to stderr, best effort, on the thread that logs.
 //!
-//! Invariant: a line that cannot be written is lost and counted, and nothing else happens. The disk
-//! of the log may be full, or its reader gone, while the database is well.
+//! Invariant: a line that cannot be written is dropped and counted, with no other effect. The log's
+//! disk may be full, or its reader gone, while the database is healthy.
 //!
-//! Invariant: what is logged at once is one line, and not a long one, whatever stands in it. It may
-//! hold what strangers said.
+//! Invariant: each event is one line of bounded length, since it may contain untrusted input.
 
 use std::borrow::Cow;
 use std::io::{self, Write};

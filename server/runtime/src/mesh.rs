@@ -1,5 +1,5 @@
-//! The rings by which cores send each other messages: one a pair and direction, bounded.
-//! Order is kept per pair; across pairs a turn takes a consistent cut.
+//! The mesh: bounded message queues between cores, one per pair and direction. Each is FIFO. Across
+//! queues, each event loop iteration (turn) reads a causally consistent snapshot (cut).
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ pub struct Handover {
     pub port: Port,
     pub peer: SocketAddr,
     pub local: SocketAddr,
-    /// What came by it already and the other core has to hear first.
+    /// Bytes already received, which the target core must process first.
     pub bytes: Vec<u8>,
 }
 
@@ -31,7 +31,7 @@ pub struct Mesh<M> {
     core: usize,
     incoming: Vec<Option<Consumer<Packet<M>>>>,
     outgoing: Vec<Option<Producer<Packet<M>>>>,
-    /// What found its ring full, in order.
+    /// Messages that wait because their ring was full, in order.
     outbox: Vec<VecDeque<Packet<M>>>,
     /// Lengths of `outbox`, as the machine sees them.
     waiting: Vec<u32>,
@@ -117,10 +117,9 @@ impl<M> Mesh<M> {
         self.incoming.iter().flatten().any(|ring| !ring.is_empty())
     }
 
-    /// Fixes what this turn will take: a cut such that no message is in it whose cause, sent to
-    /// this
-    /// core before, is not. Two equal passes over the rings' heads are such a cut: what is in the
-    /// first pass has its causes in the second. `false` if the rings kept changing.
+    /// Selects this turn's messages, such that any message to this core that caused a selected one
+    /// is selected too. Two equal passes over the ring heads ensure this: the causes of the first
+    /// pass are visible in the second. Returns false if the rings kept changing.
     pub fn take_cut(&mut self) -> bool {
         let mut changed = self.read_heads();
         for _ in 0..MESH_SNAPSHOT_TRIES {

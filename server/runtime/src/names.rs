@@ -1,9 +1,8 @@
-//! Names of machines, as the system looks them up: by the DNS, or as its files say. It may take
-//! seconds.
+//! Resolves host names with the system resolver. May block for seconds.
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
-/// Where the names lead, but for where this process listens itself; and those that have no address.
+/// Returns the resolved addresses, except this process's own, and the unresolved names.
 pub fn look_up(names: &[String], own: &[SocketAddr]) -> (Vec<SocketAddr>, Vec<String>) {
     let (mut found, mut unknown) = (Vec::new(), Vec::new());
     let is_here = |at: &SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();

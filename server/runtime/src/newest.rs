@@ -1,13 +1,13 @@
-//! Files that say which segment of each core's log was made last, so that a start misses one that
-//! is gone. They are empty: all that they say is in their names,
-//! `newest-<incarnation>/core-<n>-<segment>`, so that to change one needs no space on a disk.
+//! Marker files with which recovery detects lost log segments. They are empty, so an update is a
+//! rename and needs no disk space. `newest-<incarnation>/core-<n>-<segment>` records each core's
+//! newest segment; an incarnation numbers a startup.
 //!
-//! Checkpoints go no further than the logs do, or did. Of a shard whose entries were in logs that
-//! are no more, `end-<shard>-<index>` says how far they went. `ends-<incarnation>` says that these
-//! are all, as of that start; other programs than this one leave it as it was.
+//! A checkpoint is never ahead of the logs. If a shard's logs were removed, `end-<shard>-<index>`
+//! records their last index. `ends-<incarnation>` marks that list as complete at that startup;
+//! other versions leave it unchanged.
 //!
-//! An older file of a log in the place of a newer one has the same name. So `reach-<core>-<record>`
-//! names a record that the log of a core has had, with `reached-<incarnation>` beside it.
+//! A stale copy of a segment has the current one's name. So `reach-<core>-<record>` names a record
+//! that the core's log must reach, with `reached-<incarnation>` beside it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -23,7 +23,7 @@ const REACHED_PREFIX: &str = "reached-";
 /// A number of the name, and the one behind it.
 type Place = (u16, u64);
 
-/// What they say, and where.
+/// The markers' contents and directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewestFiles {
     directory: PathBuf,
@@ -72,8 +72,8 @@ impl NewestFiles {
         Ok(Some(NewestFiles { directory, incarnation, segments, ends, reached, mixed }))
     }
 
-    /// Makes them say what a start has found, before it takes a client. Returns only once no power
-    /// cut brings back that more was there.
+    /// Updates the markers after recovery, before clients are served. On return, a power failure
+    /// cannot restore markers that claim more.
     pub fn renew(
         before: Option<NewestFiles>,
         data: &Path,
@@ -107,7 +107,7 @@ impl NewestFiles {
         File::open(data)?.sync_all()
     }
 
-    /// A start takes the logs as they are.
+    /// Removes the markers, so that the next startup accepts the logs as they are.
     pub fn forget(data: &Path) -> io::Result<()> {
         while let Some(found) = NewestFiles::load(data)? {
             fs::remove_dir_all(found.directory)?;
@@ -199,7 +199,7 @@ fn parse_digits(digits: &str) -> Option<u64> {
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
 }
 
-/// Whether what was to be said of a segment may stay unsaid: then only a check is missing.
+/// Whether a failed marker update can be ignored, at the cost of one recovery check.
 pub fn may_lack(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

@@ -1,5 +1,5 @@
-//! The check of the kernel's io_uring, at the start. A refusal names the feature, the kernel that
-//! has it and what to do.
+//! Checks io_uring support at startup. An error names the missing feature, the kernel version that
+//! has it, and the remedy.
 
 use std::io;
 

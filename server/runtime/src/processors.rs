@@ -1,5 +1,4 @@
-//! The processors that this process may use, and threads bound to one. However many there are: the
-//! kernel's masks are as long as the machine needs.
+//! CPU affinity: lists the CPUs that this process may use, and pins threads to them.
 //!
 //! JUSTIFICATION: `rustix` has masks of 1024 processors at most, and Linux refuses a mask that is
 //! shorter than its own.
@@ -27,7 +26,7 @@ pub fn allowed() -> Result<Vec<usize>, RuntimeError> {
     Ok(processors_in(&mask))
 }
 
-/// Binds the calling thread to one.
+/// Pins the calling thread to a CPU.
 pub fn pin_thread(processor: usize) -> io::Result<()> {
     let mut mask = vec![0 as Word; processor / WORD_BITS + 1];
     mask[processor / WORD_BITS] = 1 << (processor % WORD_BITS);

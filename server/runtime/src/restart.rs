@@ -1,4 +1,4 @@
-//! The process runs its own command anew, for a split of its cluster's shards (`docs/adr/0059`).
+//! Re-executes the process for a cluster's shard split (`docs/adr/0059`).
 
 use std::ffi::CString;
 use std::io;

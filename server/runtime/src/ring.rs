@@ -1,16 +1,16 @@
-//! Operations under way on sockets and files: by io_uring, or by epoll and threads where that may
-//! not be had. One a core, made and used on that core's thread only.
+//! A common interface for asynchronous socket and file I/O over io_uring, or epoll and threads. One
+//! per core, created and used on that core's thread only.
 //!
 //! The rules are the same for both:
-//! - An operation completes with its token, once; or each time that it has something, the last time
+//! - An operation completes with its token, once; or, if multishot, once per result, the last time
 //!   without [`Completion::more`].
 //! - It owns what it points at until its last completion was collected.
 //! - A cancelled operation completes too, and so does its cancellation.
-//! - A quick send is over when it was submitted. It says how much was taken, unless that was all.
+//! - A quick send never waits. It yields a completion only if not all bytes were sent.
 //! - A receive picks one of the core's own buffers, and its completion names it.
 //! - A call on a file for which there is no thread completes with ECANCELED.
 //!
-//! JUSTIFICATION: passes on what lends memory to the kernel.
+//! JUSTIFICATION: forwards calls that lend memory to the kernel.
 #![allow(unsafe_code)]
 
 use std::os::fd::{BorrowedFd, RawFd};

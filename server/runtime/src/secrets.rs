@@ -1,5 +1,5 @@
-//! The machine's part in keeping secrets: chance, bounded reads of files and commands, core dumps
-//! and swap. It blocks.
+//! Operating system support for secrets: random bytes, bounded reads of files and command output,
+//! core dumps and swap. Calls block.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,4 +1,4 @@
-//! The little that the threads of all cores share.
+//! State shared by all core threads.
 
 use std::sync::atomic::{AtomicBool, AtomicU32};
 

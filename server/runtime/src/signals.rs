@@ -1,8 +1,8 @@
-//! Signals, from the first moment of the process to its last: what asks it to end, and what must
-//! not end it. On a thread of their own.
+//! Handles shutdown signals on a dedicated thread, and ignores signals that must not end the
+//! process.
 //!
-//! Process 1 of a container hears only those signals that it has asked for, so they are asked for
-//! before a log is read or a cluster is awaited.
+//! Process 1 of a container receives only signals that it handles, so handling starts before
+//! recovery or joining a cluster.
 //!
 //! JUSTIFICATION: `std` and `rustix` set no signal's disposition, and read none from a descriptor.
 #![allow(unsafe_code)]

@@ -1,5 +1,5 @@
-//! Sockets and their options. Listening ones: one a core and address, all on the same port, made on
-//! the starting thread, each then used by one core. Those to other nodes: made by their core.
+//! Sockets and their options. The startup thread creates one listener per core and address, all
+//! sharing the port. Each core creates its own outgoing peer sockets.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
@@ -38,7 +38,7 @@ impl Listening {
         Listening(Arc::new(Mutex::new(listeners.into())))
     }
 
-    /// Whoever accepts from now on waits for a client.
+    /// Switches the listeners to blocking mode.
     pub fn await_clients(&self) -> std::io::Result<()> {
         self.lock().iter().try_for_each(|listener| listener.set_nonblocking(false))
     }
@@ -52,7 +52,7 @@ impl Listening {
     }
 }
 
-/// Listens on these addresses of clients before there are cores; accepting waits for nobody.
+/// Opens non-blocking listeners before the cores start.
 pub fn listen_early(
     addresses: &[SocketAddr],
     keepalive_s: u32,

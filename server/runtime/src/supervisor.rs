@@ -4,11 +4,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Who is not run by such a supervisor says nothing.
+/// Sends a notification, if `NOTIFY_SOCKET` is set.
 fn tell(state: &str) -> std::io::Result<()> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match path.as_bytes() {
-        // Of a name without a file.
+        // An abstract socket address.
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(&path)?,
     };
@@ -19,7 +19,7 @@ pub fn tell_ready() {
     warn(tell("READY=1\nSTATUS=serves"));
 }
 
-/// What it waits for is for an operator or another machine to do: who has started it goes on.
+/// Reports readiness while waiting for an operator or peer, so that systemd does not block.
 pub fn tell_waiting(why: &str) {
     warn(tell(&format!("READY=1\nSTATUS={why}")));
 }
@@ -37,7 +37,7 @@ fn warn(told: std::io::Result<()>) {
 /// Ends the process at once. Other cores are not awaited: they may hang on the same disk.
 pub(super) fn exit_failed(message: &str) -> ! {
     use std::io::Write;
-    // Whoever could read it may be gone.
+    // stderr may be closed.
     let _ = writeln!(std::io::stderr(), "quoring: {message}");
     std::process::exit(1)
 }

@@ -1,4 +1,4 @@
-//! From a configuration to running cores, and to their end. Runs on the starting thread.
+//! Starts the core threads and waits for them to stop. Runs on the startup thread.
 
 use std::io;
 use std::net::SocketAddr;
@@ -48,7 +48,7 @@ pub struct Running {
     ends: Receiver<(CoreId, Result<(), RuntimeError>)>,
 }
 
-/// The way of another thread to the cores.
+/// Lets other threads send messages to the cores.
 pub struct Messenger(Arc<Shared>);
 
 impl Messenger {
@@ -62,8 +62,8 @@ impl Messenger {
     }
 }
 
-/// With one a processor they are. With fewer, several processes that share a machine would all
-/// crowd its first processors.
+/// Threads are pinned if there is one per CPU. With fewer, processes sharing a host would all crowd
+/// its first CPUs.
 fn are_pinned(cores: usize, processors: usize) -> bool {
     match cores.cmp(&processors) {
         std::cmp::Ordering::Equal => return true,

@@ -12,7 +12,7 @@ pub fn read_clocks() -> Now {
     Now { unix_ms: unix_us / 1_000, unix_us, mono_ns: monotonic_ns() }
 }
 
-/// It goes on while the machine is suspended: a lease ends in its sleep.
+/// Includes time in system suspend, so that leases expire during it.
 pub fn monotonic_ns() -> u64 {
     nanoseconds(ClockId::Boottime)
 }

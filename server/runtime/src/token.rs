@@ -1,5 +1,5 @@
-//! Completions, and the token of each, packed into the 64 bits that io_uring carries along. Every
-//! core; must never hold a pointer.
+//! I/O completions and their tokens. A token identifies an operation in io_uring's 64-bit user
+//! data, and must never hold a pointer.
 
 use std::net::SocketAddr;
 

@@ -1,6 +1,5 @@
-//! Operations by io_uring: the queues to and from the kernel. One a core, made and used on that
-//! core's thread only. A submission is never lost when the queue is full, and a completion never
-//! when the other is.
+//! The io_uring backend. One ring per core, created and used on that core's thread only. Neither
+//! submissions nor completions are lost when their queue is full.
 //!
 //! JUSTIFICATION: submissions carry addresses and `io_uring_enter` takes them on trust; the crate's
 //! own `submit` cannot pass NO_IOWAIT and GETEVENTS at once with a registered ring descriptor.

@@ -21,7 +21,8 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// One core's bell. Aligned to two cache lines: others read `sleeping` at each batch they send.
+/// A core's wakeup state. Aligned to two cache lines: others read `sleeping` at each batch they
+/// send.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct Bell {

@@ -1,9 +1,8 @@
-//! Threads that make a core's calls on files, where io_uring would. Made when there is more to do
-//! than there are idle ones, and kept: calls wait for each other no more than they do in the ring.
-//! Given calls and asked for results on the core's thread only; must be dropped before any memory
-//! that calls point at.
+//! A core's thread pool for file I/O under epoll. It grows when no thread is idle and never
+//! shrinks, so calls block each other no more than with io_uring. Used only from the core's thread;
+//! must be dropped before any memory that calls point at.
 //!
-//! JUSTIFICATION: a call knows memory by its address.
+//! JUSTIFICATION: calls refer to memory by raw pointer.
 #![allow(unsafe_code)]
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! One system call on a file. The kernel's ring makes it, or a thread; or the core's own thread,
-//! which then waits, where there is no other for it.
+//! One system call on a file. It runs in io_uring or on a worker thread. If no thread is available,
+//! it blocks the core's own thread.
 //!
 //! JUSTIFICATION: hands memory and names to the kernel by address.
 #![allow(unsafe_code)]

@@ -1,6 +1,6 @@
-//! One segment in preparation: which step is due, and which call that is. A core's log files drive
-//! it, one step at a time; a crash at any of them leaves a temporary file that start-up removes, or
-//! the whole segment.
+//! The state machine that preallocates a log segment. A core's log files drive it, one step at a
+//! time; a crash at any of them leaves a temporary file that start-up removes, or the whole
+//! segment.
 //!
 //! JUSTIFICATION: takes over descriptors that the ring opened.
 #![allow(unsafe_code)]
@@ -31,14 +31,14 @@ pub enum Step {
     Sync,
     Rename,
     SyncDirectory,
-    /// That it is there is said where a start would miss it.
+    /// Updates the newest-segment marker, so that recovery detects the segment's loss.
     Tell,
     /// Again, now with the flags that log writes need.
     OpenFinal,
     Done,
 }
 
-/// How far the zeros may be: in step with the log's writes, whose disk they share.
+/// Paces zero-filling against the log's writes, which share the disk.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     size_bytes: u64,

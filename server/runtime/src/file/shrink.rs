@@ -1,7 +1,7 @@
-//! A large file that is removed gives its blocks back a few at a time, on a thread.
+//! Frees the blocks of a large deleted file gradually, on a background thread.
 //!
 //! Freeing gigabytes at once holds up every write on a volume that is mounted with `discard`: long
-//! enough to cost leases. The name goes at once, so a crash changes nothing.
+//! enough to cost leases. The file is unlinked at once, so a crash changes nothing.
 //!
 //! JUSTIFICATION: `std` and `rustix` take no lease on a file.
 #![allow(unsafe_code)]

@@ -1,6 +1,6 @@
-//! Files beside its log: one file at a time in a directory that all cores share, as a checkpoint
-//! is. The core's log files drive it, one operation at a time; each is one call, a write that the
-//! disk takes in pieces apart.
+//! Side files, such as checkpoints: a core writes one at a time, in a directory shared by all
+//! cores. The core's log files drive it, one operation at a time; each is one system call, except
+//! after a short write.
 //!
 //! JUSTIFICATION: takes over descriptors that the ring opened.
 #![allow(unsafe_code)]

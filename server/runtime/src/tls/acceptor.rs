@@ -1,6 +1,6 @@
 //! The server's side of TLS, shared by all cores: certificate, CAs, rules and ticket keys.
 //!
-//! A replacement is whole or refused. It holds for the connections that are accepted after it.
+//! A reload is atomic, and applies to connections accepted afterwards.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ pub(super) struct Policy {
     authorities: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
     config: Arc<ServerConfig>,
-    /// Where nodes show certificates. A lone server starts in spite of an error here.
+    /// Set if peers use certificates. A standalone server starts in spite of an error here.
     pub of_nodes: Option<Result<Arc<Rules>, TlsError>>,
 }
 

@@ -1,4 +1,4 @@
-//! Refusals of TLS. Each is one sentence with the cause and the remedy.
+//! TLS errors. Each is one sentence with the cause and the remedy.
 
 use rustls::{
     AlertDescription as Alert, CertificateError, Error, InvalidMessage, PeerIncompatible,

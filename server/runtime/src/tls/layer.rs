@@ -1,7 +1,7 @@
-//! TLS between a core's driver and its machine. The driver sees records, the machine plaintext.
+//! Client TLS, between a core's event loop (driver) and its state machine, which sees plaintext.
 //!
-//! The layer is a machine itself, so io_uring and epoll need not know of it. A server without TLS
-//! runs without it. Lives on its core, and bounds the handshakes and the sealing of each turn.
+//! The layer implements `Machine` itself, so the I/O backends are unaware of it. It is absent
+//! without TLS. It bounds handshakes and encryption (sealing) per loop iteration (turn).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};

@@ -7,9 +7,9 @@
 //!   their rules. `node_key`: the node's own key.
 //! - [`client`]: blocking connections, for tools. [`https`]: those of the archive.
 //! - `files`: PEM files. `x509`: fields of a certificate. `suites`: versions and ciphers.
-//! - `tickets`: session resumption. `error`: each refusal as one sentence.
+//! - `tickets`: session resumption. `error`: each error as one sentence.
 //!
-//! Invariant: a machine hears of a TLS client only after its handshake.
+//! Invariant: a core's state machine sees a TLS client only after its handshake.
 
 mod acceptor;
 pub mod client;

@@ -1,9 +1,9 @@
-//! TLS with other nodes, between a core's driver and its machine (`docs/adr/0048`). Lives on its
-//! core, and bounds the handshakes and the sealing of each turn.
+//! Peer TLS, between a core's event loop (driver) and its state machine (`docs/adr/0048`). It
+//! bounds handshakes and encryption (sealing) per loop iteration (turn).
 //!
-//! The machine hears of a connection at once, so its limits for strangers cover the handshake too.
-//! What it sends waits for the end of the handshake, which [`Machine::on_secured`] tells.
-//! The first byte says whether an accepted connection speaks TLS. The machine judges the others.
+//! The machine sees a connection at once, so its limits on unidentified peers cover the handshake.
+//! Its sends wait until [`Machine::on_secured`] reports the handshake's end. The first byte shows
+//! whether an accepted connection uses TLS; the machine decides whether to allow plaintext.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};

@@ -1,7 +1,7 @@
-//! The rules of TLS between nodes: TLS 1.3 alone, and both sides show a key or a certificate.
+//! The TLS policy between nodes: TLS 1.3 only, and both sides present a key or a certificate.
 //!
-//! The handshake proves only that the other side holds what it shows. That it is a node of the
-//! cluster is proven above, by the token; which one, by the roster.
+//! The handshake proves only possession of that credential. Higher layers verify membership with
+//! the cluster token, and the node's identity with the member list (roster).
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! A node's side of TLS with other nodes, shared by all cores and by the start: its key or its
-//! certificate, and the sessions that are on their way from one core to another.
+//! Peer TLS state shared by all cores and by startup: the node's key or certificate, and sessions
+//! being moved between cores.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub(super) struct Parked {
 }
 
 impl NodeTls {
-    /// Touches no file: a lone server needs no key until it grows.
+    /// Touches no file: a standalone server needs no key until it grows.
     pub fn new(
         directory: PathBuf,
         acceptor: Option<Arc<Acceptor>>,
@@ -45,8 +45,8 @@ impl NodeTls {
         NodeTls { directory, acceptor, lacks_certificate, of_key, parked }
     }
 
-    /// Reads the node's key, or makes it. Blocks. Comes before any talk with other nodes, and
-    /// behind the lock of the directory.
+    /// Loads or creates the node key. Blocks. Call after locking the directory and before
+    /// contacting peers.
     pub fn prepare(&self) -> Result<Credential, TlsError> {
         if self.lacks_certificate {
             let why = "tls-cluster and tls-replication need tls-cert-file, tls-key-file and \
@@ -65,7 +65,7 @@ impl NodeTls {
         self.of_key.get().is_some()
     }
 
-    /// Those for a connection that begins now.
+    /// The TLS policy for a new connection.
     pub fn rules(&self) -> Result<Arc<Rules>, TlsError> {
         let of_certificate = self.acceptor.as_ref().and_then(|tls| tls.policy().of_nodes.clone());
         let of_key = || {
