@@ -1,9 +1,9 @@
-//! Changes by `quoring-ctl` to the directory of a node whose server is stopped.
+//! Offline changes by `quoring-ctl` to a stopped node's data directory.
 //!
-//! `force-quorum`: the cluster has lost its majority for good, and this survivor goes on: from the
-//! next start on the others do not count. What they had acknowledged and this one has not is lost
-//! (`docs/adr/0014`). `detach`: a copy becomes a server of its own. `moved`: a copy is the node's
-//! directory from now on (0024). `token`: the cluster's token is replaced, node by node (0025).
+//! `force-quorum`: after a permanent loss of the majority, this node continues without the others.
+//! Writes that only they had are lost (`docs/adr/0014`). `detach`: a copy becomes a standalone
+//! server. `moved`: a copy becomes the node's directory (0024). `token`: rotates the cluster token,
+//! node by node (0025).
 
 use std::path::Path;
 
@@ -17,8 +17,7 @@ use super::error::StartError;
 use super::identity::{Identity, new_directory};
 use super::origin::Origin;
 
-/// The node goes on alone. Its server must be stopped: the directory is locked meanwhile. Returns
-/// what it is now.
+/// Excludes all other nodes, and returns the new identity. The server must be stopped.
 pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
     let lock = DataLock::acquire(directory)?;
     let mut identity = Identity::load(directory)?;
@@ -30,7 +29,7 @@ pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
     leave_others(&mut identity);
     let next = identity.epoch.checked_add(1);
     identity.epoch = next.ok_or("quorum was already forced 255 times, which is the limit")?;
-    // An old state is what there is.
+    // Accept a stale directory: no better one is left.
     identity.origin.outdated = false;
     if lock.is_copy() {
         copies::mark(directory)?;
@@ -40,15 +39,15 @@ pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
     Ok(identity)
 }
 
-/// All numbers that this node has ever heard of are lost: none is given twice.
+/// Marks all other node ids up to the highest known as lost, so that none is reused.
 fn leave_others(identity: &mut Identity) {
     let known = identity.voters.iter().chain(identity.met.keys()).chain(identity.addresses.keys());
     let last = known.copied().max().unwrap_or(identity.node).max(identity.node);
     identity.lost = (1..=last).filter(|node| *node != identity.node).collect();
 }
 
-/// The directory, mostly a copy, is that of a server of its own from now on: it has all that it
-/// had, and neither knows other nodes nor is known by them. Returns what it was.
+/// Converts a directory, usually a copy, to a standalone server's, keeping all data. Returns the
+/// previous identity.
 pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     let lock = DataLock::acquire(directory)?;
     let was = Identity::load(directory)?;

@@ -1,5 +1,5 @@
-//! Entries take effect: the shards are dealt out to threads, and each applies those of its shards,
-//! in their order.
+//! Applies log entries in parallel during recovery. Each thread owns some shards and applies their
+//! entries in order.
 
 use std::ops::Deref;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -17,7 +17,7 @@ const BATCH_ENTRIES: usize = 4 << 10;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCHES_MAX: usize = 4;
 
-/// The way to a thread.
+/// The queue to one applier thread.
 struct Lane<P> {
     sender: SyncSender<Vec<Decided<P>>>,
     batch: Vec<Decided<P>>,
@@ -32,8 +32,8 @@ impl<P> Lane<P> {
     }
 }
 
-/// Gives `decide` the function that takes what takes effect, each shard's in order, and applies it
-/// meanwhile. What is wrong is what would be found first if all was done one after the other.
+/// Runs `decide`, and concurrently applies the entries that it passes to its callback, in order per
+/// shard. Returns the error that sequential execution would hit first.
 pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
     shards: &mut Shards,
     settings: &Settings,
@@ -71,7 +71,7 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
             (0..own.count()).filter_map(|shard| own.take(shard)).for_each(|one| shards.put(one));
             failed.extend(error);
         }
-        // What was decided to take effect was so before anything that stopped the decisions.
+        // A failed entry precedes any error of `decide`.
         match failed.into_iter().min_by_key(|failed| failed.order) {
             Some(failed) => Err(failed.message.into()),
             None => decided,

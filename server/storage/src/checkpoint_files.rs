@@ -1,5 +1,4 @@
-//! The checkpoints of a data directory: read by as many threads as there are processors, and what
-//! is not needed of them removed.
+//! Loads a data directory's checkpoint files with one thread per CPU, and finds obsolete ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
-//! Shards from checkpoints: of each shard the newest one that is sound. Pure but for the directory
-//! that it is given.
+//! Loads each shard from its newest valid checkpoint. All I/O goes through the given directory.
 
 use engine::checkpoint::{Contents, Loader};
 use engine::hash::Hasher64;
@@ -30,9 +29,9 @@ pub trait CheckpointDirectory: Sync {
 pub struct LoadedShard {
     /// `None`: there is none, the shard begins empty.
     pub shard: Option<Box<Shard>>,
-    /// What it is as of.
+    /// The log position of the checkpoint.
     pub base: Base,
-    /// Those that are there.
+    /// The shard's checkpoint files.
     pub files: Files,
     pub decision: Decision,
 }
@@ -45,7 +44,7 @@ pub struct LoadPlan<'a> {
     pub hasher: &'a Hasher64,
     /// Name and size of every file in the directory.
     pub names: &'a [(String, u64)],
-    /// What this program can take of a cluster's state.
+    /// The cluster versions that this binary supports.
     pub applied: Versions,
 }
 
@@ -83,7 +82,7 @@ impl LoadPlan<'_> {
         }
         let temporary = self.names.iter().filter(|(name, _)| is_temporary(name));
         found.extend(temporary.map(|(name, _)| Found { name: name.clone(), verdict: Ok(()) }));
-        // That no entry is missing behind it is seen when the logs are read.
+        // Log replay later checks for missing entries after the checkpoint.
         let decision = decide(id, &found, Index(1))?;
         there.retain(|(index, _)| {
             let name = replication::checkpoint::catalogue::file_name(id, *index);
@@ -141,7 +140,7 @@ impl LoadPlan<'_> {
         let shard = shard.map_err(|error| reader.contents_error(error.to_string()))?;
         let OfGroup { mut members, ended } = summary.group;
         if members.voters.is_empty() {
-            // A lone server wrote it, which may have grown since.
+            // A standalone server wrote it, which may have grown since.
             members = self.first_base().members;
         }
         Ok((shard, Base { index, term, members, ended }))

@@ -276,7 +276,7 @@ fn explain(error: Error, Url { host, .. }: &Url) -> Failure {
     })
 }
 
-/// A stranger's text, fit for a line of INFO.
+/// Sanitizes untrusted text for a line of INFO.
 fn first_word(text: &str) -> String {
     text.chars()
         .take_while(|it| it.is_ascii_alphanumeric() || "-.".contains(*it))

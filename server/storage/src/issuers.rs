@@ -1,5 +1,5 @@
-//! The threads that keep the keyring current: one reads the issuers' file, and one for each issuer
-//! fetches its keys. An issuer that is away holds up nothing else.
+//! The threads that keep token issuers' keys current: one reads the issuers' file, and one for each
+//! issuer fetches its keys. An unreachable issuer blocks nothing else.
 
 use std::fs::File;
 use std::io::Read;

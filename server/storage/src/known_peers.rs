@@ -1,5 +1,5 @@
-//! The nodes that this directory has met, kept in its `node.toml`. Shared by all cores: one of them
-//! meets a node first, and writes that down before it talks to it.
+//! The known peers, stored in `node.toml` and shared by all cores. The first core to reach a new
+//! peer records it durably before exchanging messages.
 
 use std::io;
 use std::path::PathBuf;

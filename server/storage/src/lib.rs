@@ -1,16 +1,15 @@
-//! The data directory, as a start, a job beside a core, or a tool reads it. This code may block.
+//! Blocking access to the data directory, for startup, background jobs and tools.
 //!
-//! A core knows only [`orders`], [`catalogue`] and [`identity`]'s plain data.
+//! A core uses only the plain data of [`orders`], [`catalogue`] and [`identity`].
 //!
 //! - [`identity`], [`origin`], [`known_peers`]: the owner of the directory. [`keys`]: its keys.
-//! - [`recovery`]: all data, from [`checkpoints`] in [`checkpoint_files`] and from [`segments`]
-//!   that [`readers`], [`replay`] and [`appliers`] go through. [`newest`]: the files that must be
-//!   there.
-//! - [`rebuild`], [`rebuild_files`]: one shard, while the server runs.
-//! - [`repair`], [`alone`]: changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
-//! - [`split`]: more shards for a lone server, at a start.
-//! - [`archive`]: stores of the archive. [`http`]: the client for S3, key services and issuers.
-//! - [`issuers`]: the keys of tokens. [`audit_log`]: its file.
+//! - [`recovery`]: loads [`checkpoints`] from [`checkpoint_files`], then log [`segments`] through
+//!   [`readers`], [`replay`] and [`appliers`]. [`newest`]: detects missing files.
+//! - [`rebuild`], [`rebuild_files`]: reload one shard while the server runs.
+//! - [`repair`], [`alone`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
+//! - [`split`]: increases the shard count at startup.
+//! - [`archive`]: archive stores. [`http`]: the client for S3, key services and issuers.
+//! - [`issuers`]: token issuers' keys. [`audit_log`]: the audit log writer.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 

@@ -1,4 +1,4 @@
-//! Marker files: they outlive a data directory, and say that it was a node's (`docs/adr/0012`).
+//! Marker files that outlive a data directory and record its cluster membership (`docs/adr/0012`).
 
 use std::path::{Path, PathBuf};
 

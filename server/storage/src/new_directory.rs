@@ -1,6 +1,6 @@
-//! A new data directory of a lone server, filled by a restore or an import.
+//! A new data directory of a standalone server, filled by a restore or an import.
 //!
-//! Invariant: no server starts on it until it is whole.
+//! Invariant: no server starts on it until it is complete.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,6 +1,6 @@
-//! The check whether the logs have all segments that were made and go as far as they did, and
-//! whether the checkpoints are of the same time. A log whose newest segments are gone looks like
-//! one that never had them, so that is known otherwise: see [`NewestFiles`].
+//! Checks that no log has lost segments or records, and that checkpoints and logs belong together.
+//! A log without its newest segments looks complete, so the check uses marker files: see
+//! [`NewestFiles`].
 
 use std::path::Path;
 
@@ -155,8 +155,8 @@ impl Newest {
         }
     }
 
-    /// Of a start behind these logs. `covered`: up to where a checkpoint has each shard, of a
-    /// server that is sent none.
+    /// The markers for a startup after these logs. `covered`: each shard's checkpoint index, for a
+    /// standalone server.
     pub fn of(tails: &[Tail], covered: Option<&[Index]>) -> Newest {
         let there = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
         let segments = there.map(|(core, tail)| (core, tail.newest)).collect();
@@ -166,7 +166,7 @@ impl Newest {
         Newest { incarnation: next_incarnation(tails).0, segments, ends, reached, mixed: false }
     }
 
-    /// Says it for the next start. On a full disk a directory may have to go without.
+    /// Stores the markers for the next startup. They may be skipped on a full disk.
     pub fn keep(&self, directory: &Path) -> Result<(), StartError> {
         let before = NewestFiles::load(directory);
         let ends = self.ends.as_ref().map(|ends| {
@@ -215,7 +215,7 @@ fn cannot(what: &str, directory: &Path, error: &std::io::Error) -> StartError {
     format!("cannot {what} newest-* in {}: {error}", directory.display()).into()
 }
 
-/// Of a start behind these logs.
+/// The incarnation (startup number) that follows these logs.
 pub fn next_incarnation(tails: &[Tail]) -> Incarnation {
     let highest = tails.iter().map(|tail| tail.incarnation).max().unwrap_or_default();
     let kept = highest.0 > 0 && is_planted(Fault::IncarnationKept);

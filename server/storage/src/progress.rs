@@ -1,5 +1,4 @@
-//! The progress of a start, for those who wait for it: some lines in the log, not one for each
-//! step.
+//! Reports recovery progress in periodic log lines, and to waiting clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -43,7 +42,7 @@ impl Progress {
         if now_ms < told_ms + TOLD_EVERY.as_millis() as u64 {
             return;
         }
-        // Of several threads one says it.
+        // Only one thread logs the line.
         let (success, failure) = (Ordering::Relaxed, Ordering::Relaxed);
         if self.told_ms.compare_exchange(told_ms, now_ms, success, failure).is_ok() {
             tracing::info!(

@@ -1,5 +1,4 @@
-//! The logs as they are read: each by a thread of its own, which checks it and is ahead of those
-//! who take its entries by a bounded number of bytes.
+//! Reads and validates each core's log on its own thread, with bounded read-ahead.
 
 use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
@@ -24,8 +23,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = 8 << 10;
 const BATCHES_MAX: usize = 4;
 
-/// Entries whose payloads lie behind each other in one piece of memory, so that the thread that
-/// reads them and the one that applies them do not hand an allocation to and fro for each.
+/// Entries whose payloads share one buffer, to avoid passing an allocation per entry between the
+/// reader and applier threads.
 struct Batch {
     bytes: Arc<Vec<u8>>,
     entries: std::vec::IntoIter<Placed<Range<usize>>>,
@@ -48,7 +47,7 @@ impl Deref for Payload {
 /// What logs are read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// To go on behind them: where they end is judged.
+    /// For recovery: the end of each log is validated.
     ToRecover,
     /// They are being written. What is asked for is on stable storage; where they end is not.
     WhileWritten,

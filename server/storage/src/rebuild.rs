@@ -1,5 +1,5 @@
-//! One shard from its checkpoint and the logs of a node that runs. Pure but for where those are
-//! read from.
+//! Reloads one shard from its checkpoint and the logs while the server runs. The caller supplies
+//! the I/O.
 
 use engine::keyspace::{Shard, Shards};
 use replication::checkpoint::catalogue::parse_name;
@@ -34,8 +34,8 @@ pub fn load_checkpoint<D: CheckpointDirectory>(
     Ok((loaded.shard.unwrap_or_else(empty), loaded.base))
 }
 
-/// Applies what the logs have of the shard behind that, as far as was asked for. Returns the shard,
-/// and how many entries that were.
+/// Applies the shard's entries after the checkpoint, up to the requested index. Returns the shard
+/// and the number of entries.
 pub fn apply_logs<L: EntryStream>(
     order: &RebuildOrder,
     (shard, base): (Box<Shard>, Base),

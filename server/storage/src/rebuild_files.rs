@@ -1,4 +1,4 @@
-//! The files from which a running node reads a shard again.
+//! The file I/O for reloading a shard while the server runs.
 
 use replication::group::Base;
 

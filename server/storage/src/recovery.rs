@@ -1,7 +1,6 @@
-//! Shards from logs. Every core directory's log is read and checked by a thread of its own; the
-//! entries meet here, where it is decided which of them take effect, whichever logs they lie in: so
-//! a node may start with another number of cores than last time. Then the threads that have the
-//! shards apply them.
+//! Recovers shards from checkpoints and logs. One thread per log reads and validates it. Entries of
+//! all logs are merged to decide which take effect, so the number of cores may change between runs.
+//! Applier threads then apply them to the shards.
 
 use std::path::{Path, PathBuf};
 
@@ -138,7 +137,7 @@ fn check_logs_there(directory: &Path, cores: &[PathBuf]) -> Result<(), StartErro
     .into())
 }
 
-/// What the logs have let go must be in checkpoints.
+/// Checks that checkpoints cover all entries removed from the logs.
 pub fn check_released(tails: &[Tail], bases: &Bases) -> Result<(), StartError> {
     for (shard, last) in tails.iter().flat_map(|tail| &tail.released) {
         let base = bases.index(*shard);
@@ -157,8 +156,8 @@ pub fn check_released(tails: &[Tail], bases: &Bases) -> Result<(), StartError> {
     Ok(())
 }
 
-/// What is shown from now on must not be lost by a later power cut: a write that was under way at
-/// the end of the last start may be in the drive's cache only.
+/// Syncs the log's tail before its data is served: the previous process's last write may still be
+/// only in the drive's cache.
 fn make_durable(directory: &Path, tail: &Tail) -> Result<(), StartError> {
     for number in tail.segment.saturating_sub(1)..=tail.segment {
         let path = segment_path(directory, number);

@@ -1,9 +1,9 @@
-//! `quoring-ctl repair`: a directory whose logs lack their ends serves again, with what is there.
-//! What costs nothing is done; what costs acknowledged writes is done once an operator says so. A
-//! directory that would not start even then is left as it was.
+//! `quoring-ctl repair`: makes a directory with truncated or damaged logs usable again. Lossless
+//! fixes are automatic; dropping acknowledged writes needs the operator's consent. A directory that
+//! still would not start is left unchanged.
 //!
-//! - [`core_log`]: a log as far as it can be read, and how it gets another end. [`fit`]: how much
-//!   of each fits together. [`salvage`]: both, and the checkpoints.
+//! - [`core_log`]: reads and truncates one log. [`fit`]: finds consistent prefixes of all logs.
+//!   [`salvage`]: combines both with the checkpoints.
 
 mod core_log;
 mod fit;
@@ -47,9 +47,9 @@ pub struct Repaired {
 /// Why a directory is not repaired.
 #[derive(Debug)]
 pub enum RepairError {
-    /// It is as it was.
+    /// The directory is unchanged.
     Refused(StartError),
-    /// It has begun, and can be begun again.
+    /// The repair stopped midway, and can be repeated.
     Stopped(StartError),
 }
 
@@ -147,7 +147,7 @@ impl Damaged<'_> {
                 salvage.apply(identity, directory)?;
             }
             if lacks_logs(directory, cores)? {
-                // A start wants one.
+                // Startup requires at least one segment.
                 create_first_segment(directory, identity.log(0), SEGMENT_BYTES_LEAST)?;
             }
             if !costs.is_empty() || !unneeded.is_empty() {

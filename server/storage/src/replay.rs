@@ -1,5 +1,4 @@
-//! Shards from the entries of several logs: pure, whatever the logs are read from and whichever
-//! thread applies what.
+//! Replays the entries of several logs into shards. Independent of I/O and threading.
 
 use std::ops::Deref;
 
@@ -27,14 +26,14 @@ pub trait EntryStream {
     fn next(&mut self) -> Option<Placed<Self::Payload>>;
 }
 
-/// What the logs came to, beside the shards.
+/// The results of replay, other than the shards.
 #[derive(Debug, Default)]
 pub struct Replayed {
     /// Entries read that no checkpoint has.
     pub entries: u64,
     /// How each shard goes on.
     pub endings: Vec<Ending>,
-    /// Bytes of each shard's entries behind its checkpoint.
+    /// Bytes of each shard's entries after its checkpoint.
     pub bytes: Vec<u64>,
     /// How each group goes on, but for its vote; none where the node has no peers.
     pub groups: Vec<GroupStart>,
@@ -47,7 +46,7 @@ impl Replayed {
         self.endings.iter().map(cut).sum()
     }
 
-    /// The shards go on behind what the logs have of them.
+    /// Makes each shard continue after its last logged index.
     pub fn resume(&self, shards: &mut Shards) {
         for (place, ending) in self.endings.iter().enumerate() {
             if let Some(shard) = shards.get_mut(place) {
@@ -71,12 +70,12 @@ pub fn empty_shards(shard_count: usize, hasher: Hasher64) -> Shards {
     shards
 }
 
-/// Up to where each shard has everything: what its checkpoint is as of.
+/// Each shard's checkpoint position, after which replay starts.
 #[derive(Clone, Debug)]
 pub enum Bases {
-    /// Of a node without peers.
+    /// For a standalone server.
     Alone(Vec<Index>),
-    /// And what this program can take behind them.
+    /// For a cluster node, with the cluster versions that this binary supports.
     Grouped(Vec<Base>, Versions),
     /// The same before a split: all that the logs have is decided.
     Final(Vec<Base>, Versions),
@@ -123,8 +122,8 @@ pub fn bases_of(shards: &Shards) -> Bases {
     Bases::Alone(shards.held().map(|shard| Index(shard.released())).collect())
 }
 
-/// Applies the entries of the logs behind those that the shards have already, if their
-/// transactions are whole: all in one thread.
+/// Applies the entries of the logs after those that the shards have already, if their transactions
+/// are complete: all in one thread.
 pub fn apply_in_order<L: EntryStream>(
     logs: &mut [L],
     bases: &Bases,
@@ -207,9 +206,8 @@ enum Rules<P> {
     Grouped(Restart<P>),
 }
 
-/// Takes the entries of the logs, those of an earlier start first. Those behind the shard's base
-/// that take effect are given to `take_effect`, each shard's in order. Which log is taken from when
-/// depends on nothing but the logs.
+/// Merges the logs, earlier incarnations first. Passes the entries after each shard's base that
+/// take effect to `take_effect`, in order per shard. The interleaving depends only on the logs.
 pub fn take_in_order<L: EntryStream>(
     logs: &mut [L],
     bases: &Bases,

@@ -1,4 +1,4 @@
-//! The hold of a restore on its base. A thread renews it, and its end removes it.
+//! A hold keeps a base backup from deletion during a restore. A thread renews it until dropped.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};

@@ -1,9 +1,9 @@
-//! The archiver's steps on real files and stores. They block, beside the cores.
+//! The archiver's steps on real files and stores. They block, and run on background threads.
 //!
 //! - `files`: the node's logs and checkpoints. `directory`, `s3`: the stores.
 //! - [`encrypted`]: the layer around the store of an encrypted archive.
 //! - [`copies`]: the mark that keeps a copied data directory out of its original's archive.
-//! - `hold`: a restore keeps its base. [`rehearsal`]: a restore that is compared.
+//! - `hold`: protects a base backup during a restore. [`rehearsal`]: a test restore.
 
 pub mod copies;
 mod directory;

@@ -1,5 +1,6 @@
-//! A start encrypts a plain directory: each checkpoint by itself, and each core's log as a whole.
-//! Records keep their numbers and segments. Any step may be interrupted, and is then repeated.
+//! Encrypts a plaintext directory at startup: each checkpoint separately, and each core's log as a
+//! whole. Records keep their numbers and segments. Any step may be interrupted, and is then
+//! repeated.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -27,7 +28,7 @@ use crate::error::StartError;
 use crate::identity::Identity;
 use crate::segments::{SegmentFiles, core_directories};
 
-/// Behind the name of a segment's successor.
+/// Suffix of a segment's encrypted replacement.
 const SUFFIX: &str = ".encrypted";
 
 /// In a core's directory while all successors are whole and not all have their names.

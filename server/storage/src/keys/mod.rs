@@ -1,4 +1,4 @@
-//! The data keys of a directory: made, unwrapped, rotated and wrapped anew. It blocks (ADR 50).
+//! Creates, unwraps, rotates and rewraps a directory's data keys. Calls block (ADR 50).
 //!
 //! Invariant: a key is on stable storage before it encrypts anything, and is never dropped.
 //!

@@ -1,6 +1,5 @@
-//! The common face of all holders of a key-encrypting key.
+//! The interface to providers of key-encrypting keys.
 
-/// The holder of a key-encrypting key.
 pub(super) trait Provider {
     /// Also returns the exact name of the key, where one source may stand for several.
     fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String>;
@@ -13,7 +12,7 @@ pub(super) trait Provider {
     }
 }
 
-/// A stranger's text, fit for one line of a message.
+/// Sanitizes untrusted text for a one-line message.
 pub(super) fn one_line(text: &str) -> String {
     let words = text.split(|sign: char| !sign.is_ascii_graphic()).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join(" ").chars().take(200).collect()

@@ -1,4 +1,4 @@
-//! A core's log as far as it can be read, where it is to end, and how it gets that end.
+//! Reads the intact part of a damaged core log, and truncates the log for a repair.
 
 use std::cmp::Ordering;
 use std::fs::{File, OpenOptions};
@@ -20,7 +20,7 @@ use super::StartError;
 use super::fit::{Step, Steps};
 use crate::segments::SegmentFiles;
 
-/// A segment and an offset there: what stands behind it goes.
+/// The position at which a log is truncated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct End {
     pub segment: u64,

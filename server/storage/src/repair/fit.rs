@@ -1,6 +1,6 @@
-//! The entries that may stay where logs have lost some. Pure. Each log goes back to before the
-//! first entry whose transaction is not whole, or whose shard lacks what came before it, again and
-//! again until nothing changes.
+//! Finds consistent prefixes of damaged logs, without I/O. Each log is truncated before its first
+//! entry that has an incomplete transaction or follows a gap in its shard. This repeats until
+//! nothing changes.
 
 use std::collections::BTreeSet;
 

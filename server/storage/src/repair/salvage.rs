@@ -1,5 +1,5 @@
-//! The remains that a server without peers can go on with: its logs cut so far that no transaction
-//! is half there, and checkpoints that have none either.
+//! Salvages a standalone server's data: truncates logs and discards checkpoints until no partial
+//! transaction remains.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! The steps by which a split changes files. They are plain data, so a test can cut the power
-//! behind each.
+//! The file operations of a shard split. They are plain data, so a test can simulate a power
+//! failure after each.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

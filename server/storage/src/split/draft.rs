@@ -95,8 +95,8 @@ pub fn write_checkpoints(
     disk.run(Step::Sync(folder))
 }
 
-/// The only record is a release of all that the checkpoints have. So a start misses a checkpoint
-/// that is lost, and does not begin its shard empty.
+/// Writes a log whose only record says that checkpoints cover all shards. Startup thus detects a
+/// lost checkpoint instead of starting its shard empty.
 pub fn write_log(
     disk: &mut dyn Disk,
     draft: &Path,

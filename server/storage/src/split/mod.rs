@@ -1,11 +1,11 @@
-//! A directory gets more shards, at a start (ADR 57, and 59 for a cluster's node). It blocks.
+//! Increases a directory's shard count at startup (ADR 57, and 59 for a cluster's node). It blocks.
 //!
 //! The new checkpoints, log and identity are written into the folder `splitting`, and read back.
 //! Then a mark replaces `node.toml`, the new files replace the old ones, and the new identity
 //! replaces the mark.
 //!
-//! Invariant: no old file changes before the mark is on stable storage.
-//! Invariant: the new files are whole and on stable storage before the mark is there.
+//! Invariant: no old file changes before the mark is on stable storage. Invariant: the new files
+//! are whole and on stable storage before the mark is there.
 //!
 //! - [`disk`]: the steps that change files. [`draft`]: the new files. [`summary`]: their check.
 
@@ -159,8 +159,8 @@ fn check_folders(directory: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Completes a split that was interrupted behind its mark, or removes the files of one before it.
-/// A start calls it first, with the directory locked.
+/// Completes a split that was interrupted after its mark, or removes the files of one before it.
+/// Startup calls it first, with the directory locked.
 pub fn resume(disk: &mut dyn Disk, directory: &Path) -> Result<(), StartError> {
     let draft = directory.join(DRAFT);
     // A file that cannot be read is reported by the start. It may be the mark, so nothing goes.

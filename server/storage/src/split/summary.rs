@@ -1,4 +1,4 @@
-//! All data of a server in short, the same for any number of shards.
+//! A digest of all data, independent of the shard count, used to verify a split.
 
 use engine::keyspace::Shards;
 use engine::keyspace::digest::{Digest, digest_of_database};

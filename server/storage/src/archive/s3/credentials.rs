@@ -1,4 +1,4 @@
-//! The sources of keys, and their renewal.
+//! AWS credential sources, and their renewal.
 //!
 //! Invariant: the first source that is set up decides. Its failure never leads to another identity.
 

@@ -1,7 +1,7 @@
-//! An object store in S3, or in a server with its interface. Each object is one request.
+//! An object store in S3, or an S3-compatible server. Each object is one request.
 //!
-//! - `bucket`: the address. `signature`: Signature Version 4. `http`: timeouts and retries.
-//! - `environment`: AWS's variables and profile files. `credentials`: the sources of keys.
+//! - `bucket`: the address. `signature`: Signature Version 4.
+//! - `environment`: AWS's variables and profile files. `credentials`: credential sources.
 //!
 //! Invariant: an error has no secret, and nothing that differs from one try to the next.
 
