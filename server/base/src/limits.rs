@@ -25,10 +25,10 @@ pub const LOGIN_FAILURES_KEPT_NS: u64 = 60_000_000_000;
 /// Addresses whose failures a core remembers, some 130 bytes each.
 pub const LOGIN_ADDRESSES_MAX: usize = 8192;
 
-/// A token. No longer word passes before a login.
+/// Maximum token size: the argument limit for unauthenticated clients.
 pub const TOKEN_BYTES_MAX: usize = UNAUTHENTICATED_BULK_BYTES_MAX as usize;
-/// Tokens that a turn checks as they come, and again of those that have waited. The dearest
-/// signature, RSA with 8,192 bits or P-384, takes about half a millisecond.
+/// New tokens verified per turn, plus as many queued ones. The slowest signature, RSA with 8,192
+/// bits or P-384, takes about half a millisecond.
 pub const TOKEN_CHECKS_PER_TURN_MAX: usize = 4;
 /// Logins end at multiples of this, so a core walks its connections at most ten times a second.
 pub const LOGIN_EXPIRY_STEP_NS: u64 = 100_000_000;
@@ -66,7 +66,7 @@ pub const QUERY_BUFFER_BYTES_POSSIBLE: usize = u32::MAX as usize;
 /// costs little memory, and growing copies only a 64th of the argument.
 pub const QUERY_GROWTH: usize = 64;
 
-/// Room behind a long word: for the options of its command, and the head of the next one.
+/// Extra space after a long argument, for its command's options and the next command's header.
 pub const QUERY_SLACK_BYTES: usize = 256;
 
 /// An entry is long from so many times the least shared string on: 2 MiB, copied in about 1 ms.
@@ -75,7 +75,7 @@ pub const LONG_ENTRY_FACTOR: usize = 64;
 /// Least share of a core in `maxmemory-clients`: an operator can always connect and raise it.
 pub const CLIENT_MEMORY_BYTES_MIN: usize = 128 * 1024;
 
-/// Default of `maxclients`, dealt out evenly to the cores; one too many is told so and closed.
+/// Default of `maxclients`, divided evenly among cores. Excess clients get an error and are closed.
 pub const CLIENTS_MAX: usize = 10_000;
 
 /// Capacity a connection's buffers keep while idle: a usual pipeline's worth. More is freed.
@@ -85,8 +85,8 @@ pub const IDLE_BUFFER_BYTES_MAX: usize = 16 * 1024;
 /// socket takes at once, well below what a thousand such clients would cost.
 pub const UNSENT_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Whole commands of a client that wait for their turn: with more of them nothing more is received
-/// from it. A turn's worth of one client, and little with ten thousand of them.
+/// Bytes of a client's queued commands at which the core stops reading from it. Enough for one
+/// turn, and small even with ten thousand clients.
 pub const WAITING_QUERY_BYTES_MAX: usize = 64 * 1024;
 
 /// Bytes waiting for the log at which clients' next commands wait: some ten full writes.
@@ -125,18 +125,18 @@ pub const SEGMENT_BYTES_MOST: u64 = 128 << 20;
 /// the log gets four times as long, and grows while they are written.
 pub const LOG_PARTS: u64 = 8;
 
-/// How long clients wait for space that a checkpoint is about to free, before writes are refused:
-/// as long as a small volume's takes, and short enough for who only reads.
+/// How long clients wait for a checkpoint to free disk space before writes are refused: enough for
+/// a checkpoint on a small volume, and short enough for readers.
 pub const SPACE_WAIT_NS_MAX: u64 = 1_000_000_000;
 
-/// Bytes of entries since a shard's last checkpoint for which an orderly stop makes one: less is
-/// read again faster than it is written.
+/// Log bytes since a shard's last checkpoint above which a clean shutdown writes one. Less is
+/// replayed faster than a checkpoint is written.
 pub const CHECKPOINT_AT_STOP_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
 /// A checkpoint's work in one turn: some 200 µs.
 pub const CHECKPOINT_SLICE_BYTES: usize = 128 * 1024;
 
-/// With a limit of bytes a second, what was not used of it is kept for so short a time.
+/// Unused checkpoint bandwidth accumulates for at most this fraction of a second.
 pub const CHECKPOINT_SLICES_PER_SECOND_MIN: u64 = 20;
 
 /// Interval between checks whether a shard is ready for a checkpoint.
@@ -192,7 +192,7 @@ pub const TURN_LONG_NS: u64 = 5_000_000;
 /// takes 0.3 µs, 0.03 % of this.
 pub const TURN_CPU_PERIOD_NS: u64 = 1_000_000;
 
-/// A turn that is worth a line in the log, and how far such lines are apart.
+/// The duration at which a turn is logged, and the minimum interval between such warnings.
 pub const TURN_WARNED_NS: u64 = 50_000_000;
 pub const TURN_WARNING_PERIOD_NS: u64 = 10_000_000_000;
 
@@ -219,8 +219,8 @@ pub const TURN_COMMANDS_NS: u64 = 2_500_000;
 /// The clock is read after so many commands: 1 ns each.
 pub const COMMANDS_PER_CLOCK_READING: usize = 32;
 
-/// A usual command. One that takes longer, and is timed for that (`admin::measure`), counts as so
-/// many of them.
+/// The cost of a typical command. A slower, timed command (`admin::measure`) counts as a multiple
+/// of it.
 pub const COMMAND_NS: u64 = 500;
 
 /// Commands of a pipeline read before the first of them runs: as many keys as the processor keeps
@@ -269,7 +269,7 @@ pub const MIGRATE_IDLE_NS_MAX: u64 = 10_000_000_000;
 /// How often clients' idle times and expiries are looked at: ten times a second, as Redis does.
 pub const HOUSEKEEPING_PERIOD_NS: u64 = 100_000_000;
 
-/// How often a segment is asked for again for which there was no space, or no descriptor.
+/// Retry interval for creating a segment after running out of disk space or descriptors.
 pub const SEGMENT_RETRY_NS: u64 = 1_000_000_000;
 
 /// Housekeeping periods that a log write may stall before this node gives up leadership: a few
@@ -282,12 +282,11 @@ pub const PARCEL_MESSAGES_MAX: usize = 16;
 /// Messages to one core that wait because its ring is full, at which clients wait too.
 pub const MESH_WAITING_MAX: u32 = 1024;
 
-/// Commands of one client under way on other cores, whose replies' sizes are not known yet: with
-/// more, a client that reads nothing could make the others collect much for it. Its next commands
-/// wait for the answers.
+/// A client's commands in flight on other cores with unknown reply sizes. This bounds the replies
+/// that pile up for a client that never reads. Further commands wait.
 pub const EXPECTED_ANSWERS_MAX: usize = 64;
 
-/// Each such answer lets its pipeline have so many more under way: 1,024 commands take three trips.
+/// Each such reply allows this many more commands in flight: 1,024 commands take three round trips.
 pub const PIPELINE_GROWTH: usize = 4;
 
 /// No pipeline goes beyond `EXPECTED_ANSWERS_MAX` while a core's clients await so many answers. So
@@ -330,7 +329,7 @@ pub const LINK_LONG_BYTES_MIN: usize = 1 << 20;
 pub const OUTSIDER_LINES_MAX: usize = 10;
 pub const OUTSIDER_LINES_PERIOD_NS: u64 = 60_000_000_000;
 
-/// Places of words that are kept between commands.
+/// Argument ranges that the parser keeps allocated between commands.
 pub const IDLE_RANGES_MAX: usize = IDLE_BUFFER_BYTES_MAX / size_of::<engine::args::ArgRange>();
 
 /// A longer word is not hashed before its command runs: it need not be a key (ECHO).
@@ -373,8 +372,8 @@ pub const HANDOVER_SYNC_NS_MAX: u64 = 5_000_000_000;
 /// an election timeout.
 pub const HANDOVER_DRAIN_NS_MAX: u64 = 1_000_000_000;
 
-/// A node that has handed over in order to stop goes on telling clients that it follows until none
-/// has asked anything for the one time, or for the other at most.
+/// After handing over leadership for a shutdown, a node keeps answering as a follower until clients
+/// have been idle for the first duration, at most for the second.
 pub const HANDOVER_QUIET_NS: u64 = 20_000_000;
 pub const HANDOVER_LINGER_NS_MAX: u64 = 500_000_000;
 
@@ -492,8 +491,8 @@ pub const TRANSFER_SILENCE_NS: u64 = 20_000_000_000;
 pub const RECEIVE_RETRY_NS: u64 = 1_000_000_000;
 pub const RECEIVE_RETRY_NS_MAX: u64 = 8_000_000_000;
 
-/// How long nothing has to come of a checkpoint until another shard's may take its place: some
-/// times as long as it takes until a piece is sent again.
+/// How long a checkpoint transfer must stall before another shard's may replace it: several retry
+/// intervals.
 pub const TRANSFER_YIELD_NS: u64 = 3 * TRANSFER_RETRY_NS;
 
 /// Scripts of EVAL that a core keeps, as Redis 7.4 does. Those of SCRIPT LOAD do not count.
@@ -511,7 +510,7 @@ pub const SCRIPT_SLICE_QUESTIONS_MAX: u32 = 4_000;
 /// For so long a script gets the longest slices, and trips keep their places in line behind it.
 pub const SCRIPT_HURRIED_NS: u64 = 10_000_000;
 
-/// The head start of those who have waited for a long script, over the next one: some trips.
+/// Head start over the next long script for clients that waited for one: a few inter-core trips.
 pub const SCRIPT_YIELD_NS: u64 = 2_000_000;
 
 /// A younger script outlives SCRIPT KILL, and a hand-over or a stop waits for it.
@@ -533,13 +532,13 @@ pub const SPLIT_SHARDS_AT_ONCE: usize = 64;
 /// Connections of the metrics port: a few scrapers and probes, several times over.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
 
-/// The head of a request there; proxies allow as much.
+/// Maximum request header size on the metrics port, as proxies allow.
 pub const METRICS_REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// A connection there, from its accept to its end: the usual timeout of a scrape.
+/// Maximum lifetime of a metrics connection: the usual scrape timeout.
 pub const METRICS_EXCHANGE_MS_MAX: u64 = 10_000;
 
-/// Deadlines of that port are looked at so often.
+/// Interval between deadline checks on the metrics port.
 pub const METRICS_TICK_MS: u64 = 100;
 
 /// A core that does not answer for so long is stuck. The longest commands take 2 s.

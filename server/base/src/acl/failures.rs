@@ -26,7 +26,7 @@ impl Failures {
         }
     }
 
-    /// It begins at 1 ms, and each failure doubles it. The caller bounds it.
+    /// The login delay: 1 ms at first, doubled by each failure. The caller caps it.
     pub fn delay_ms(&self, address: IpAddr, now_ns: u64) -> u64 {
         let doublings = self.count(address, now_ns).checked_sub(LOGIN_FAILURES_FREE);
         doublings.map_or(0, |doublings| 2u64.saturating_pow(doublings))

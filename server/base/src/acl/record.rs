@@ -12,7 +12,7 @@ pub struct Record {
     pub generation: u64,
     pub password_changes: u64,
     pub replaced_requirepass: Option<Hash>,
-    /// `None`: it is deleted. The record stays, so that no node's file brings it back.
+    /// `None` for a deleted user. The tombstone keeps other nodes' files from recreating the user.
     pub user: Option<User>,
 }
 

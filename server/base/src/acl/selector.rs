@@ -99,7 +99,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Rules that make this selector of a new one.
+    /// The rules that recreate this selector.
     pub fn describe(&self) -> Vec<u8> {
         let reset = if self.channels.is_some() { "resetchannels" } else { "" };
         let databases = match self.describe_databases() {

@@ -23,9 +23,9 @@ pub const RESCUE_PURPOSE: &[&[u8]] = &[b"rescue"];
 pub struct Access {
     /// `aclfile`.
     pub file: Option<PathBuf>,
-    /// The `user` lines, until the start has read them.
+    /// The `user` lines, until startup has parsed them.
     pub lines: String,
-    /// Those of the file or the lines, as of the start.
+    /// The users configured at startup.
     pub users: std::sync::Arc<[User]>,
     pub reading: Reading,
     pub log_entries_max: usize,

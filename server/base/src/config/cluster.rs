@@ -94,7 +94,7 @@ impl Cluster {
         names.map(|(node, name)| (*node, name.as_str()))
     }
 
-    /// A name has an address by now.
+    /// Records the address of a name that has now resolved.
     pub fn add_address(&mut self, node: NodeId, address: SocketAddr) {
         self.told.push(node);
         self.nodes.push((node, address));
@@ -159,7 +159,7 @@ impl Cluster {
     }
 }
 
-/// What is kept of a token that was named at this start.
+/// The values derived from the configured cluster token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
     pub key: Key,

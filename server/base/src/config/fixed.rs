@@ -19,7 +19,7 @@ impl Fixed {
     }
 }
 
-/// Those that Redis takes at its start only.
+/// Settings that Redis accepts only at startup.
 pub const IMMUTABLE: &[&str] = &[
     "always-show-logo",
     "daemonize",

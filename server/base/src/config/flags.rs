@@ -28,7 +28,7 @@ use crate::machine::toml_fault::toml_fault;
 /// Names and values of settings. A value need not be text.
 type Named = Vec<(String, Vec<u8>)>;
 
-/// What the command line says.
+/// The parsed command line.
 #[derive(Debug, Default)]
 pub struct Flags {
     file: Option<PathBuf>,
@@ -117,7 +117,7 @@ fn command() -> clap::Command {
             .hide(setting.second_name_of.is_some());
         let argument =
             if setting.form.ends_with('…') { argument.num_args(1..) } else { argument };
-        // Compose files set variables that they have no value for to nothing.
+        // Ignore empty variables: Compose files set them for missing values.
         let is_said = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         match setting.variable.filter(is_said) {
             Some(variable) => argument.env(variable).hide_env(true),
@@ -129,7 +129,7 @@ fn command() -> clap::Command {
         told.map(move |setting| of(setting).help_heading(*topic))
     });
     clap::Command::new("quoring")
-        // Of a flag that comes again the last one counts: an image's own may be overruled.
+        // The last of repeated flags wins, so users can override a container image's flags.
         .args_override_self(true)
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
@@ -167,7 +167,7 @@ fn is_told(name: &str) -> bool {
     settings::find(name).is_some_and(Setting::is_told)
 }
 
-/// Whoever reads the file has the secrets in it.
+/// Warns if a file with secrets is world-readable.
 fn warn_if_public(path: &Path) {
     if std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o007 != 0) {
         let file = path.display();
@@ -188,7 +188,7 @@ fn read_file(path: &Path) -> Result<Named, ConfigError> {
     parsed.map_err(|e| ConfigError(format!("configuration file {shown}: {e}")))
 }
 
-/// With or without a mark of its encoding, as editors save it.
+/// Decodes a file with or without a byte order mark.
 fn text_of(bytes: &[u8]) -> Option<String> {
     let wide = |from: fn([u8; 2]) -> u16| {
         let pairs = bytes[2..].chunks_exact(2).map(|pair| from([pair[0], pair[1]]));
@@ -252,7 +252,7 @@ fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// What a file says.
+/// Parses a TOML configuration file.
 fn parse_file(text: &str) -> Result<Named, String> {
     let table: toml::Table = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
     let mut named = Vec::new();

@@ -155,7 +155,7 @@ pub struct Config {
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
     pub disable_thp: bool,
     pub maxclients: usize,
-    /// Clients that there are descriptors for. No setting.
+    /// The client limit that file descriptors allow. Not configurable.
     pub clients_possible: usize,
     /// Seconds after which an idle client is closed; 0 never.
     pub timeout_s: u64,
@@ -231,7 +231,7 @@ pub struct MetricsPort {
     pub bind: Option<Vec<IpAddr>>,
 }
 
-/// From where on a command or a string is large.
+/// The thresholds for large commands and strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Large {
     /// 0: no command is.

@@ -269,7 +269,7 @@ fn split(line: &str) -> Option<Vec<String>> {
     }
 }
 
-/// What stands behind a backslash.
+/// Decodes the escape sequence after a backslash.
 fn unescape(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<char> {
     Some(match rest.next()? {
         'n' => '\n',

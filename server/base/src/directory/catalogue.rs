@@ -19,13 +19,12 @@ pub struct Files {
 }
 
 impl Files {
-    /// What a start found, in any order.
+    /// From the checkpoints found at startup, in any order.
     pub fn found(mut there: Vec<(Index, u64)>) -> Files {
         there.sort_unstable();
         Files { there, ..Files::default() }
     }
 
-    /// A checkpoint is there.
     pub fn add(&mut self, index: Index, bytes: u64) {
         self.there.retain(|(known, _)| *known != index);
         self.distrusted.retain(|known| *known != index);
@@ -41,7 +40,7 @@ impl Files {
         }
     }
 
-    /// A checkpoint was read, all of it.
+    /// Marks a checkpoint as verified.
     pub fn note_sound(&mut self, index: Index) {
         self.sound = Some(index);
     }
@@ -76,7 +75,7 @@ impl Files {
         !self.distrusted.contains(&index)
     }
 
-    /// Up to here the newest one has everything.
+    /// The index of the newest checkpoint.
     pub fn newest(&self) -> Index {
         self.there.last().map_or(Index(0), |(index, _)| *index)
     }

@@ -29,7 +29,7 @@ pub const FILE: &str = "node.toml";
 pub const SPLIT_MARK: &str = "# The shards are being split. A start completes it.\n";
 /// How a token is replaced, said in the log.
 const REPLACE: &str = "on each node in turn, stop it, run `quoring-ctl token DIR`, and restart it";
-/// What a directory that waits for its cluster is called.
+/// The file that holds the directory's id while the server waits to join a cluster.
 const JOINING_FILE: &str = "joining";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,11 +41,11 @@ pub struct Identity {
     pub encrypted_keys: Option<Vec<u8>>,
     pub node: u64,
     pub shards: usize,
-    /// The version that the cluster began with. What it has since then the logs know.
+    /// The initial cluster version. Later versions are recorded in the logs.
     pub founded: Version,
     /// The nodes that the cluster began with; none where this one has no peers.
     pub voters: Vec<u64>,
-    /// The node began as a lone server: logs and checkpoints of that time may be there.
+    /// The node began as a standalone server: logs and checkpoints of that time may be there.
     pub grown: bool,
     /// The directory's id, independent of the node id. Zero in format 1 until the next startup.
     pub directory: DirectoryId,
@@ -204,7 +204,7 @@ impl Identity {
         self.create(directory)
     }
 
-    /// An operator has said where nodes are: later starts with the directory alone go by that.
+    /// Stores the configured node addresses for later startups without those flags.
     pub fn note_addresses(&mut self, directory: &Path, told: &Cluster) -> std::io::Result<()> {
         let is_told = |(node, _): &&(NodeId, SocketAddr)| told.told.contains(node);
         let said = told.nodes.iter().filter(is_told).map(|(node, address)| (node.0, *address));

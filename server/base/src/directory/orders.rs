@@ -65,7 +65,7 @@ pub struct RebuildOrder {
     pub identity: Identity,
     pub settings: Settings,
     pub hasher: Hasher64,
-    /// What this program can take.
+    /// The cluster versions that this binary supports.
     pub applied: Versions,
 }
 
@@ -137,7 +137,7 @@ impl VerifyOrder {
         }
     }
 
-    /// Whether it is the one that it should be, and as it was written.
+    /// Checks the checkpoint's identity and integrity.
     pub fn verify(&self, file: impl CheckpointSource) -> Result<(), FileError> {
         let mut reader = CheckpointReader::open(file, &self.keyring)?;
         let found = &reader.summary().identity;

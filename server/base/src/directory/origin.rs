@@ -21,17 +21,17 @@ const SECRET_MODE: u32 = 0o600;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The last start of the directory: before one begins, of the one before.
+    /// The directory's latest recorded startup.
     pub start: Start,
-    /// The last ones, with that one.
+    /// The recent startups, including `start`.
     pub starts: Starts,
     /// The last starts of other nodes' directories that are known of.
     pub met: BTreeMap<u64, Start>,
     /// When the file was made, as it says itself; not known of every file system.
     pub born_ns: Option<i64>,
-    /// This node had confirmed more than the directory has.
+    /// The directory lacks writes that this node had acknowledged.
     pub outdated: bool,
-    /// It is of no cluster any more.
+    /// The directory no longer belongs to a cluster.
     pub detached: bool,
 }
 
@@ -130,8 +130,8 @@ impl Identity {
         }
     }
 
-    /// A start begins, which the logs call `incarnation`: it is counted before anybody hears of it.
-    /// Those of older programs are counted in the logs alone.
+    /// Records a new startup (`incarnation` in the logs) before any peer learns of it. Older
+    /// versions count startups only in the logs.
     pub fn begin_start(
         &mut self,
         directory: &Path,
@@ -162,7 +162,7 @@ pub fn write_whole(
     text: impl FnOnce(Option<i64>) -> io::Result<String>,
 ) -> io::Result<()> {
     let temporary = directory.join(format!("{name}.new"));
-    // One that was left there has another time, and perhaps other rights.
+    // A leftover file would have the wrong creation time, and perhaps wrong permissions.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

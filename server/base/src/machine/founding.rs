@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use replication::link::proof::Key;
 use replication::version::Version;
 
-/// How often a node that has joined calls a founder that is away. Such a founder may be starting
-/// with an empty directory, and listens for a few of these periods.
+/// Interval at which a joined node dials an unreachable founding node. The founder may be starting
+/// with an empty directory, and listens for a few intervals.
 pub const FOUNDER_CALL_NS: u64 = 250_000_000;
 
 /// The arguments of NODES GROW.
@@ -52,8 +52,8 @@ pub struct Founding {
 /// A [`Founding`] was not stored.
 #[derive(Debug)]
 pub enum FoundingError {
-    /// The directory is that of a lone server still.
+    /// The directory still belongs to a standalone server.
     Unchanged(std::io::Error),
-    /// The next start may find either.
+    /// The next startup may find either the old or the new state.
     InDoubt(std::io::Error),
 }

@@ -44,12 +44,10 @@ pub trait Host: Send {
     /// The peers known to this node.
     fn acquaintances(&self) -> Arc<dyn KnownPeers>;
 
-    /// What the volume of a directory has left for this process. A system call that asks no disk:
-    /// not for every turn.
+    /// Free space on a directory's volume. A system call without disk I/O: too slow for every turn.
     fn available_bytes(&self, directory: &Path) -> io::Result<u64>;
 
-    /// What tells the file at this path from others of its volume; `None`: there is none. A system
-    /// call: not for every turn.
+    /// The file's inode number, or `None` if it is missing. A system call: too slow for every turn.
     fn file_number(&self, path: &Path) -> io::Result<Option<u64>>;
 
     /// Records that a core's log is durable up to `record`, so that recovery detects its loss.
@@ -62,7 +60,7 @@ pub trait Host: Send {
     /// SIGTERM or SHUTDOWN has come: the process does not start again for a split.
     fn note_stop_asked(&self) {}
 
-    /// CONFIG SET has changed this: it holds after such a start too.
+    /// Records a CONFIG SET, so that it survives the restart for a split.
     fn note_setting(&self, _name: &str, _value: &[u8]) {}
 
     /// Whether such a start would find its settings, files and keys. `None`: ask again with the
@@ -103,6 +101,6 @@ pub trait Host: Send {
 
     fn read_text(&self, path: &Path) -> io::Result<String>;
 
-    /// Replaces a file by one with this text: durable and whole, or as it was.
+    /// Replaces a file's contents atomically and durably.
     fn replace_text(&self, path: &Path, text: &str) -> io::Result<()>;
 }

@@ -41,10 +41,10 @@ pub enum Port {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OsError(pub i32);
 
-/// What can happen to a core. `M` is the mesh's message type, `W` a log write that comes back.
+/// An event for a core. `M` is the inter-core message type, `W` a storage operation's result.
 pub enum Input<'a, M, W> {
-    /// Somebody connected and belongs to this core from now on; or another core handed a connection
-    /// over ([`Output::HandOver`]), then what that core gave along follows as `Received`.
+    /// A new connection for this core: accepted, or moved from another core ([`Output::HandOver`]).
+    /// Bytes forwarded with it follow as `Received`.
     Accepted { conn: ConnId, port: Port, peer: SocketAddr, local: SocketAddr },
     /// The result of an [`Output::Connect`]; exactly one per attempt.
     Connected { attempt: u64, result: Result<ConnId, OsError> },
@@ -59,8 +59,8 @@ pub enum Input<'a, M, W> {
     SentPart { conn: ConnId },
     /// The socket takes no more bytes; the unsent ones are lost. The core still has to close it.
     SendFailed { conn: ConnId, error: OsError },
-    /// The buffer of [`Machine::lend_buffer`], with `count` more bytes of the other side. It comes
-    /// back before anything else is told of what that side sends.
+    /// Returns the buffer of [`Machine::lend_buffer`] with `count` more received bytes, before any
+    /// other receive event of the connection.
     Filled { conn: ConnId, buffer: Vec<u8>, count: usize },
     /// A message of another core.
     Mesh { from: u16, message: M },

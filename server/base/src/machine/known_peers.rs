@@ -84,7 +84,7 @@ pub struct KnownPeer {
 }
 
 impl KnownPeer {
-    /// Whether this directory's `start` is news.
+    /// Whether `start` is newer than the recorded startup of this directory.
     pub fn lacks(&self, directory: DirectoryId, start: Start) -> bool {
         self.directory == directory && start.count > self.start.count
     }
@@ -133,7 +133,7 @@ impl Remembered {
         Remembered { met, outdated, ..self.clone() }
     }
 
-    /// Set once the lone server of this directory has grown.
+    /// Set once the standalone server of this directory has grown.
     pub fn founding(&self) -> Option<&Founding> {
         self.founding.get()
     }

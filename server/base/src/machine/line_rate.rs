@@ -5,7 +5,7 @@ use crate::limits::{OUTSIDER_LINES_MAX, OUTSIDER_LINES_PERIOD_NS};
 /// Decides which events are logged. Events with equal `K` are duplicates.
 #[derive(Clone, Debug)]
 pub struct LineRate<K> {
-    /// What got a line in this period.
+    /// Events logged in this period.
     told: Vec<K>,
     period_began_ns: u64,
     left_out: u64,

@@ -9,7 +9,7 @@ pub struct SplitPlan {
     pub shards: u16,
     /// Of every new shard. All nodes have the same.
     pub members: Members,
-    /// The next start splits. Until then the cluster may give it up.
+    /// If set, the next startup splits. Until then the cluster may abort the split.
     pub is_decided: bool,
 }
 

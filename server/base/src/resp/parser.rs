@@ -52,7 +52,7 @@ impl Parser {
         self.position + self.bulk_len.map_or(0, |len| len + 2)
     }
 
-    /// What the places of words take, and the words of an inline command.
+    /// Memory used by argument ranges and inline arguments.
     pub fn memory_bytes(&self) -> usize {
         alloc_size(self.ranges.capacity() * size_of::<ArgRange>())
             + alloc_size(self.inline_words.capacity())
@@ -210,7 +210,7 @@ fn error(text: &str) -> ProtocolError {
     ProtocolError(text.to_owned())
 }
 
-/// A line of this kind with a length from 1 to 999, and the bytes behind it.
+/// A line of this kind with a length from 1 to 999, and the bytes after it.
 #[inline]
 fn short_length(bytes: &[u8], kind: u8) -> Option<(usize, &[u8])> {
     let digit = |byte: &u8| usize::from(byte - b'0');

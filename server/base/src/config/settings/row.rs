@@ -114,12 +114,12 @@ impl Setting {
         self.passed_over.is_none()
     }
 
-    /// What holds where nothing is said.
+    /// The default value as text.
     pub fn default_text(&self) -> String {
         self.usual.map_or_else(|| (self.get)(&Config::default()), str::to_owned)
     }
 
-    /// Whether the command line and the file have it.
+    /// Whether the setting can be given as a flag or in the file.
     pub fn is_told(&self) -> bool {
         !matches!(self.set, Set::Never)
     }

@@ -63,8 +63,8 @@ pub fn word<T: ValueEnum>(value: &str) -> Result<T, SetError> {
     })
 }
 
-/// Addresses of a line of Redis's, or names that have some: `*` is any, and one behind a `-` may be
-/// missing on the machine.
+/// Parses a Redis `bind` list of addresses or host names. `*` means all interfaces, and a `-`
+/// prefix marks an optional address.
 pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
     let is_there = |address: IpAddr| std::net::UdpSocket::bind((address, 0)).is_ok();
     let mut addresses = Vec::new();

@@ -19,9 +19,9 @@ use crate::machine::toml_fault::toml_fault;
 
 /// 1 had neither the directory's own identity nor those of others, 2 no addresses, 3 no election
 /// timeout, 4 no version of the cluster, 5 no key. 4 is written still where the version would be 1,
-/// and 5 where the cluster has no key: the program before may then be started again.
-/// 7 is written only by a node that began as a lone server, 8 only with encrypted keys, and 9 only
-/// during a split.
+/// and 5 where the cluster has no key: the previous release may then be started again. 7 is written
+/// only by a node that began as a standalone server, 8 only with encrypted keys, and 9 only during
+/// a split.
 const FORMAT: u32 = 9;
 const FORMAT_WITHOUT_SPLIT: u32 = 8;
 const FORMAT_WITHOUT_ENCRYPTION: u32 = 7;
@@ -178,7 +178,7 @@ impl Identity {
         })
     }
 
-    /// Written under another name first, so that it is whole or absent.
+    /// Writes `node.toml` atomically, by rename.
     pub fn create(&self, directory: &Path) -> std::io::Result<()> {
         let version = Some(self.founded.0).filter(|version| *version > 1);
         let encrypted_keys = self.encrypt_keys().or_else(|| self.encrypted_keys.clone());
