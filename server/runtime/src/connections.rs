@@ -111,7 +111,7 @@ impl Connections {
         Ok(ConnId { index, generation: slot.generation })
     }
 
-    /// Something is still under way on some socket.
+    /// Whether any socket has an operation in flight.
     pub fn is_busy(&self) -> bool {
         self.slots.iter().any(|slot| slot.in_flight())
     }
@@ -276,7 +276,7 @@ impl Connections {
         Ok(self.free_if_done(ring, conn.index))
     }
 
-    /// Closes whatever is open: the core ends.
+    /// Closes all connections at shutdown.
     pub fn close_all(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];

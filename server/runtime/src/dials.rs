@@ -28,7 +28,7 @@ pub struct Dials {
     free: Vec<u32>,
     /// Connects that failed before they began.
     failed: Vec<Dialed>,
-    /// Where other nodes reach this one.
+    /// This node's peer addresses.
     own: Vec<SocketAddr>,
 }
 
@@ -43,7 +43,7 @@ struct Dial {
     attempt: u64,
     fd: Option<OwnedFd>,
     target: Target,
-    /// Of the connect and its limit: completions still to come.
+    /// Outstanding completions of the connect and its timeout.
     to_come: u8,
 }
 
@@ -134,7 +134,7 @@ impl Dials {
         self.slots.iter().any(|slot| slot.dial.is_some())
     }
 
-    /// Ends whatever is under way: the core ends.
+    /// Cancels all connects at shutdown.
     pub fn cancel_all(&self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for (index, slot) in self.slots.iter().enumerate() {
             if let Some(fd) = slot.dial.as_ref().and_then(|dial| dial.fd.as_ref()) {

@@ -98,7 +98,7 @@ impl DataLock {
         self.is_copy
     }
 
-    /// From here on it is a directory of its own.
+    /// Clears the directory's status as a copy.
     pub fn adopt(&mut self) -> io::Result<()> {
         self.is_copy = false;
         LockText { born_ns: born_ns(&self.file), ..LockText::default() }.write(&mut self.file)

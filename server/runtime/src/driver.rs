@@ -348,7 +348,7 @@ impl<M: Drives> Driver<M> {
                 }
             }
             Kind::Wake => {
-                // Its sender hears of it only when it failed.
+                // The sender gets a completion only if the wakeup failed.
                 if completion.result < 0 && token.index != u32::from(self.core.0) {
                     self.shared.bells[token.index as usize].ring_event();
                 }
@@ -536,7 +536,7 @@ impl<M: Drives> Driver<M> {
         }
         let until_ns = timer::monotonic_ns() + DRAIN_NS_MAX;
         loop {
-            // What the machine is told here it can act on no more.
+            // The machine can no longer act on these events.
             self.deliver_sent();
             self.deliver_completions()?;
             self.connections.close_all(&mut self.ring)?;

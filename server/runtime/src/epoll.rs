@@ -60,7 +60,7 @@ struct Socket {
     send: Option<Send>,
 }
 
-/// Bytes that wait until the socket takes more. They are kept in place by who sends them.
+/// Bytes waiting for socket buffer space. The sender keeps them valid.
 #[derive(Clone, Copy)]
 struct Send {
     token: Token,
@@ -137,7 +137,7 @@ impl Epoll {
             }
             return Ok(());
         }
-        // Before it is tried: from then on epoll tells when there is room again.
+        // Register before sending, so that epoll reports when the socket is writable again.
         if let Err(error) = self.know(fd) {
             self.completions.push_back(Completion::last(token, negative(error)));
             return Ok(());
@@ -207,7 +207,7 @@ impl Epoll {
         self.completions.push_back(Completion::last(cancel, 0));
     }
 
-    /// Nothing is under way on the socket any more, and another one may get its number.
+    /// Deregisters a socket with no operation in flight. Its descriptor may be reused.
     pub fn forget(&mut self, fd: BorrowedFd<'_>) {
         let Some(socket) = self.sockets.get_mut(fd.as_raw_fd() as usize) else { return };
         assert!(socket.take.is_none() && socket.send.is_none(), "an operation is under way");
@@ -322,7 +322,7 @@ impl Epoll {
                 }
                 _ => {
                     if !self.receive(fd, token, buffers) {
-                        // They are back after the turn.
+                        // Buffers are returned after the turn.
                         self.sockets[fd as usize].is_in_line = true;
                         self.ready.push_front(fd);
                         return;
@@ -402,8 +402,7 @@ impl Epoll {
         socket.send = None;
     }
 
-    /// Epoll has told something of a socket: if it is one that connects, it is connected or will
-    /// not be.
+    /// Completes the socket's pending connect, if any, after an epoll event.
     fn on_connected(&mut self, fd: RawFd) {
         if !self.connects.iter().any(|connect| connect.fd == fd) {
             return;
@@ -442,7 +441,7 @@ impl Epoll {
             Wait::No => 0,
             Wait::Forever => -1,
             Wait::For(ns) if self.waits_exactly => return explain(self.wait_exactly(ns)),
-            // Later rather than sooner: the caller would only come back.
+            // Round up: after an early wakeup the caller would only wait again.
             Wait::For(ns) => i32::try_from(ns.div_ceil(1_000_000)).unwrap_or(i32::MAX),
         };
         let (events, room) = (self.events.as_mut_ptr(), self.events.len() as i32);
@@ -472,13 +471,13 @@ impl Epoll {
 }
 
 impl Send {
-    /// Bytes that were taken, or why none was.
+    /// The number of bytes sent, or the error if there were none.
     fn result(&self, error: i32) -> i32 {
         if self.sent_bytes > 0 { self.sent_bytes as i32 } else { error }
     }
 }
 
-/// What it took, or a negative error.
+/// Returns the number of bytes sent, or a negative errno.
 fn send(fd: RawFd, bytes: &[u8]) -> i32 {
     let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
     loop {
@@ -505,7 +504,7 @@ fn last_errno() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)
 }
 
-/// As completions say it.
+/// The negative errno, as in a completion.
 fn negative(error: Errno) -> i32 {
     -error.raw_os_error()
 }

@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use super::shared::CoreId;
 
-/// Why a machine could not be made: its maker knows, the runtime only passes it on.
+/// An error from constructing a core's state machine, which the runtime only forwards.
 pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug)]

@@ -109,7 +109,7 @@ pub struct LogFiles<B> {
     removals: VecDeque<u64>,
     /// Bytes of writes asked for so far.
     written_bytes: u64,
-    /// Preparations that wait until there are more; none does once the core ends.
+    /// Segment preparations waiting for more log writes; empty at shutdown.
     paced: Vec<u32>,
     ending: bool,
     operations: Vec<Option<Pending<B>>>,
@@ -294,8 +294,8 @@ impl<B: LogBuffer> LogFiles<B> {
         unsafe { ring.push_file(self.call(slot), Token::new(Kind::File, 0, slot)) }
     }
 
-    /// There is no thread for the call, as none may be made (RLIMIT_NPROC, pids.max). It is
-    /// made at once instead, and the core waits for it.
+    /// Runs the call on the core's thread, blocking it, because no thread can be created
+    /// (RLIMIT_NPROC, pids.max).
     fn do_here(&self, slot: u32) -> Result<u32, OsError> {
         // SAFETY: its slot has all that it points at.
         unsafe { self.call(slot).perform() }
@@ -395,7 +395,7 @@ impl<B: LogBuffer> LogFiles<B> {
                 let result = match result {
                     Err(error) => Err(error),
                     Ok(_) if done_bytes == write.len => Ok(()),
-                    // A disk that takes part of a block, or nothing: there is no going on.
+                    // A write of a partial block, or of nothing, cannot be continued.
                     Ok(_) => Err(OsError(libc::EIO)),
                 };
                 Done::Write(WriteDone { id: write.id, buffer: write.buffer, result })

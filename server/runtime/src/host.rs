@@ -177,8 +177,8 @@ impl Host for Machine {
     }
 }
 
-/// Who may read the file that was there may read the new one, except for those who are neither its
-/// owner nor of its group: the text may hold a password.
+/// Keeps the old file's permissions for owner and group, and gives none to others: the text may
+/// hold a password.
 fn write_whole(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
     match fs::remove_file(temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

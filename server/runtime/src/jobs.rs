@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::limits::THREAD_RETRY_NS;
 use super::shared::{CoreId, Shared};
 
-/// What is done and what it gives, as the machine knows it.
+/// A job and its result, whose type only the machine knows.
 pub type Job = Box<dyn FnOnce() -> JobDone + Send>;
 pub type JobDone = Box<dyn Any + Send>;
 
@@ -23,7 +23,7 @@ pub struct Jobs {
     sender: Sender<JobDone>,
     receiver: Receiver<JobDone>,
     under_way: usize,
-    /// In order; those that have no thread yet.
+    /// Jobs without a thread yet, in order.
     waiting: VecDeque<Job>,
     /// When a thread is asked for again.
     retry_ns: Option<u64>,
@@ -96,7 +96,7 @@ impl Jobs {
         None
     }
 
-    /// Those that have ended.
+    /// The results of finished jobs.
     pub fn take_done(&mut self) -> Vec<JobDone> {
         if self.under_way == 0 {
             return Vec::new();

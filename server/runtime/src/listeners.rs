@@ -21,7 +21,7 @@ use super::token::{Completion, Kind, Token};
 pub struct Listeners {
     core: CoreId,
     list: Vec<Listener>,
-    /// Those on which no other core accepts.
+    /// Ports on which only this core accepts.
     own_ports: Vec<u16>,
     /// When accepting, given up for lack of descriptors, is tried again.
     retry_ns: Option<u64>,

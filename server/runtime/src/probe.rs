@@ -29,7 +29,7 @@ pub fn check(ring: &IoUring) -> Result<(), RuntimeError> {
     }
 }
 
-/// What of that is not there, and which kernel has it.
+/// The first missing feature, and the kernel version that added it.
 fn first_missing(
     features: [bool; FEATURES.len()],
     is_supported: impl Fn(u8) -> bool,

@@ -17,8 +17,7 @@ fn page_bytes() -> u64 {
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(0) as u64
 }
 
-/// What the process may take before it is killed, if its control groups say less than the machine
-/// has.
+/// The cgroup memory limit, if it is below physical memory.
 pub fn limit_bytes() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = groups.lines().flat_map(limits_of_group);

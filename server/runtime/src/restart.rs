@@ -70,7 +70,7 @@ pub fn is_probe() -> bool {
     std::env::var_os(PROBE).is_some()
 }
 
-/// What the program before has left for this one.
+/// The settings passed on by the process before the restart.
 pub fn carried_settings() -> Settings {
     let text = std::env::var(SETTINGS).unwrap_or_default();
     let pairs = text.split(' ').filter_map(|word| word.split_once('='));

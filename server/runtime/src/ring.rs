@@ -165,7 +165,7 @@ impl Ring {
         }
     }
 
-    /// Nothing is under way on the socket any more, and another one may get its number.
+    /// Deregisters a socket with no operation in flight. Its descriptor may be reused.
     pub fn forget(&mut self, fd: BorrowedFd<'_>) {
         if let Ring::Epoll(ring) = self {
             ring.forget(fd);

@@ -28,8 +28,8 @@ pub struct Addresses {
     pub peers: Vec<SocketAddr>,
 }
 
-/// Sockets of clients that listen before there are cores, one an address. The first start that is
-/// given them has them.
+/// Client listeners opened before the cores start, one per address. The first runtime to start with
+/// them takes them.
 #[derive(Clone, Debug, Default)]
 pub struct Listening(Arc<Mutex<VecDeque<TcpListener>>>);
 
@@ -129,8 +129,8 @@ pub fn listen_to_nodes(address: SocketAddr) -> Result<OwnedFd, Errno> {
     Ok(fd)
 }
 
-/// A socket that is to be connected to another node. It comes from one of `own`, the addresses at
-/// which others reach this node, if one may lead there: they know it by that.
+/// Creates a socket for connecting to a peer. Binds it to a suitable address of `own`, if any,
+/// because peers know this node by those.
 pub fn to_peer(address: SocketAddr, own: &[SocketAddr]) -> Result<OwnedFd, Errno> {
     let fd = stream_socket(address)?;
     set_options(&fd, Port::Peer, 0)?;

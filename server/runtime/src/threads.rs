@@ -159,7 +159,7 @@ impl Running {
         &self.addresses.clients
     }
 
-    /// The same for other nodes.
+    /// The peer listeners' addresses.
     pub fn peer_addresses(&self) -> &[SocketAddr] {
         &self.addresses.peers
     }

@@ -37,7 +37,7 @@ struct Shared {
 #[derive(Default)]
 struct Calls {
     waiting: VecDeque<Order>,
-    /// Those that make no call, or are yet to begin.
+    /// Threads that are idle or still starting.
     idle_threads: usize,
     ending: bool,
 }
@@ -127,7 +127,7 @@ impl Drop for FileThreads {
 }
 
 impl Shared {
-    /// What a thread does from its start to its end.
+    /// A worker thread's main loop.
     fn make_calls(&self) {
         // The core's own processor is busy with the core.
         let _ = processors::unpin_thread();
@@ -137,7 +137,7 @@ impl Shared {
                 Ok(result) => result as i32,
                 Err(OsError(errno)) => -errno,
             };
-            // Before the core knows: what it asks next needs no further thread.
+            // Count as idle before notifying the core, so that its next call spawns no thread.
             lock(&self.calls).idle_threads += 1;
             let mut done = lock(&self.done);
             done.push(Completion::last(token, result));

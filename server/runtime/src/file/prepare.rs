@@ -171,7 +171,7 @@ impl Prepare {
             (_, Err(OsError(libc::EINTR | libc::EAGAIN))) => return self.step,
             // Filling allocates as well, only less neatly.
             (Step::Allocate, Err(OsError(libc::EOPNOTSUPP))) => 0,
-            // Then the next start checks less.
+            // A failure only weakens the next recovery's checks.
             (Step::Tell, told) => {
                 self.is_told = told.is_ok();
                 0

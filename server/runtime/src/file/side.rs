@@ -94,7 +94,7 @@ impl SideFile {
         Ok(pending)
     }
 
-    /// What is due.
+    /// The operation's next system call.
     pub fn call<B: LogBuffer>(&self, pending: &SidePending<B>) -> FileCall {
         let directory = self.directory.as_raw_fd();
         match pending {
@@ -143,7 +143,7 @@ impl SideFile {
                     if bytes > 0 && (aligned || !self.direct) {
                         return None;
                     }
-                    // A disk that takes part of a block, or nothing: there is no going on.
+                    // A write of a partial block, or of nothing, cannot be continued.
                     Err(OsError(libc::EIO))
                 } else {
                     Ok(())

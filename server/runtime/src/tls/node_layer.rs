@@ -60,7 +60,7 @@ struct Line {
     wire: Option<Wire>,
     handshake: Option<Handshake>,
     channel: Option<Channel>,
-    /// The machine sends no more behind what it has given.
+    /// Shut down the write side after the pending bytes.
     ends_send: bool,
 }
 

@@ -49,7 +49,7 @@ pub struct Handshake {
 /// The result of a handshake.
 pub struct Admitted {
     pub names: Vec<Vec<u8>>,
-    /// Data that came behind its last message.
+    /// Application data received after the last handshake message.
     pub plain: Vec<u8>,
 }
 
