@@ -43,7 +43,7 @@ impl Noted {
 }
 
 impl Noted {
-    /// Changes what is known, durably or not at all.
+    /// Updates the identity durably, or not at all.
     fn note(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
         let mut changed = identity.clone();

@@ -144,8 +144,8 @@ impl Newest {
         beyond.filter(|end| !ends.contains(end)).map(|(shard, _)| shard).collect()
     }
 
-    /// Core and newest segment of each log that lacks that. Programs that know nothing of this may
-    /// have run since, and have removed what was not needed any more.
+    /// The core and number of each missing newest segment. Empty if a version without markers has
+    /// run since, which may have removed obsolete segments.
     pub fn lost(&self, tails: &[Tail]) -> Vec<(u16, u64)> {
         let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let gone = |(core, segment): &&(u16, u64)| newest_of(tails, *core) < *segment;

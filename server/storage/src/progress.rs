@@ -71,7 +71,7 @@ fn current() -> Option<Arc<Amount>> {
     CURRENT.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
 }
 
-/// What a start does now, for clients that it keeps waiting.
+/// The recovery status shown to waiting clients.
 pub fn text() -> String {
     let loads = "Quoring is loading the dataset in memory";
     let Some(amount) = current() else { return loads.into() };

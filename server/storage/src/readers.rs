@@ -49,7 +49,7 @@ impl Deref for Payload {
 pub enum Reading {
     /// For recovery: the end of each log is validated.
     ToRecover,
-    /// They are being written. What is asked for is on stable storage; where they end is not.
+    /// The logs are being written. The requested entries are durable, but the tails are not.
     WhileWritten,
 }
 

@@ -21,7 +21,7 @@ pub fn load_checkpoint<D: CheckpointDirectory>(
     names: &[(String, u64)],
 ) -> Result<(Box<Shard>, Base), StartError> {
     let RebuildOrder { shard, identity, settings, hasher, through, applied, .. } = order;
-    // One of another node may be there already that the group has not heard of.
+    // Skip a checkpoint received from a peer that Raft has not installed yet.
     let reached = |(name, _): &&(String, u64)| {
         parse_name(name).is_some_and(|(_, index)| index <= *through)
             || is_planted(Fault::UnheardRead)

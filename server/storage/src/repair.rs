@@ -193,7 +193,7 @@ impl Damaged<'_> {
         Ok(Bases::new(self.identity, Versions::OWN, bases))
     }
 
-    /// What was behind the logs' ends: what it costs, and files that held nothing.
+    /// Returns the losses past the logs' ends, and the missing files that held no data.
     fn find_losses(
         &self,
         newest: &Newest,

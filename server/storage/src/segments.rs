@@ -14,7 +14,7 @@ use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::orders::LogPieceOrder;
 
-/// `core-0`, `core-1` …, each there: one that is missing among them had entries of its own.
+/// Lists `core-0`, `core-1`, …. A gap is an error: the missing log had entries of its own.
 pub fn core_directories(directory: &Path) -> Result<Vec<PathBuf>, StartError> {
     let fail = |error| format!("cannot list {}: {error}", directory.display());
     let mut cores = Vec::new();

@@ -35,7 +35,7 @@ pub struct CoreLog {
     /// Those that are read.
     files: Vec<SegmentFile>,
     pub tail: Tail,
-    /// Why a start would not take it.
+    /// Why startup would reject this log.
     pub damage: Vec<Damage>,
 }
 
@@ -123,7 +123,7 @@ impl CoreLog {
         }
     }
 
-    /// Removes what stands behind the end, and before what is read.
+    /// Removes the data after `end`, and the segments before the readable ones.
     pub fn cut(&self, end: End) -> Result<(), StartError> {
         let first = self.files.first().map_or(0, |file| file.number);
         for file in list_segments(&self.directory)?.iter().filter(|file| file.number < first) {
@@ -187,7 +187,7 @@ struct Broken {
 }
 
 impl Broken {
-    /// Gives back what no repair helps against.
+    /// Returns errors that cannot be repaired unchanged.
     fn of(error: RecoveryError) -> Result<Broken, RecoveryError> {
         let (file, offset, is_missing) = match error {
             RecoveryError::Corrupt { file, offset, .. } => (file, offset, false),

@@ -63,7 +63,7 @@ impl Steps {
     }
 }
 
-/// Why cutting the logs does not do.
+/// Why truncating the logs is not enough.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unfit {
     /// The checkpoints of these shards have a part of a transaction of which the rest is lost.

@@ -119,7 +119,7 @@ impl Salvage {
         costs
     }
 
-    /// Stopped at any point, it leaves what a start refuses and what can be repaired again.
+    /// If interrupted, leaves a directory that startup rejects and that can be repaired again.
     pub fn apply(&self, identity: &Identity, directory: &Path) -> Result<(), StartError> {
         for name in &self.too_new {
             remove_file(&directory.join(DIRECTORY).join(name))?;
