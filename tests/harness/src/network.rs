@@ -26,7 +26,7 @@ pub fn enter(test: &str) -> Result<bool> {
         Ok(output) if output.status.success() => {
             let status = unshare()
                 .arg(std::env::current_exe()?)
-                .args(["--exact", test, "--nocapture", "--test-threads", "1"])
+                .args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads", "1"])
                 .env(INSIDE, "1")
                 .status()?;
             return if status.success() { Ok(false) } else { bail!("{test}: {status}") };
