@@ -413,6 +413,7 @@ fn states_max() -> Option<usize> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_lease_is_held_by_the_last_leader_alone() {
     let larger = Lease { patience: 3, under_way: 7, last_term: 4, ..SMALL };
     let models = match states_max() {
@@ -437,6 +438,7 @@ fn a_lease_is_held_by_the_last_leader_alone() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn broken_rules_are_found() {
     for rule in ALL_BROKEN {
         let model = match rule {

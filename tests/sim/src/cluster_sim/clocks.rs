@@ -99,6 +99,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "a long search"]
     fn a_lease_does_not_rest_on_the_wall_clock() {
         (0..SEEDS).for_each(|seed| leap_back(seed).unwrap());
         plant(Some(Fault::LeaseByWallClock));

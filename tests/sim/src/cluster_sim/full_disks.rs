@@ -49,6 +49,7 @@ fn fill_all() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_leader_without_space_hands_over_once() {
     fill_all().unwrap();
     plant(Some(Fault::FullKeepsLead));

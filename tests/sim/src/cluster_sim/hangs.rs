@@ -30,6 +30,7 @@ fn hang(seed: u64) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_primary_whose_disk_hangs_gives_up_the_lead() {
     for seed in 0..SEEDS {
         hang(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));

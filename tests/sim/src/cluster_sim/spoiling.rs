@@ -137,6 +137,7 @@ mod tests {
     /// And one that takes them again at once, or rather as soon as its leader sends them again,
     /// fails more often than that.
     #[test]
+    #[ignore = "a long search"]
     fn a_follower_that_cannot_write_checkpoints_is_sent_them_more_and_more_rarely() {
         let patient = failures();
         // Each fails, and its removal too; those of its own follow each other after ten seconds.

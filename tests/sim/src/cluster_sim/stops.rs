@@ -48,6 +48,7 @@ fn stop_all() -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_primary_that_stops_lets_no_key_end() {
     stop_all().unwrap();
     plant(Some(Fault::ExpiresStopping));

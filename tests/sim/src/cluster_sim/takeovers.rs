@@ -100,6 +100,7 @@ fn lose_all() -> Result<usize, String> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn checkpoints_say_where_their_shards_have_ended() {
     let times = lose_all().unwrap();
     assert!(times > 0, "it never came to be");

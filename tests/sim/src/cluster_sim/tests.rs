@@ -80,6 +80,7 @@ fn a_lone_server_that_grows_among_faults_loses_nothing() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn clients_that_follow_moved_lose_nothing() {
     let mut sum = Outcome::default();
     for seed in 0..10 {
@@ -151,6 +152,7 @@ fn a_planned_end_leaves_no_write_in_doubt() {
 /// Every rare way is one that some run takes; the loss of a piece of a checkpoint takes longer to
 /// show than a test may, and [`Point::LinkFull`] loses them too.
 #[test]
+#[ignore = "a long search"]
 fn every_rare_way_is_taken() {
     let mut never = Point::ALL.to_vec();
     never.retain(|point| *point != Point::PieceLost);

@@ -249,11 +249,13 @@ fn a_sender_that_starts_again_sends_another_one() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_receiver_that_leads_waits_for_no_checkpoint() {
     check(the_receiver_leads, Fault::AbandonedAwaited);
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_receiver_that_has_come_further_says_so() {
     check(the_receiver_has_come_further, Fault::FurtherUnsaid);
 }

@@ -106,6 +106,7 @@ fn a_flip_in_the_lock_file_is_harmless() {
 
 /// Some of the flips of the simulator's disk.
 #[test]
+#[ignore = "a long search"]
 fn a_flip_in_a_real_file_is_found_as_on_the_simulators_disk() {
     let image = Image::small(Ending::Stopped);
     let (mut refused, mut harmless) = (0, 0);

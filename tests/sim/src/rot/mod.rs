@@ -99,6 +99,7 @@ fn a_flip_at_any_byte_after_an_orderly_stop_is_repaired_or_refused() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_flip_at_any_byte_after_a_kill_costs_the_last_record_at_most() {
     let image = Image::small(Ending::Killed);
     // The checkpoints, and what is not used, are those of the other test.

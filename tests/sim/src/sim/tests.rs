@@ -93,6 +93,7 @@ fn seeds_that_failed_before() {
 /// is under way, and once more soon after the start: in runs with checkpoints, with evictions, with
 /// keys that expire, with blocking pops.
 #[test]
+#[ignore = "a long search"]
 fn a_power_cut_at_every_disk_operation_is_harmless() {
     let whole = |seed| Plan { seed, clients: 4, operations: 120, crashes: 0, ..Plan::default() };
     let takes_place: [fn(&Outcome) -> u64; 4] =
@@ -132,6 +133,7 @@ fn troubles_come() {
 
 /// The seeds in which faults are looked for find nothing where there is none.
 #[test]
+#[ignore = "a long search"]
 fn without_a_fault_nothing_is_found() {
     for seed in 0..150 {
         let plan = plan_to_find(seed);

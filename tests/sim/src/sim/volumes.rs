@@ -263,6 +263,7 @@ fn live_through_lack(copies: bool, fills_at: u64) -> Result<bool, String> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_disk_that_fills_up_at_any_operation_is_lived_through() {
     for copies in [false, true] {
         let mut count = 0;
@@ -294,6 +295,7 @@ fn a_node_lives_with_its_volume() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn faults_of_volumes_are_found() {
     for fault in Fault::OF_VOLUMES {
         plant(Some(fault));

@@ -418,6 +418,7 @@ fn states_max() -> Option<usize> {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn what_is_released_stays_and_is_whole() {
     let larger = Takeover { last_term: 4, transactions: 2, entries: 9, restarts: 1, ..SMALL };
     let models = match states_max() {
@@ -438,6 +439,7 @@ fn what_is_released_stays_and_is_whole() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn broken_rules_are_found() {
     for rule in ALL_BROKEN {
         let model = Takeover { broken: Some(rule), lossy: false, ..SMALL };

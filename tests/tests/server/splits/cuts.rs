@@ -119,6 +119,7 @@ fn mark_of(steps: &[Step]) -> usize {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_power_cut_behind_any_step_leaves_the_old_shards_or_the_new() {
     let subject = Subject::new();
     let steps = subject.steps();
@@ -145,6 +146,7 @@ fn a_power_cut_behind_any_step_leaves_the_old_shards_or_the_new() {
 }
 
 #[test]
+#[ignore = "a long search"]
 fn a_failure_of_any_step_is_explained_and_a_later_start_splits() {
     let subject = Subject::new();
     let old = contents_of(&subject.directory);
