@@ -67,9 +67,15 @@ impl Window {
         self.start = offset / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
         let wanted = ((offset - self.start) as usize + len).max(READ_BYTES) as u64;
         let len = wanted.min(self.size - self.start) as usize;
-        self.bytes.resize(len, 0);
+        self.resize(len);
         source
             .read(self.segment, self.start, &mut self.bytes)
             .map_err(|e| read_error(self.segment, &e))
+    }
+
+    /// Not generic, so that test builds take it from this crate, which is optimized.
+    #[inline(never)]
+    fn resize(&mut self, len: usize) {
+        self.bytes.resize(len, 0);
     }
 }

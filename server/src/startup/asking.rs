@@ -79,9 +79,7 @@ pub fn ask(
 ) -> Result<Reply, AskError> {
     match talk(name, (token, tls), 0, &question.encode())?.1 {
         Answer::Wait(why) => Ok(match ask_cluster(name, token, tls, 0) {
-            Ok(Some(_)) => {
-                Reply::WaitForCluster(format!("{name} is a node of it, and says: {why}"))
-            }
+            Ok(Some(_)) => Reply::WaitForCluster(format!("cluster member {name} replied: {why}")),
             _ => Reply::Wait(why),
         }),
         Answer::TryArchive(settings) => Ok(Reply::TryArchive(settings)),

@@ -100,7 +100,7 @@ pub fn await_cluster(
         address = %clients.address()?,
         peers = %address,
         "waits for its cluster: no member has answered yet. For a new cluster, run `quoring-ctl \
-         init`"
+         init`; to extend a standalone server, run `quoring-ctl grow` there"
     );
     supervisor::tell_waiting("waits for its cluster: quoring-ctl init");
     let (mut next_ask, mut round) = (Instant::now(), None::<Round>);

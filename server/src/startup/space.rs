@@ -60,8 +60,8 @@ pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
     tracing::info!(
         segment_mb = config.log_segment_bytes / 1_000_000,
         volume_mb = room_bytes / 1_000_000,
-        "the data directory may take {} MB, or seven times its data if that is more; where the \
-         volume has less, down to two and a half times, checkpoints are made more often",
+        "disk budget: up to {} MB, or seven times the data if that is more. A smaller volume works \
+         down to 2.5 times the data, with more frequent checkpoints",
         needs.most.div_ceil(1_000_000)
     );
     Ok(())

@@ -69,7 +69,7 @@ pub fn check_users(config: &Config, records: &Records) -> Result<Users, String> 
     let names = users.overruled_names().join(", ");
     if !names.is_empty() {
         tracing::warn!(
-            "these stored users differ from the configuration, and stay as they are: {names}. \
+            "these stored ACL users differ from the configuration, and override it: {names}. \
              ACL SETUSER or ACL LOAD changes them"
         );
     }

@@ -37,6 +37,7 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
         Ok(token) if !token.is_empty() && options.token_file.is_none() => token,
         _ => read_token(options.token_file.as_deref(), "--token-file")?,
     };
+    anyhow::ensure!(!token.is_empty(), "grow needs a cluster token: set QUORING_CLUSTER_TOKEN");
     let port = options.peer_port.map(|port| port.to_string());
     let mut words = vec!["NODES", "GROW", &token];
     words.extend(options.advertise.iter().flat_map(|host| ["ADVERTISE", host]));

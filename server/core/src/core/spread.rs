@@ -289,7 +289,8 @@ fn switch(core: &mut Core, mode: Mode) {
     cuts::give_up(core, Reason::LeadEnds);
     let own = &mut core.checkpoints.archiving;
     (own.due_ns, own.cutting.made_ns, own.cutting.kept_ms) = (0, core.context.now.mono_ns, None);
-    tracing::info!(core = core.context.id, is_spread, "leader layout changed");
+    let layout = if is_spread { "spread over the nodes" } else { "on one node" };
+    tracing::info!(core = core.context.id, is_spread, "shard leaders are now {layout}");
     core.replication.set_mode(mode);
     core.pubsub.set_spans_nodes(is_spread);
     let count = core.store.shards.count() as u16;

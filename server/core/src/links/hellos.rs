@@ -52,7 +52,7 @@ impl Links {
             // Persist this before responding: the peer must see this node as outdated, and further
             // restarts must not make the directory look current.
             if let Err(error) = self.note_outdated() {
-                tracing::error!("cannot update node.toml: {error}");
+                tracing::error!("cannot mark the data directory as stale in node.toml: {error}");
             }
             self.told_out = Some(Out::Outdated);
         }

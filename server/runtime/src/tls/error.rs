@@ -72,6 +72,9 @@ pub(super) fn explain_of_node(error: &Error) -> TlsError {
                 .into()
         }
         Error::InvalidCertificate(_) | Error::AlertReceived(_) => explain(error, "other node").0,
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the peer did not answer with TLS: check that this is its --peer-port".into()
+        }
         error => format!("TLS with the peer failed: {error}"),
     })
 }

@@ -62,5 +62,5 @@ fn the_page_of_settings_is_that_of_the_program() {
     if std::env::var_os("QUORING_WRITE_PAGES").is_some() {
         return std::fs::write(path, &made).unwrap();
     }
-    assert!(page == made, "write it anew: QUORING_WRITE_PAGES=1 cargo test -p quoring page");
+    assert!(page == made, "run QUORING_WRITE_PAGES=1 cargo test --workspace --lib page");
 }

@@ -310,11 +310,9 @@ impl Leadership {
     pub(crate) fn on_open(&mut self, context: &Context, period: LeaderEpoch) {
         if self.period == period {
             self.is_open = true;
-            tracing::info!(
-                core = context.id,
-                node = context.node.node,
-                "this node is now the leader"
-            );
+            if context.is_coordinator() {
+                tracing::info!(node = context.node.node, "this node is now the leader");
+            }
         }
     }
 }
