@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::{Result, ensure};
 use replication::fault::{Fault, plant};
 
-/// A seed whose run goes wrong while a rule is switched off, and only then.
+/// A seed that fails with a planted bug, and only then.
 #[derive(Debug)]
 pub struct Finding {
     pub seed: u64,
@@ -80,21 +80,20 @@ impl Table {
         };
         println!("{fault:?}: {what}");
         if seed != kept {
-            // Not by `eprintln!`, which a test that passes keeps to itself.
+            // The test harness would capture `eprintln!`.
             let renew = "cargo run -p tests --bin simulate -- --renew";
             let _ = writeln!(std::io::stderr(), "{fault:?} took seeds {kept} to {seed}: {renew}");
         }
     }
 }
 
-/// Makes a test of each line: its name, the fault, and the seed to begin with. `try_seed` of the
-/// module that uses this says whether a seed finds a fault. So many seeds are tried.
+/// Makes a test of each line: name, fault and first seed. The test calls the invoking module's
+/// `try_seed` for up to `$seeds_max` seeds.
 macro_rules! planted {
     ($seeds_max:literal; $($name:ident $fault:ident $seed:literal)*) => {
         /// Each fault with the seed that found it last.
         pub const KEPT: &[(Fault, u64)] = &[$((Fault::$fault, $seed)),*];
 
-        /// Seeds that are tried.
         pub const SEEDS_MAX: u64 = $seeds_max;
 
         pub const TABLE: crate::planted::Table =
@@ -114,7 +113,7 @@ macro_rules! planted {
 }
 pub(crate) use planted;
 
-/// What is wrong in a seed's run while a rule is switched off; nothing must be otherwise.
+/// Returns the run's failure with `fault` planted. The run must pass without it.
 pub fn try_plan<P: Copy + Debug, O>(
     fault: Fault,
     seed: u64,

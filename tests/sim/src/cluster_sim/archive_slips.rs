@@ -25,7 +25,7 @@ impl World {
         self.delete_bases()
     }
 
-    /// The cluster stands still meanwhile, so the copy's history does not give it away.
+    /// The cluster is paused meanwhile, so the copy cannot be detected by a diverged history.
     fn run_detached_copy(&mut self, machine: usize) -> Result<(), String> {
         let original = &self.machines[machine];
         let (Some(node), mut config) = (original.node(), original.config.clone()) else {
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
     use crate::sim::node::Waiting;
 
-    /// Three nodes without troubles, whose archive has reached the present.
+    /// Three nodes without faults, whose archive is up to date.
     fn archived(seed: u64) -> Result<World, String> {
         let plan = Plan { nodes: 3, kinds: 0, operations: 50, ..super::super::tests::plan(seed) };
         let mut world = World::new(Plan { archives: true, archive_slips: true, cores: 2, ..plan })?;
@@ -107,7 +107,7 @@ mod tests {
             }
             world.step()?;
             for (machine, is_down) in world.machines.iter_mut().zip(&mut down) {
-                // That cancels its next boot.
+                // Cancels the machine's next boot.
                 machine.start += u32::from(!machine.is_up() && !std::mem::replace(is_down, true));
             }
             if world.now_ns > began_ns + 7_000 * MS {

@@ -72,7 +72,7 @@ impl World {
         Ok(())
     }
 
-    /// Until the latest cut has what the nodes have.
+    /// Runs until the latest cut (restore point) has all of the nodes' entries.
     pub fn await_archive(&mut self) -> Result<(), String> {
         // A cluster of older programs makes no cuts.
         let mut looks = 0..LOOKS_MAX;

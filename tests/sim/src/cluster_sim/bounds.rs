@@ -18,8 +18,8 @@ use crate::sim::node::Waiting;
 pub const MS: u64 = 1_000_000;
 const PATIENCE_NS: u64 = 20_000 * MS;
 
-/// Three nodes without troubles and with roomy logs, one of which leads; client 0 is connected to
-/// it, or to one that follows, and so is client 1.
+/// Three fault-free nodes with large logs. Clients 0 and 1 connect to the leader if `at_leader`,
+/// otherwise to a follower.
 fn begin(at_leader: bool) -> World {
     let (nodes, shards, cores, clients) = (3, 1, 1, 2);
     let plan = Plan { nodes, shards, cores, clients, operations: 0, kinds: 0, ..plan(1) };
@@ -50,14 +50,14 @@ pub fn others(machine: usize) -> Vec<usize> {
     (0..3).filter(|other| *other != machine).collect()
 }
 
-/// A client that waits for ever.
+/// Connects a client that never times out.
 pub fn connect(world: &mut World, client: usize, machine: usize) {
     let own = &mut world.clients[client];
     (own.machine, own.scripted, own.patient) = (machine, true, true);
     assert!(world.connect_client(client), "the node runs");
 }
 
-/// It sends a command so often, which is there at once.
+/// Sends a command `times` times, without network delay.
 pub fn ask(world: &mut World, client: usize, words: &[&str], times: usize) {
     let own = &mut world.clients[client];
     let wire = own.wire.expect("it is connected");
@@ -73,13 +73,13 @@ pub fn ask(world: &mut World, client: usize, words: &[&str], times: usize) {
     world.add_for(machine, conn, Waiting::Received(conn, encode(words).repeat(times)));
 }
 
-/// All that it has asked is answered, with no error.
+/// Waits until all of the client's requests have succeeded.
 pub fn await_all(world: &mut World, client: usize) {
     let done = |world: &World| world.clients[client].asked.is_empty();
     world.run_until(PATIENCE_NS, "answers", done).unwrap();
 }
 
-/// A client of a node asks for this, is answered, and goes on as the others do.
+/// Runs `commands` at `machine` through client 0, which then resumes its random workload.
 pub fn ask_once(world: &mut World, machine: usize, commands: &[&[&str]]) {
     world.drop_client(0);
     connect(world, 0, machine);
@@ -89,7 +89,7 @@ pub fn ask_once(world: &mut World, machine: usize, commands: &[&[&str]]) {
     (world.clients[0].scripted, world.clients[0].patient) = (false, false);
 }
 
-/// So much time passes, and no more although nothing happens.
+/// Advances time by `ns`. The extra event keeps an idle cluster from overshooting.
 fn pass(world: &mut World, ns: u64) {
     world.after(ns, Event::Step { client: 0 });
     world.run_for(ns).unwrap();
@@ -99,8 +99,8 @@ pub fn seen(machine: &Machine) -> server::core::seen::Seen {
     machine.node().and_then(|node| node.core(0).see().replica(0)).expect("it runs")
 }
 
-/// What client 0 of a follower has at the primary at most, commands and bytes, while that does not
-/// answer and it asks for more and more.
+/// Returns the peak commands and bytes that a follower forwards for client 0 while the leader does
+/// not reply.
 fn fill_tunnel(value_bytes: usize, commands: usize) -> (usize, usize) {
     let mut world = begin(false);
     let follower = world.clients[0].machine;
@@ -123,7 +123,7 @@ fn fill_tunnel(value_bytes: usize, commands: usize) -> (usize, usize) {
         }
     }
     assert_eq!(world.clients[0].asked.len(), commands, "nothing is answered");
-    // The others go on.
+    // Other clients are unaffected.
     ask(&mut world, 1, &["SET", "key", "2"], 1);
     await_all(&mut world, 1);
     world.unstall(made[0]).unwrap();
@@ -146,8 +146,8 @@ fn a_clients_commands_at_the_primary_have_so_many_bytes() {
     assert!((TUNNEL_BYTES_MAX + 1..most).contains(&bytes), "{bytes} bytes");
 }
 
-/// Nobody but the leader has anything on its disk: what client 0 writes is not committed. The
-/// leader, and what it appended at most.
+/// Stalls the followers' disks while client 0 writes, and checks the leader's peak of uncommitted
+/// bytes. Returns the leader.
 fn fill_leader(world: &mut World) -> usize {
     const VALUE_BYTES: usize = 1 << 20;
     let leader = leader(world);
@@ -157,7 +157,7 @@ fn fill_leader(world: &mut World) -> usize {
     let value = "x".repeat(VALUE_BYTES);
     let mut most = 0;
     let values = UNCOMMITTED_BYTES_MAX * 3 / 2 / VALUE_BYTES;
-    // Its own disk has the time to take all that there is.
+    // The extra rounds let the leader's disk catch up.
     for place in 0..values + 70 {
         if place < values {
             ask(world, 0, &["SET", "key", &value], 1);
@@ -165,7 +165,7 @@ fn fill_leader(world: &mut World) -> usize {
         pass(world, MS);
         most = most.max(seen(&world.machines[leader]).uncommitted_bytes);
     }
-    // What a turn appends comes on top.
+    // One turn's appends may exceed the limit.
     let limit = UNCOMMITTED_BYTES_MAX + MEMBER_ENTRY.closed_bytes + 2 * VALUE_BYTES;
     assert!((UNCOMMITTED_BYTES_MAX..limit).contains(&most), "{most} bytes");
     leader
@@ -181,7 +181,7 @@ fn clients_wait_while_too_much_is_not_committed() {
     (0..2).for_each(|client| await_all(&mut world, client));
 }
 
-/// Who led with too much that was not committed, and leads no more, waits for nothing.
+/// Backpressure from uncommitted entries ends when the leader is deposed.
 #[test]
 fn a_leader_that_is_replaced_with_too_much_uncommitted_serves_as_a_follower() {
     let mut world = begin(true);
@@ -200,8 +200,8 @@ fn a_leader_that_is_replaced_with_too_much_uncommitted_serves_as_a_follower() {
     await_all(&mut world, 0);
 }
 
-/// A follower is away while more is written than is kept in memory for it: the rest comes from the
-/// log, and nobody waits.
+/// A follower misses more entries than the leader keeps in memory. It catches up from the log, and
+/// no client waits.
 #[test]
 fn a_leader_keeps_so_many_bytes_in_memory_for_who_is_away() {
     const VALUE_BYTES: usize = 1 << 20;
@@ -217,7 +217,7 @@ fn a_leader_keeps_so_many_bytes_in_memory_for_who_is_away() {
         await_all(&mut world, 0);
         most = most.max(seen(&world.machines[leader]).kept_bytes);
     }
-    // As a turn leaves it.
+    // Measured between turns.
     let bound = CATCH_UP_MEMORY_BYTES;
     assert!(most <= bound && most + 2 * VALUE_BYTES > bound, "{most} bytes");
     assert!(world.machines[away].node().is_none(), "it is away");
@@ -233,7 +233,7 @@ fn a_leader_keeps_so_many_bytes_in_memory_for_who_is_away() {
     assert_eq!(core.see().checkpoints_received(), 0);
 }
 
-/// The leader hears late, and all at once, that much is on the others' disks.
+/// The followers' acknowledgements are delayed, so many entries commit at once.
 #[test]
 fn a_follower_applies_so_much_a_turn() {
     const VALUE_BYTES: usize = 100_000;

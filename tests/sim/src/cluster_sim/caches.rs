@@ -43,7 +43,7 @@ impl World {
         Ok(())
     }
 
-    /// Compares each cache with the leader. One whose machine died without a word gets no answer.
+    /// Compares each cache with the leader. A client whose machine died silently gets no reply.
     pub fn audit_caches(&mut self) -> Result<(), String> {
         for client in 0..self.clients.len() {
             self.clients[client].cache.iter_mut().for_each(|cache| cache.is_auditing = true);

@@ -8,15 +8,15 @@ use super::rights::Actor;
 use crate::sim::cache::Cache;
 use crate::sim::client::{Reply, parse};
 
-/// An operation under way.
+/// An operation in flight.
 pub struct Asked {
-    /// None for READONLY, which a reader says first.
+    /// Index in the history. `None` for a reader's initial READONLY.
     pub record: Option<usize>,
     pub operation: Option<Operation>,
     pub replies: Vec<Reply>,
     /// The second of two steps was taken.
     pub second: bool,
-    /// Of one that asks for nodes: how things stood then.
+    /// For WAIT: the cluster's state when it was sent.
     pub since: Option<Since>,
 }
 
@@ -31,51 +31,51 @@ impl Asked {
 #[derive(Default)]
 pub struct Client {
     pub wire: Option<u64>,
-    /// The machine that it talks to, or will.
+    /// The current or next machine to connect to.
     pub machine: usize,
-    /// MOVED has named this one. It goes there once its pipeline is answered.
+    /// The target of a MOVED, followed once the pipeline is answered.
     pub moved_to: Option<usize>,
-    /// The cores of its machine, if it has connected to the port of one.
+    /// The machine's core count, if connected to a per-core port.
     pub cores: Option<usize>,
-    /// It has said that it asks no more on this connection.
+    /// The client has half-closed this connection.
     pub ended: bool,
-    /// It asks READONLY and only reads, on this connection.
+    /// This connection sends READONLY and only reads.
     pub reader: bool,
     pub reads_left: u64,
-    /// Of a hundred operations. One that hardly writes is not held up where nothing commits.
+    /// A client that rarely writes keeps running at a node that cannot commit.
     pub writes_percent: u64,
-    /// Its connections so far have numbers up to this, among all of all clients.
+    /// ID of the latest connection, unique across clients.
     pub connection: u64,
     pub asked: VecDeque<Asked>,
-    /// What it is to ask next, until it is answered, if that is given.
+    /// Prescribed operations, each retried until answered.
     pub script: VecDeque<Operation>,
     pub scripted: bool,
-    /// It waits for answers however long they take.
+    /// The client never times out.
     pub patient: bool,
-    /// It listens to what others publish, and does nothing else; what it has heard so far.
+    /// The client is only a subscriber. `heard` has the values received.
     pub listens: bool,
     heard: BTreeSet<u64>,
-    /// A listener that has this runs it.
+    /// If set, the listener runs this caching client.
     pub cache: Option<Cache>,
     pub actor: Option<Actor>,
     received: Vec<u8>,
-    /// Answers so far: silence is when there is none more.
+    /// Operations answered so far, for detecting timeouts.
     pub answers: u64,
 }
 
 impl Client {
-    /// Its connections are not given up while all seems well.
+    /// A subscriber that never times out.
     pub fn listener() -> Client {
         Client { listens: true, scripted: true, patient: true, ..Client::default() }
     }
 
-    /// A message that is on its way to all nodes may be heard again at the next one.
+    /// After a reconnect, another node may deliver a message again.
     pub fn forget_heard(&mut self) {
         self.heard.clear();
     }
 
-    /// Takes bytes of a node that a listener is connected to: lists and values that it is told of.
-    /// An error of the node's is none of ours: nothing is heard there.
+    /// Parses a subscriber's input into `(list, value)` messages. Returns `None` on an error reply,
+    /// which is not a test failure.
     pub fn on_bytes_heard(&mut self, bytes: &[u8]) -> Result<Option<Vec<(u64, u64)>>, String> {
         self.received.extend_from_slice(bytes);
         let (mut used, mut told) = (0, Vec::new());
@@ -110,7 +110,7 @@ impl Client {
         Ok(done)
     }
 
-    /// The next step of what takes two, once.
+    /// Returns the second request of a two-step operation, once.
     pub fn second_step(&mut self) -> Option<Vec<u8>> {
         let asked = self.asked.front_mut().filter(|asked| !asked.second)?;
         let bytes = asked.operation?.encode_second(&asked.replies)?;
@@ -118,7 +118,7 @@ impl Client {
         Some(bytes)
     }
 
-    /// The connection is no more: what was asked may or may not have been done.
+    /// Resets the connection. Returns the operations in flight, whose outcome is unknown.
     pub fn forget(&mut self) -> VecDeque<Asked> {
         self.wire = None;
         self.moved_to = None;

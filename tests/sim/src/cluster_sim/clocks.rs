@@ -4,13 +4,13 @@
 
 use super::world::World;
 
-/// The wall clock leaps by less than 2 to the power of so many milliseconds: 35 years.
+/// The wall clock jumps by less than 2^40 ms: 35 years.
 const WALL_MS_BITS: u64 = 40;
-/// Forward by less than 2 to the power of so many nanoseconds: an hour. All timers are due then.
+/// The monotonic clock jumps forward by less than 2^42 ns: an hour. All timers then fire.
 const AHEAD_NS_BITS: u64 = 42;
-/// Backward: all timers stand still for so long.
+/// Largest backward jump, which delays all timers equally.
 const BACK_NS_MAX: u64 = 3_000_000_000;
-/// A leader's lease, and a turn that stopped with what it had read of the clock, are over by then.
+/// Outlasts a leader lease, and a paused turn that holds an old clock reading.
 const LEASES_OVER_NS: u64 = 5_000_000_000;
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
             format!("the monotonic clock of node {} leaps by {by_ns} ns", machine + 1)
         });
         let leapt_ns = self.machines[machine].leap_clock(by_ns);
-        // A clock that is slow takes longer to come to where it was.
+        // A slow clock takes longer to regain its old value.
         let until_ns = self.now_ns + leapt_ns.min(0).unsigned_abs() * 2 + LEASES_OVER_NS;
         self.history.distrust_leases(self.now_ns, until_ns);
         for core in 0..self.machines[machine].running_cores() {
@@ -61,12 +61,12 @@ mod tests {
     const PAUSE_NS: u64 = 3_000_000_000;
     const BEGIN_NS_MAX: u64 = 5_000_000_000;
     const CUT_OFF_NS: u64 = 1_000_000_000;
-    /// Clients that are at the leader when it goes on.
+    /// Clients connected to the leader when it resumes.
     const READERS: usize = 3;
     const SEEDS: u64 = 12;
 
-    /// A leader stands still, cut off from the others, while its wall clock leaps back: it reads
-    /// as if it had been confirmed a moment ago. Its ticks do not tell it yet that it was not.
+    /// A leader is paused and partitioned while its wall clock jumps back. By that clock its lease
+    /// looks fresh, and its Raft ticks have not yet revealed the lost quorum.
     fn leap_back(seed: u64) -> Result<(), String> {
         let mut world = World::new(Plan { nodes: 3, operations: 1_000, ..plan(seed) })?;
         world.mood.kinds.clear();

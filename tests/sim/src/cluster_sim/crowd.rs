@@ -26,7 +26,7 @@ fn served(world: &World) -> Option<Vec<(usize, u64)>> {
     world.shards().map(leader_of).collect()
 }
 
-/// Returns how long it took. A look at all replicas takes long, so it is not taken at each event.
+/// Returns the time taken. Inspecting all replicas is slow, so this polls every `every_ns`.
 fn await_state(
     world: &mut World,
     (every_ns, within_ns): (u64, u64),

@@ -7,23 +7,23 @@ use crate::sim::node::Node;
 
 /// Virtual time that clients have under faults.
 const FAULTS_NS_MAX: u64 = 40_000_000_000;
-/// Within this a write must be answered once the faults have ceased: nodes that are down come back
-/// within two seconds, connections are given up within five, then there is an election.
+/// A write must succeed this soon after the faults cease: nodes restart within two seconds,
+/// connections time out within five, then there is an election.
 const PROGRESS_NS_MAX: u64 = 15_000_000_000;
 const SETTLE_NS_MAX: u64 = 15_000_000_000;
-/// Nodes come one after the other, and each may have to wait until a checkpoint that broke off is
-/// given up, for each of its cores' shards.
+/// Nodes join one at a time, and each may wait for an interrupted checkpoint transfer to time out,
+/// once per shard.
 const MEMBERS_NS_MAX: u64 = 60_000_000_000;
-/// A checkpoint that failed is tried again within ten seconds, one shard's after the other's.
+/// A failed checkpoint is retried within ten seconds, one shard at a time.
 const CHECKPOINTS_NS_MAX: u64 = 60_000_000_000;
 /// Operations after the faults.
 const OPERATIONS_AFTER: usize = 30;
-/// All of them may be asked of a node that was taken out while it was away: it looks for a leader
-/// for three seconds each time.
+/// Every operation may go to a node that was removed while down, which looks for a leader for three
+/// seconds each time.
 const ANSWERS_NS_MAX: u64 = OPERATIONS_AFTER as u64 * 4_000_000_000;
-/// Once all is as it should be each is answered within so long: less than an election takes.
+/// Latency limit in a healthy cluster: shorter than an election.
 const ANSWER_NS_MAX: u64 = 300_000_000;
-/// Where the leader has moved, others may try its old address first, until the connect is given up.
+/// If the leader changed address, peers may try the old one until the connect times out.
 const ANSWER_OF_MOVED_NS_MAX: u64 = 5_000_000_000;
 
 impl World {
@@ -42,7 +42,7 @@ impl World {
             let node = machine.node();
             self.outcome.checkpoints += node.map_or(0, |node| node.disk.files.named());
         }
-        // On rare ways a hand-over may fail, and who led closes its clients.
+        // With buggify a hand-over may fail, and the old leader disconnects its clients.
         let only_planned = matches!(self.plan.only, Some(Trouble::Stop | Trouble::Failover));
         if only_planned && !self.plan.buggify {
             self.history.check_cut_off()?;
@@ -64,7 +64,7 @@ impl World {
         self.run_until(MEMBERS_NS_MAX, "members", World::are_members_settled)?;
         self.run_until(SETTLE_NS_MAX, "equal replicas", World::are_equal)?;
         self.run_until(CHECKPOINTS_NS_MAX, "checkpoints again", World::are_checkpoints_well)?;
-        // That may take seconds, in which one that was told to join has begun to.
+        // Another node may have begun to join during that wait.
         self.run_until(MEMBERS_NS_MAX, "members that came last", World::are_members_settled)?;
         self.run_until(SETTLE_NS_MAX, "their replicas", World::are_equal)?;
         self.check_versions()?;
@@ -82,7 +82,7 @@ impl World {
             self.outcome.expired += gone.sum::<u64>();
         }
         self.start_all_again()?;
-        // One may be refused only now.
+        // A corrupt node may be detected only at this restart.
         self.run_until(MEMBERS_NS_MAX, "members after a start", World::are_members_settled)?;
         self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_equal)?;
         self.check_versions()?;
@@ -101,17 +101,17 @@ impl World {
         self.run_for(2_000_000)
     }
 
-    /// Clients of all nodes ask, and wait for what they are told.
+    /// Checks that every member answers requests promptly.
     fn answer_all(&mut self) -> Result<(), String> {
         self.history.note(self.now_ns, || "all is to be answered".into());
         let since_ns = self.now_ns + 1;
         self.patient = true;
         self.clients[0].scripted = false;
         self.left = OPERATIONS_AFTER;
-        // Some have connections to a node that was, and have not heard of its end.
+        // Some clients still hold connections to a dead process.
         (0..self.clients.len()).for_each(|client| self.drop_client(client));
         self.run_until(ANSWERS_NS_MAX, "answers to all", World::is_quiet)?;
-        // One that was taken out while it was away does not know that, and looks for a leader.
+        // Members only: a node removed while down keeps looking for a leader.
         let within_ns = if self.outcome.moves > 0 { ANSWER_OF_MOVED_NS_MAX } else { ANSWER_NS_MAX };
         self.history.check_answers(&self.members(), since_ns, within_ns)?;
         self.run_until(SETTLE_NS_MAX, "equal replicas in the end", World::are_equal)
@@ -127,8 +127,8 @@ impl World {
         self.left == 0 && self.clients.iter().all(|client| client.asked.is_empty())
     }
 
-    /// All members run, have applied everything there is, and have the same. Memory is looked at
-    /// only once their logs are: it takes long.
+    /// Whether all members are up, have applied their whole logs, and are equal. Comparing data is
+    /// slow, so logs are compared first.
     fn are_equal(&self) -> bool {
         self.is_same_of_all(|node, core, shard| {
             let seen = node.core(core).see().replica(shard)?;
@@ -137,7 +137,7 @@ impl World {
         }) && self.is_same_of_all(|node, core, shard| node.core(core).see().memory(shard))
     }
 
-    /// Whether there is such a thing of each shard, and all members' are the same.
+    /// Whether `of` returns a value for each shard, the same on all members.
     fn is_same_of_all<T: PartialEq>(&self, of: impl Fn(&Node, u16, u16) -> Option<T>) -> bool {
         let members = self.members();
         let mut seen = members.iter().map(|machine| &self.machines[*machine]).map(|machine| {
@@ -149,13 +149,13 @@ impl World {
         first.is_some() && seen.all(|other| other == first)
     }
 
-    /// Reads of everything from who leads.
+    /// Reads all keys from the leader.
     fn audit(&mut self) -> Result<(), String> {
         let several = self.transactions.audit().into_iter().map(Operation::Transaction);
         self.read_all(Operation::audit().into_iter().chain(several).collect())
     }
 
-    /// The same of what lies in one slot.
+    /// Like `audit`, with single-slot reads only.
     pub fn audit_slots(&mut self) -> Result<(), String> {
         let mut script = Operation::audit();
         script.retain(|operation| !matches!(operation, Operation::GetPair { key: 0, .. }));

@@ -8,16 +8,16 @@ use super::plan::{Plan, Trouble};
 use super::world::{Event, World};
 use crate::sim::node::Waiting;
 
-/// How bad a run is.
+/// A run's fault frequency and mix.
 pub struct Mood {
-    /// Most time between troubles.
+    /// Longest interval between faults.
     period_ns: u64,
-    /// Kinds, each as often as it is to come.
+    /// Fault kinds, each repeated by its weight.
     pub kinds: Vec<Trouble>,
 }
 
 impl Mood {
-    /// Some kinds do not come in some runs: what they hide may show.
+    /// Each run omits some kinds, since one fault can mask the bugs that another exposes.
     pub fn random(kinds: &[Trouble], plan: &Plan, rng: &mut Rng) -> Mood {
         let period_ns = [300_000_000, 1_000_000_000, 3_000_000_000][rng.below(3) as usize];
         let mut weighed = Vec::new();
@@ -67,7 +67,7 @@ impl World {
             Trouble::Failover => self.add_to_all(machine, || Waiting::Failover),
             Trouble::Wipe if self.plan.wipes_many => self.wipe_many(machine),
             Trouble::Wipe => self.wipe(machine),
-            // One after the other: each takes a while.
+            // One at a time: this fault takes several steps.
             Trouble::OldDirectory if self.machines.iter().any(Machine::has_copy) => {}
             Trouble::OldDirectory => self.put_back_copy(machine),
             Trouble::Move => self.move_member(machine),
@@ -88,12 +88,12 @@ impl World {
     }
 
     pub fn back_ns(&mut self) -> u64 {
-        // Soon enough for a lease to hold that it has helped to.
+        // Half of the restarts happen within a lease that the node helped to grant.
         let most_ns = if self.rng.below(2) == 0 { 10_000_000 } else { 2_000_000_000 };
         self.rng.below(most_ns)
     }
 
-    /// Where nothing else goes wrong a majority stays: without one, writes may be in doubt.
+    /// If stops are the only fault, keeps a majority up: otherwise writes may be in doubt.
     fn stop_in_order(&mut self, machine: usize) {
         let stays = |machine: &Machine| machine.is_up() && !machine.told_to_stop;
         if self.plan.only.is_none() || self.machines.iter().all(stays) {
@@ -114,12 +114,12 @@ impl World {
         self.stop(machine, true, back_ns);
     }
 
-    /// One at a time: a majority without its directories has lost what there was, and so has a node
-    /// that is alone. None that has not met the others yet: it has promised them nothing.
+    /// Wipes one node at a time: wiping a majority or a sole node loses data. Skips a node that has
+    /// not met all peers, since it has promised them nothing.
     fn wipe(&mut self, machine: usize) {
         let members = self.members();
         let others = members.iter().filter(|other| **other != machine);
-        // The server that has grown would begin anew as a lone one: its flags name no other node.
+        // A formerly standalone server would restart standalone: its flags name no peer.
         let is_alone = self.plan.nodes == 1 && members.len() < 3 || self.plan.grows && machine == 0;
         let met = !is_alone
             && members.contains(&machine)
@@ -135,9 +135,9 @@ impl World {
         self.after(delay_ns, Event::Restore { machine });
     }
 
-    /// A node starts with a copy of its directory, step by step: it is copied, and started again so
-    /// that the others know of a later start; then it and the leader acknowledge without the rest;
-    /// then the leader is gone for a while. One at a time, as with directories that are lost.
+    /// Takes the next step towards starting a node from a stale directory: copy the directory;
+    /// restart the node, so peers know a later start; let it and the leader commit without the
+    /// rest; swap in the copy and stop the leader. One node at a time, as with wipes.
     pub fn put_back_copy(&mut self, machine: usize) {
         let members = self.members();
         let is_alone = !self.machines.iter().any(Machine::is_wiped);
@@ -151,7 +151,7 @@ impl World {
         }
         let own = &self.machines[machine];
         let mut others = members.iter().copied().filter(|other| *other != machine);
-        // Who is on his way out may still vote, and would take a start that he has not heard of.
+        // A departing node may still vote, and accepts the copy unless it saw a later start.
         let leaving = self.machines.iter().filter(|other| {
             !members.contains(&other.number) && other.is_up() && other.has_met(machine)
         });
@@ -185,10 +185,10 @@ impl World {
         self.after(delay_ns, Event::Restore { machine });
     }
 
-    /// The directory of a node that was wiped is there again.
+    /// Gives a wiped node its original directory back.
     pub fn restore(&mut self, machine: usize) {
         let back_ns = self.back_ns();
-        // It may be about to start, with which directory ever is there then.
+        // If the node is already down, its pending boot uses the restored directory.
         self.stop(machine, false, back_ns);
         self.machines[machine].restore();
         self.history.note(self.now_ns, || format!("node {} has its directory again", machine + 1));
@@ -198,14 +198,14 @@ impl World {
         (0..self.machines.len()).for_each(|machine| self.cut_power(machine));
     }
 
-    /// The process stands still, between turns or in one.
+    /// Pauses the process, between turns or within one.
     fn pause(&mut self, machine: usize, in_turn: bool) {
         self.outcome.pauses += 1;
         let for_ns = self.rng.below(2_500_000_000);
         let own = &mut self.machines[machine];
         if in_turn {
             own.stops_in_turn_ns = for_ns;
-            // What others have to say would be read in the same turn.
+            // Otherwise the resumed turn would also read the peers' messages.
             if self.rng.below(2) == 0 {
                 self.isolate(machine);
             }
@@ -214,7 +214,7 @@ impl World {
         }
     }
 
-    /// Some cannot talk to the others, or here and there one does not hear another.
+    /// Partitions the nodes into two groups, or cuts random one-way links.
     fn part(&mut self) {
         let count = self.machines.len();
         let apart: Vec<bool> = (0..count).map(|_| self.rng.below(3) == 0).collect();
@@ -229,7 +229,7 @@ impl World {
         self.cut(cut);
     }
 
-    /// It does not hear the others, nor they it; or it is not heard only.
+    /// Cuts the machine's outgoing peer traffic, and usually the incoming too.
     fn isolate(&mut self, machine: usize) {
         let others = (0..self.machines.len()).filter(|other| *other != machine);
         let deaf = self.rng.below(3);
@@ -240,7 +240,7 @@ impl World {
         self.cut(cut.collect());
     }
 
-    /// It hears the others no more.
+    /// Cuts the machine's incoming peer traffic.
     pub fn deafen(&mut self, machine: usize) {
         let others = (0..self.machines.len()).filter(|other| *other != machine);
         self.cut(others.map(|other| (other, machine)).collect());
@@ -294,7 +294,7 @@ impl World {
         }
     }
 
-    /// From now on nothing goes wrong; what was wrong is put right.
+    /// Stops injecting faults, and heals the active ones.
     pub fn calm_down(&mut self) -> Result<(), String> {
         self.calm = true;
         self.rare_ways = buggify::end();

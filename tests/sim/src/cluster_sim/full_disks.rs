@@ -12,7 +12,6 @@ use super::world::World;
 
 const SEEDS: u64 = 3;
 
-/// Clients write on.
 fn write_for(world: &mut World, ns: u64, until: impl Fn(&World) -> bool) -> Result<bool, String> {
     let until_ns = world.now_ns + ns;
     while world.now_ns < until_ns && !until(world) {

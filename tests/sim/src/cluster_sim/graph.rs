@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
-/// Something that grows.
+/// An append-only object: a key, or a pair of sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Object {
     List(u64),
@@ -18,21 +18,21 @@ pub enum Object {
 }
 
 impl Object {
-    /// A read tells in which order it got what it has.
+    /// Whether a read reveals the order of the writes.
     fn is_ordered(self) -> bool {
         matches!(self, Object::List(_))
     }
 }
 
-/// What an answer says of an object.
+/// An observation of one object, taken from a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sight {
     All(Vec<u64>),
-    /// How long it was with what the operation itself put there.
+    /// The length after the operation's own append.
     Length(u64),
     Has(u64),
     Lacks(u64),
-    /// All that its one maker has seen of another, or nothing.
+    /// The contents of `of` as seen by COPY `number`; empty if the copy does not exist.
     Copied {
         number: u64,
         of: Object,
@@ -47,16 +47,16 @@ pub enum Fate {
     Refused,
 }
 
-/// An operation: all it does is done at one moment.
+/// One atomic client operation, with its writes and observations.
 #[derive(Clone, Debug)]
 pub struct Deed {
-    /// For a report.
+    /// Description for failure reports.
     pub name: String,
     pub asked_ns: u64,
     pub fate: Fate,
-    /// What it puts where: one for an object, and the same from no other.
+    /// Elements appended: at most one per object, each unique to this operation.
     pub puts: Vec<(Object, u64)>,
-    /// Only of one that is done.
+    /// Observations. Empty unless the operation took effect.
     pub sights: Vec<(Object, Sight)>,
 }
 
@@ -98,7 +98,7 @@ fn makers_of(deeds: &[Deed]) -> BTreeMap<(Object, u64), usize> {
     numbered.flat_map(|(number, deed)| deed.puts.iter().map(move |put| (*put, number))).collect()
 }
 
-/// What copies show was seen by those who made them.
+/// Treats a copy's contents as a read of the source by the COPY that made it.
 fn attribute_copies(deeds: &mut [Deed], makers: &BTreeMap<(Object, u64), usize>) {
     let mut attributed = BTreeSet::new();
     for reader in 0..deeds.len() {
@@ -118,7 +118,7 @@ fn attribute_copies(deeds: &mut [Deed], makers: &BTreeMap<(Object, u64), usize>)
     }
 }
 
-/// Which were done: those that were answered, and those that somebody saw something of.
+/// Marks the operations that took effect: those acknowledged, or with an observed write.
 fn find_done(deeds: &[Deed], makers: &BTreeMap<(Object, u64), usize>) -> Result<Vec<bool>, String> {
     let mut done: Vec<bool> =
         deeds.iter().map(|deed| matches!(deed.fate, Fate::Done { .. })).collect();
@@ -148,10 +148,10 @@ fn find_done(deeds: &[Deed], makers: &BTreeMap<(Object, u64), usize>) -> Result<
     Ok(done)
 }
 
-/// How an object grew: what it got between one state that is known and the next.
+/// An object's version order. Each block holds the elements added between two known states.
 struct Steps {
     blocks: Vec<Vec<u64>>,
-    /// The state in which it had so much.
+    /// Maps an element count to the index of that state.
     states: BTreeMap<usize, usize>,
 }
 
@@ -160,7 +160,7 @@ impl Steps {
         let mut seen: Vec<(Vec<u64>, &Deed)> = Vec::new();
         for deed in deeds {
             for (_, all) in deed.reads().filter(|(of, _)| *of == object) {
-                // Whose own is there saw it without that, and then put it there.
+                // A read that includes its own write also reveals the state before it.
                 let before = without_own(object, deed, all)?;
                 seen.extend((before.len() < all.len()).then_some((before, deed)));
                 seen.push((all.clone(), deed));
@@ -195,7 +195,7 @@ impl Steps {
         Ok(steps)
     }
 
-    /// Each is where it was told that it is.
+    /// Checks that each element is at the position that its push returned.
     fn check_lengths(&self, object: Object, deeds: &[Deed]) -> Result<(), String> {
         let all = self.blocks.concat();
         for deed in deeds {
@@ -216,7 +216,7 @@ impl Steps {
     }
 }
 
-/// What was there before the deed itself put something there.
+/// Returns `all` without the operation's own write.
 fn without_own(object: Object, deed: &Deed, all: &[u64]) -> Result<Vec<u64>, String> {
     let own = deed.put_to(object);
     let before: Vec<u64> = all.iter().copied().filter(|what| Some(*what) != own).collect();
@@ -226,7 +226,7 @@ fn without_own(object: Object, deed: &Deed, all: &[u64]) -> Result<Vec<u64>, Str
     Ok(before)
 }
 
-/// Why one comes before another.
+/// The kind of a dependency edge.
 #[derive(Clone, Copy, Debug)]
 enum Why {
     Seen(Object),
@@ -246,8 +246,8 @@ impl fmt::Display for Why {
     }
 }
 
-/// What must come before what. The first nodes are the deeds; further ones are states of objects
-/// and moments, through which many come before many.
+/// The dependency graph. The first nodes are the operations. The rest are object states and points
+/// in time, which stand in for many-to-many edges.
 struct Graph {
     edges: Vec<Vec<(usize, Why)>>,
 }
@@ -272,7 +272,7 @@ impl Graph {
     ) {
         let states: Vec<usize> = (0..=steps.blocks.len()).map(|_| self.add_node()).collect();
         let seen: BTreeSet<u64> = steps.blocks.iter().flatten().copied().collect();
-        // What was put there and no read has comes behind all of them.
+        // Writes that no read observed come after all reads.
         let rest = makers
             .iter()
             .filter(|((of, what), maker)| *of == object && done[**maker] && !seen.contains(what));
@@ -300,7 +300,7 @@ impl Graph {
         }
     }
 
-    /// Answers that tell of one thing whether it was there.
+    /// Adds edges for replies that show one element as present or absent.
     fn add_glimpses(
         &mut self,
         deeds: &[Deed],
@@ -326,7 +326,7 @@ impl Graph {
         }
     }
 
-    /// Each answer is a moment, behind the one before; who was asked later comes behind it.
+    /// Adds real-time edges: replies form a chain, and each precedes all later requests.
     fn add_time(&mut self, deeds: &[Deed], done: &[bool]) {
         let answers = deeds.iter().enumerate().filter_map(|(number, deed)| match deed.fate {
             Fate::Done { at_ns } => Some((at_ns, number)),
@@ -349,7 +349,7 @@ impl Graph {
         }
     }
 
-    /// Nodes that are in cycles or between them.
+    /// Marks the nodes in a cycle or reachable from one.
     fn knotted(&self) -> Vec<bool> {
         let mut before = vec![0; self.edges.len()];
         self.edges.iter().flatten().for_each(|(to, _)| before[*to] += 1);
@@ -363,8 +363,8 @@ impl Graph {
         before.into_iter().map(|left| left > 0).collect()
     }
 
-    /// The deeds of a cycle, each with why it comes behind the one before. Every cycle has one:
-    /// states lead to later states only by way of deeds, moments to later moments.
+    /// Returns a cycle's operations, each with its incoming edge. Every cycle has an operation:
+    /// states connect only through operations, and points in time only lead forward.
     fn shortest_cycle(&self, deeds: usize) -> Option<Vec<(usize, Why)>> {
         let knotted = self.knotted();
         let begins = (0..deeds).filter(|deed| knotted[*deed]);

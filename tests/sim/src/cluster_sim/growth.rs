@@ -3,20 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A step, or a look.
+/// One operation: a write (increment or push) if `grows`, otherwise a read.
 #[derive(Clone, Debug)]
 pub struct Step {
     pub grows: bool,
-    /// What a list was to get.
+    /// The element pushed, for a list.
     pub element: Option<u64>,
     pub asked_ns: u64,
-    /// Never, if it is not known whether it was done.
+    /// `u64::MAX` if the outcome is unknown.
     pub answered_ns: u64,
-    /// With this step, or as it looked.
+    /// The size after the write, or the size read.
     pub length: u64,
-    /// All elements, where they were asked for.
+    /// The result of a whole-list read.
     pub elements: Option<Vec<u64>>,
-    /// It looked at what a follower had.
+    /// A follower read, which may be stale.
     pub stale: bool,
 }
 
@@ -25,8 +25,8 @@ pub fn check(steps: &[Step]) -> Result<(), String> {
     check_lengths(steps)
 }
 
-/// How long it is with each step that grows, where that is known: by its answer, or because what it
-/// was to add was seen at its place.
+/// Maps each size to the write that produced it, if known from the write's reply or from its
+/// element's position in a read.
 fn lengths_of_growth(steps: &[Step]) -> Result<BTreeMap<u64, &Step>, String> {
     let seen = steps.iter().filter_map(|step| step.elements.as_ref()).max_by_key(|all| all.len());
     let places = seen.into_iter().flatten().zip(1..);
@@ -47,7 +47,7 @@ fn lengths_of_growth(steps: &[Step]) -> Result<BTreeMap<u64, &Step>, String> {
 fn check_lengths(steps: &[Step]) -> Result<(), String> {
     let by_length = lengths_of_growth(steps)?;
     let answered = || steps.iter().filter(|step| step.answered_ns < u64::MAX);
-    // What was known when: the longest that anybody had seen. What a follower has shown is there.
+    // The largest size returned up to each reply. Follower reads count: they show committed data.
     let mut known: Vec<&Step> = answered().collect();
     known.sort_by_key(|step| step.answered_ns);
     let mut longest = Vec::with_capacity(known.len());
@@ -66,10 +66,10 @@ fn check_lengths(steps: &[Step]) -> Result<(), String> {
     check_causes(steps, &by_length)
 }
 
-/// Whoever saw it so long saw steps that had been asked for: those of which it is known how long it
-/// is with them, and of the others one for each length between.
+/// Checks that a reply of size n is explained by n writes sent before that reply: all writes with a
+/// known position up to n, and one of unknown position for each gap.
 fn check_causes(steps: &[Step], by_length: &BTreeMap<u64, &Step>) -> Result<(), String> {
-    // The latest of those up to a length, with how many they are.
+    // By size: how many positioned writes lie at or below it, and the last one sent.
     let mut latest: BTreeMap<u64, (u64, &Step)> = BTreeMap::new();
     for (count, (length, step)) in (1..).zip(by_length) {
         let before = latest.last_key_value().map(|(_, (_, before))| *before);
@@ -90,7 +90,7 @@ fn check_causes(steps: &[Step], by_length: &BTreeMap<u64, &Step>) -> Result<(), 
             return Err(format!("{step:?} has what was asked for later: {last:?}"));
         }
         let others = begun.partition_point(|asked_ns| *asked_ns <= step.answered_ns);
-        // Of what was seen it is known who did it.
+        // Within the longest list read, every position has a known writer.
         let others = if longest.is_some_and(|all| all as u64 >= step.length) { 0 } else { others };
         if count + (others as u64) < step.length {
             return Err(format!("{step:?} is longer than anybody had asked for"));

@@ -10,7 +10,7 @@ use super::world::World;
 
 const SEEDS: u64 = 6;
 const HANGS_NS: u64 = 30_000 * MS;
-/// Until it gives up the lead, and another one is elected.
+/// Time for the leader to step down and a successor to be elected.
 const NEXT_NS_MAX: u64 = 6_000 * MS;
 
 fn hang(seed: u64) -> Result<(), String> {

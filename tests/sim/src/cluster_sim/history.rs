@@ -8,22 +8,22 @@ use super::growth::{self, Step};
 use super::operation::Operation;
 use super::register::{self, Access};
 
-/// What an answer says.
+/// The result that a reply carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
     Written,
     Value(Option<u64>),
     Length(u64),
     Elements(Vec<u64>),
-    /// Of several keys.
+    /// The observations of a multi-key operation.
     Sights(Vec<(Object, Sight)>),
 }
 
 #[derive(Clone, Debug)]
 pub enum Ending {
-    /// Not yet, or never: a write may be done any time later, once or never.
+    /// No reply. A write may take effect at any later time, at most once.
     Unknown,
-    /// It was not done.
+    /// Rejected without effect.
     Refused,
     Done {
         at_ns: u64,
@@ -35,45 +35,44 @@ pub enum Ending {
 pub struct Record {
     pub operation: Operation,
     pub asked_ns: u64,
-    /// Where a report is to tell that.
+    /// The node addressed, counted from 1.
     pub node: Option<usize>,
-    /// Among all connections of all clients.
+    /// Unique across clients.
     pub connection: u64,
-    /// The connection takes what a follower has.
+    /// Stale reads are allowed, as after READONLY.
     pub stale: bool,
-    /// The node has closed the connection without an answer.
+    /// The node closed the connection without a reply, or reported the outcome as in doubt.
     pub cut: bool,
     pub ending: Ending,
 }
 
-/// Lines that are kept for a report.
+/// Trace lines kept for a failure report.
 const LINES_MAX: usize = 120;
 
 thread_local! {
-    /// Of this thread's last history: a panic reports them too.
+    /// The trace of this thread's latest run, so that a panic can report it too.
     static LINES: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// What happened last in this thread's history.
+/// The end of this thread's trace.
 pub fn last_lines() -> String {
     LINES.with_borrow(|lines| lines.iter().map(|line| format!("\n{line}")).collect())
 }
 
 pub struct History {
     records: Vec<Record>,
-    /// From when to when leases may outlive what they rest on, as a clock has leapt.
+    /// Intervals in which a clock jump makes leader leases unreliable.
     leaseless: Vec<(u64, u64)>,
-    /// What listeners have heard: the list, the value, and when.
+    /// Messages that subscribers received: list, value and time.
     heard: Vec<(u64, u64, u64)>,
-    /// A write may have been refused although all that was asked with it was done.
+    /// If set, a write may have been refused while the commands sent with it ran.
     pub disks_were_full: bool,
 }
 
-/// What a key is, with its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Register(u64),
-    /// One that ends by itself.
+    /// A register with a TTL.
     Ending(u64),
     Pair(u64),
     Counter(u64),
@@ -98,7 +97,7 @@ impl History {
                 lines.pop_front();
             }
             let line = format!("{:>14.6} ms  {}", now_ns as f64 / 1e6, line());
-            // All of them, between what the nodes say: QUORING_LOG=info,history=debug.
+            // For the full trace among the nodes' logs: QUORING_LOG=info,history=debug.
             tracing::debug!(target: "history", "{line}");
             lines.push_back(line);
         });
@@ -108,13 +107,13 @@ impl History {
         self.leaseless.push((from_ns, until_ns));
     }
 
-    /// When every lease holds again.
+    /// The time from which leases are reliable again.
     pub fn leases_hold_ns(&self) -> u64 {
         self.leaseless.iter().map(|(_, until_ns)| *until_ns).max().unwrap_or(0)
     }
 
-    /// Reads that may rest on such a lease promise no more than those of a follower. Returns how
-    /// many. Of several keys they promise nothing.
+    /// Downgrades reads that overlap an unreliable lease to follower reads, and exempts such
+    /// multi-key reads from checking. Returns the number affected.
     pub fn doubt_reads(&mut self) -> usize {
         let mut doubtful = 0;
         for record in &mut self.records {
@@ -135,7 +134,7 @@ impl History {
         doubtful
     }
 
-    /// An operation is under way, under the number returned.
+    /// Records a request and returns its index.
     pub fn ask(&mut self, record: Record) -> usize {
         self.records.push(record);
         self.records.len() - 1
@@ -149,8 +148,8 @@ impl History {
         self.records[number].cut = true;
     }
 
-    /// Where every node that went had handed over or stopped in good order: what a client was cut
-    /// off from must not have been done. Of what only grows it can be seen.
+    /// Checks that no operation marked `cut` took effect. Holds only if all stops and hand-overs
+    /// were graceful, and covers only append-only objects.
     pub fn check_cut_off(&self) -> Result<(), String> {
         let found = self.records.iter().filter_map(|record| match &record.ending {
             Ending::Done { seen: Seen::Elements(elements), .. } => Some(elements),
@@ -169,7 +168,7 @@ impl History {
             })
             .flatten()
             .collect();
-        // What another operation has put there too shows nothing of this one.
+        // An element that several operations wrote proves nothing about any one.
         let mut tried: BTreeMap<(Object, u64), usize> = BTreeMap::new();
         for record in &self.records {
             if let Operation::Transaction(one) = record.operation {
@@ -189,7 +188,7 @@ impl History {
         done.map_or(Ok(()), |done| Err(format!("done, but its client was cut off: {done:?}")))
     }
 
-    /// Whatever was asked of these machines from then on was answered, soon enough.
+    /// Checks that `machines` answered every request since `since_ns` within `within_ns`.
     pub fn check_answers(
         &self,
         machines: &[usize],
@@ -213,8 +212,8 @@ impl History {
         &self.records[number]
     }
 
-    /// A state with these values of registers and lists has every push that was answered before
-    /// one of them was asked for.
+    /// Checks causality: a state that holds `values` must hold every push acknowledged before any
+    /// of their writes was sent.
     pub fn check_causes(&self, values: &BTreeSet<u64>) -> Result<(), String> {
         let is_there = |record: &&Record| match record.operation {
             Operation::Set { value, .. }
@@ -232,14 +231,14 @@ impl History {
         }
     }
 
-    /// A listener has heard that this list has this value.
+    /// Records that a subscriber was notified of a push.
     pub fn hear(&mut self, list: u64, value: u64, at_ns: u64) {
         self.heard.push((list, value, at_ns));
     }
 
-    /// What was heard is there from then on, whoever is asked that has the newest. But where the
-    /// message stood behind a write that was refused, as it may have been on a full disk, or
-    /// before the primary was found: only what was answered tells that.
+    /// Checks that a published push appears in every later non-stale read. PUBLISH can succeed
+    /// after its push was refused (full disk, or no leader yet), so only acknowledged pushes count,
+    /// and unanswered transactions if no disk was full.
     fn check_heard(&self) -> Result<(), String> {
         let sure = |record: &Record| match (record.operation, &record.ending) {
             (Operation::Tell { value, .. }, Ending::Done { .. }) => Some(value),
@@ -268,13 +267,13 @@ impl History {
         Ok(())
     }
 
-    /// What is known of a value that a client has tried to write.
+    /// Checks the whole history: published pushes, each key, then multi-key operations.
     pub fn check(&self) -> Result<(), String> {
         self.check_heard()?;
         let mut by_key: BTreeMap<Key, Vec<&Record>> = BTreeMap::new();
         let counts = |record: &&Record| match record.ending {
             Ending::Refused => false,
-            // Its time may have been over, whatever that is by whose clock.
+            // A key with a TTL may expire at any time, since clocks differ.
             Ending::Done { seen: Seen::Value(None), .. } => {
                 !matches!(record.operation, Operation::GetWhile { .. })
             }
@@ -343,7 +342,7 @@ fn check_register(records: &[&Record]) -> Result<(), String> {
     let mut current: Vec<Access> =
         records.iter().filter(|record| !record.stale).map(|record| access(record)).collect();
     let shown = records.iter().filter(|record| record.stale).map(|record| access(record));
-    // What a follower has shown is there.
+    // A write is complete once a follower has returned its value.
     let mut shown_ns: BTreeMap<u64, u64> = BTreeMap::new();
     for read in shown {
         let Some(value) = read.value else { continue };
@@ -371,7 +370,7 @@ fn check_register(records: &[&Record]) -> Result<(), String> {
             }
             None => Access { asked_ns: 0, answered_ns: 0, ..read },
         };
-        // Their order is known where one was over before the other began.
+        // Two writes are ordered only if one completed before the other began.
         if let Some(before) = last.insert(record.connection, written)
             && before.value != written.value
             && (written.value.is_none() || written.answered_ns < before.asked_ns)
@@ -419,7 +418,7 @@ fn step(record: &Record) -> Step {
     }
 }
 
-/// What the check of several keys is to know of it.
+/// Converts a multi-key operation for the graph checker.
 fn deed(record: &Record) -> Option<Deed> {
     let Operation::Transaction(transaction) = record.operation else { return None };
     let (fate, sights, until) = match &record.ending {

@@ -15,15 +15,15 @@ use super::operation::Operation;
 use super::world::World;
 use crate::sim::client::Reply;
 
-/// How things stood when a client asked.
+/// The cluster's state when a WAIT was sent.
 pub struct Since {
-    /// By shard: the last entry that whoever served had released, or that some node had applied if
-    /// nobody did.
+    /// By shard: the last entry that the leader had released or, without a leader, that any node
+    /// had applied.
     released: Vec<u64>,
     primary: Option<Primary>,
 }
 
-/// Who serves, and in which terms of the shards.
+/// The serving leader, and its term in each shard.
 #[derive(PartialEq, Eq)]
 struct Primary {
     machine: usize,
@@ -39,13 +39,13 @@ impl World {
                 core.see().replica(shard)
             });
             let serves = |seen: &Seen| matches!(seen.standing, Standing::Serving { .. });
-            // Who serves comes first.
+            // Prefer the serving leader.
             seen.map(|seen| (serves(&seen), seen.applied.0)).max().map_or(0, |(_, last)| last)
         };
         Some(Since { released: self.shards().map(released).collect(), primary: self.primary() })
     }
 
-    /// Whoever serves, if it is one.
+    /// The node that serves all shards, if there is exactly one.
     fn primary(&self) -> Option<Primary> {
         let mut serving = self.machines.iter().filter_map(|machine| {
             let node = machine.node()?;
@@ -61,14 +61,14 @@ impl World {
         serving.next().filter(|_| serving.next().is_none())
     }
 
-    /// Whether so many disks have it as a client was told.
+    /// Checks that at least as many disks hold the entries as WAIT reported.
     pub fn check_holders(&mut self, asked: &Asked) -> Result<(), String> {
         let (Some(since), [Reply::Integer(told)]) = (&asked.since, &asked.replies[..]) else {
             return Ok(());
         };
         self.outcome.held += 1;
         self.outcome.holders += *told as usize;
-        // Itself it does not count.
+        // The leader does not count itself.
         let primary = since.primary.as_ref().filter(|then| self.primary().as_ref() == Some(then));
         let own = primary.map(|primary| primary.machine);
         let mut have = Vec::new();

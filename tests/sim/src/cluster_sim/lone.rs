@@ -55,7 +55,7 @@ impl World {
             && self.bears_in_split(kind)
     }
 
-    /// After each turn. Troubles seldom meet the few turns of the change, so power is cut in them.
+    /// Runs after each turn. Random faults rarely hit the brief conversion, so this cuts power.
     pub fn look_at_growth(&mut self, machine: usize) -> Result<(), String> {
         if !self.is_growing || machine != 0 {
             return Ok(());

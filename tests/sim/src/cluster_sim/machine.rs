@@ -29,16 +29,16 @@ use crate::sim::hosts::Hosts;
 use crate::sim::node::{Known, Node, TurnClock};
 use crate::sim::recovery::recover_disk;
 
-/// Machine `n` has node `n + 1`, and listens to others at this port plus `n`.
+/// Machine `n` has node `n + 1`, and listens for peers at this port plus `n`.
 const PEER_PORT: u16 = 20_000;
-/// Clocks differ in speed by 48 thousandths at most: the lease allows for 50.
+/// Clock rates differ by at most 4.8 %; the lease tolerates 5 %.
 const SLOWEST_PER_MILLE: u64 = 976;
 const SPREAD_PER_MILLE: u64 = 48;
 
-/// What is kept of logs for others: nothing, little, and all.
+/// Log retained for followers: none, little, or all.
 const CATCH_UP_LOG_BYTES: [u64; 4] = [0, 2 * SEGMENT_BYTES_MIN, 1 << 30, 1 << 30];
 
-/// A run writes less.
+/// More than a run writes.
 const ROOMY_SEGMENT_BYTES: u64 = 8 << 20;
 
 pub enum State {
@@ -46,7 +46,7 @@ pub enum State {
     Down(Box<Disk>),
 }
 
-/// A place for a connection of a node.
+/// An entry in a node's connection table.
 #[derive(Default)]
 struct Slot {
     generation: u32,
@@ -55,63 +55,61 @@ struct Slot {
 }
 
 pub struct Machine {
-    /// What the last start shows to other nodes, if the run and its program have encryption.
+    /// Presented to peers since the last boot, if links are encrypted.
     pub credential: Option<Credential>,
     encrypts: bool,
-    /// While it starts with another key: the last entry of each shard that any node had before.
+    /// While the node has a wrong key: each shard's last index on any node before the change.
     pub barred_behind: Option<Vec<Index>>,
     pub number: usize,
     pub config: Config,
     pub state: State,
-    /// Starts so far: what was meant for one before is not for this one.
+    /// Boot count, used to discard events meant for an earlier process.
     pub start: u32,
     /// By core: when its next turn is.
     pub turns: Vec<Option<(u64, u64)>>,
-    /// The process stands still.
     pub paused_until_ns: u64,
-    /// The next turn, of whichever core, stops for so long, after it has read the clock.
+    /// The next turn of any core pauses this long after reading the clock.
     pub stops_in_turn_ns: u64,
-    /// By core.
+    /// By core: whether it is paused within a turn.
     pub in_turn: Vec<bool>,
-    /// By shard: memory as of this entry, in this start, was compared with the others'.
+    /// By shard: the boot count and index at which its digest was last compared.
     pub compared: Vec<(u32, u64)>,
     /// By shard: how often entries of it were voided.
     pub voids: Vec<u64>,
-    /// By shard: the version that its group had last, and in which start.
+    /// By shard: the boot count and group version last seen.
     pub versions: Vec<(u32, Version)>,
-    /// It is to be cut off from what others say once it hands over.
+    /// Cut incoming peer traffic once a hand-over begins.
     pub deaf_when_handing_over: bool,
-    /// It was told to stop, and has not begun anew since.
+    /// The current process has received SIGTERM.
     pub told_to_stop: bool,
-    /// How often it has got another address.
+    /// Number of address changes.
     moves: u8,
     hosts: Hosts,
     known: Known,
-    /// Its directory, while it runs with an empty one, or an old one.
+    /// The real directory, while the node runs with an empty or stale one.
     set_aside: Option<(Box<Disk>, Known, u64)>,
-    /// A copy of its directory.
+    /// An earlier copy of the directory.
     copy: Option<(Box<Disk>, Known, u64)>,
-    /// With which election timeout it took part last, as its directory says; and whether this start
-    /// has waited for that.
+    /// The election timeout recorded in the directory, and whether this boot has waited it out.
     took_part_with_ms: u64,
     has_waited: bool,
     pub disk_slow_until_ns: u64,
-    /// It is wiped, and has a marker file outside its directory.
+    /// The node is wiped, and has a marker file outside its directory.
     pub is_marked: bool,
     pub disk_full_until_ns: u64,
-    /// No operation ends before.
+    /// Disk operations stall until then.
     pub disk_stands_until_ns: u64,
-    /// No shard's memory is read again before.
+    /// Shard rebuilds stall until then.
     pub memory_stands_until_ns: u64,
     /// The next disk operation to end fails.
     pub disk_fails: bool,
-    /// What goes wrong with checkpoints' files.
+    /// Injected checkpoint I/O errors.
     pub spoiling: Option<Spoiling>,
     /// By core and file: when an operation failed last, in this start.
     pub spoilt: BTreeMap<(u16, String), u64>,
-    /// Bits of its disk have flipped; and its start was refused for that.
+    /// The disk has flipped bits. `is_lost` is set once that prevents a start.
     pub is_rotten: bool,
-    /// Turns in a row that it asked for itself, and that did nothing.
+    /// Consecutive self-scheduled turns that did nothing.
     pub spins: usize,
     pub is_lost: bool,
     clock: TurnClock,
@@ -119,7 +117,7 @@ pub struct Machine {
     offset_ns: u64,
     /// How far its wall clock is ahead of its monotonic one.
     wall_ahead_ms: i64,
-    /// Its monotonic clock has leapt: what it measures by that may be any time.
+    /// The monotonic clock has jumped, so the node's timers are unreliable.
     pub has_leapt: bool,
     slots: Vec<Slot>,
 }
@@ -136,12 +134,12 @@ impl Machine {
             cluster.names = named.collect();
             let own = address_of(node.0, 0);
             hosts.set(name_of(own), own);
-            // One that joins is no founder.
+            // A joining node is not among the founders.
             if node.0 > count {
                 cluster.names.push((node, name_of(own)));
             }
         }
-        // Not from what decides the rest.
+        // A separate generator, so that other draws are unaffected.
         let mut catch_up = Rng::new(plan.seed ^ (number as u64) << 32 ^ 0xca7c_00b5);
         let any = |rng: &mut Rng, values: [u64; 4]| values[rng.below(4) as usize];
         let all_encrypt = harness::encryption::is_on();
@@ -165,7 +163,7 @@ impl Machine {
             port: number as u16 + 1,
             discovery: Discovery {
                 cluster_enabled: plan.redirects,
-                // The fourth machine has one port beside those that have more.
+                // The fourth machine has no per-core ports, for a mixed cluster.
                 has_core_ports: plan.redirects && plan.seed % 2 == 1 && number != 3,
                 zone: ["a", "b", "c"][number % 3]
                     .repeat((plan.spreads && plan.seed % 4 > 1).into()),
@@ -279,7 +277,7 @@ impl Machine {
         }
     }
 
-    /// Returns by how much: no clock is ever before its beginning.
+    /// Returns the actual jump, clamped to keep the clock positive.
     pub fn leap_clock(&mut self, by_ns: i64) -> i64 {
         let before_ns = self.offset_ns;
         self.has_leapt = true;
@@ -287,17 +285,17 @@ impl Machine {
         self.offset_ns as i64 - before_ns as i64
     }
 
-    /// When its clock will have come to this.
+    /// Converts the machine's clock to simulation time.
     pub fn true_ns(&self, local_ns: u64) -> u64 {
         local_ns.saturating_sub(self.offset_ns) * 1000 / self.rate_per_mille + 1
     }
 
-    /// What its node reads as the time in the middle of a turn.
+    /// Sets the time that the node reads within a turn.
     pub fn set_clock(&self, true_ns: u64) {
         self.clock.store(self.local_ns(true_ns), Ordering::Relaxed);
     }
 
-    /// How long it waits, from now on, before it starts with this election timeout: once.
+    /// The delay owed before booting with this election timeout. Returned once per boot.
     pub fn waits_ns(&mut self, election_timeout_ms: u64) -> u64 {
         self.config.election_timeout_ms = election_timeout_ms;
         let owed_ms = owed_ms(self.took_part_with_ms, election_timeout_ms);
@@ -357,7 +355,7 @@ impl Machine {
         Ok(damaged)
     }
 
-    /// The process is no more, with what the disk has not yet.
+    /// Kills the process. Unsynced data may be lost.
     pub fn stop(&mut self, rng: &mut Rng) {
         let State::Up(node) = &mut self.state else { return };
         let mut disk = std::mem::take(&mut node.disk);
@@ -371,8 +369,8 @@ impl Machine {
         self.spoilt.clear();
     }
 
-    /// The last entry of each shard that a start after a power cut would find, now, in the
-    /// directory that it had before it was wiped if it was; nothing if it would not start.
+    /// Each shard's last index after a power cut now, or `None` if recovery would fail. For a wiped
+    /// node, reads the original directory.
     pub fn durable_entries(&self) -> Option<Vec<u64>> {
         let disk = match (&self.set_aside, &self.state) {
             (Some((disk, ..)), _) | (None, State::Down(disk)) => disk,
@@ -394,8 +392,7 @@ impl Machine {
         }
     }
 
-    /// What it has now is copied, unless there is a copy that will do once others know more.
-    /// Whether it was.
+    /// Copies the directory, unless a copy of it exists. Returns whether it copied.
     pub fn keep_copy(&mut self) -> bool {
         let is_own = |(_, known, _): &(_, Known, _)| known.own() == self.known.own();
         if let State::Up(node) = &self.state
@@ -412,7 +409,7 @@ impl Machine {
         self.copy.is_some()
     }
 
-    /// Whether another one knows of a start of this one since it was copied.
+    /// Whether `other` has seen a boot of this node that is newer than the copy.
     pub fn has_started_since_copy(&self, other: &Machine) -> bool {
         let seen = other.known.known_start(self.number as u64 + 1);
         let is_later =
@@ -420,8 +417,8 @@ impl Machine {
         self.copy.as_ref().is_some_and(|(_, known, _)| is_later(known))
     }
 
-    /// A node that is down will start with the copy. That may have been started before, and have
-    /// reached nobody.
+    /// Swaps the copy in for a stopped node. The copy may have booted before without reaching a
+    /// peer.
     pub fn put_back_copy(&mut self) {
         let mut rng = Rng::new(u64::from(self.start) ^ 0x0C09_1E50);
         if let (State::Down(disk), Some((copy, known, with_ms))) =
@@ -435,7 +432,7 @@ impl Machine {
         }
     }
 
-    /// Later starts of a lone server go by what its directory says. Returns whether that is news.
+    /// Adopts the cluster recorded in a standalone server's directory. Returns true the first time.
     pub fn note_growth(&mut self) -> bool {
         let founding = self.known.founding().filter(|_| self.config.cluster.is_none());
         let Some(founding) = founding else { return false };
@@ -447,12 +444,12 @@ impl Machine {
         self.known.own()
     }
 
-    /// Where it listens to other nodes.
+    /// The peer address.
     pub fn address(&self) -> SocketAddr {
         address_of(self.number as u64 + 1, self.moves)
     }
 
-    /// It will be at another address, to which its name leads at once.
+    /// Changes the address. The host name resolves to the new one at once.
     pub fn move_on(&mut self) {
         self.moves += 1;
         self.hosts.set(name_of(self.address()), self.address());
@@ -466,7 +463,7 @@ impl Machine {
         self.set_aside.is_some()
     }
 
-    /// It was found again, for a node that is down.
+    /// Restores a stopped node's original directory.
     pub fn restore(&mut self) {
         self.is_marked = false;
         self.barred_behind = None;
@@ -491,17 +488,17 @@ impl Machine {
         self.config.cores as u16
     }
 
-    /// None while it is down.
+    /// 0 while the node is down.
     pub fn running_cores(&self) -> u16 {
         self.node().map_or(0, Node::cores)
     }
 
-    /// The core that a shard is at home on.
+    /// The core that owns a shard.
     pub fn home_of(&self, shard: u16) -> u16 {
         home_of(usize::from(shard), self.config.shards.unwrap_or(1), self.config.cores)
     }
 
-    /// A name for a connection of a core, the lowest place that is free.
+    /// Allocates a connection ID in the lowest free slot.
     pub fn take_slot(&mut self, core: u16) -> ConnId {
         let free = self.slots.iter().position(|slot| slot.wire.is_none());
         let place = free.unwrap_or_else(|| {
@@ -537,19 +534,19 @@ fn address_of(node: u64, moves: u8) -> SocketAddr {
     SocketAddr::from(([10, moves, 0, node as u8], PEER_PORT + node as u16 - 1))
 }
 
-/// The name of the machine that has such an address, as an operator gives it.
+/// The host name and port for an address.
 fn name_of(address: SocketAddr) -> String {
     format!("node-{}.example:{}", address.port() - PEER_PORT + 1, address.port())
 }
 
-/// Of a node that keeps little for others and makes checkpoints often.
+/// Configures little log retention and frequent checkpoints.
 fn forgetful(config: Config, rng: &mut Rng) -> Config {
     Config {
         catch_up_log_bytes: 0,
         catch_up_bytes_per_second: 4 << 20,
         catch_up_memory_bytes: 100 << rng.below(4),
         log_segment_bytes: SEGMENT_BYTES_MIN,
-        // The same of all nodes: their checkpoints are often as of the same entries.
+        // Equal on all nodes, so that their checkpoints often share an index.
         checkpoint_log_bytes: 1_000,
         ..config
     }

@@ -10,12 +10,12 @@ use super::machine::Machine;
 use super::world::{Event, World};
 use crate::sim::node::Waiting;
 
-/// Machines of a run, those that were taken out included.
+/// Includes removed machines.
 const MACHINES_MAX: usize = 12;
 const ASK_NS_MAX: u64 = 200_000_000;
 
 impl World {
-    /// The machines that are in the cluster, by what the newest leader of the first shard knows.
+    /// The members, according to the newest leader of shard 0.
     pub fn members(&self) -> Vec<usize> {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
         let Some(node) = newest else { return Vec::new() };
@@ -32,7 +32,7 @@ impl World {
         self.machines.iter().filter_map(term).max().map(|(_, number)| number)
     }
 
-    /// A new machine asks to join until it has a number.
+    /// A new machine asks to join until it gets a node ID.
     pub fn begin_join(&mut self) {
         let crowded = self.members().len() + 1 >= NODES_MAX;
         if self.joining.is_some() || crowded || self.machines.len() >= MACHINES_MAX {
@@ -67,7 +67,7 @@ impl World {
                 return Err(format!("machine {number} got the number {:?}", cluster.node));
             }
             let config = &mut self.machines[number].config;
-            // It is started with those names still.
+            // Keep the configured host names.
             let names = config.cluster.take().map(|told| told.names).unwrap_or_default();
             config.cluster = Some(Cluster { names, ..cluster });
             self.joining = None;
@@ -83,9 +83,9 @@ impl World {
 
     pub fn remove_member(&mut self, machine: usize) {
         let members = self.members();
-        // Else there would be no replicas in the end, or no majority of those that are sound.
+        // Keep enough replicas, and a majority of uncorrupted ones.
         let sound = self.machines.iter().all(|machine| !machine.is_rotten);
-        // One that still asks would get another number than its machine has.
+        // A node still joining would rejoin with an ID that does not match its machine.
         let has_joined = members.contains(&machine) && self.joining != Some(machine);
         if sound && members.len() > 2 && has_joined {
             self.outcome.removed += 1;
@@ -93,8 +93,8 @@ impl World {
         }
     }
 
-    /// A node comes back at another address; or all do, if they have names. Those without know none
-    /// of each other's then, and need an operator. One that is alone is looked for by nobody.
+    /// Restarts a node at a new address, or all nodes if they have host names (without names that
+    /// needs an operator). Skips a sole member, which has no peer to find it.
     pub fn move_member(&mut self, machine: usize) {
         let members = self.members();
         let is_sought = members.len() > 1 && members.contains(&machine);
@@ -110,7 +110,7 @@ impl World {
         }
     }
 
-    /// Whether the newest leader has each node where it is.
+    /// Whether the newest leader knows every node's current address.
     fn are_addresses_known(&self) -> bool {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
         newest.is_some_and(|node| self.are_there(node.core(0).see().roster()))
@@ -140,8 +140,7 @@ impl World {
         }
     }
 
-    /// Nobody is coming or going, all are where the others look for them, and all nodes that are in
-    /// know the same.
+    /// Whether no membership change is pending, all addresses are current, and all members agree.
     pub fn are_members_settled(&self) -> bool {
         let members = self.members();
         let Some(first) = members.first().and_then(|machine| self.machines[*machine].node()) else {

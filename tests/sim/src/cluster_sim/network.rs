@@ -13,7 +13,7 @@ use crate::sim::node::{ECONNREFUSED, Waiting};
 const ETIMEDOUT: i32 = 110;
 
 impl World {
-    /// Mostly little, now and then long.
+    /// Network latency: usually short, occasionally long.
     pub fn delay_ns(&mut self) -> u64 {
         let most_ns = if self.rng.below(50) == 0 { 30_000_000 } else { 200_000 };
         10_000 + self.rng.below(most_ns)
@@ -28,13 +28,13 @@ impl World {
         Some((wire, end))
     }
 
-    /// A connection of a machine's core, under a name of its own.
+    /// Allocates a connection endpoint on a core.
     pub fn new_end(&mut self, (machine, core): (usize, u16)) -> (ConnId, End) {
         let conn = self.machines[machine].take_slot(core);
         (conn, End::Node { machine, start: self.machines[machine].start, conn })
     }
 
-    /// Some core of a machine: whose listener takes a connection is chance.
+    /// Picks the core that accepts a connection, at random.
     pub fn any_core(&mut self, machine: usize) -> u16 {
         match self.machines[machine].cores() {
             1 => 0,
@@ -42,7 +42,7 @@ impl World {
         }
     }
 
-    /// A core has accepted a connection that is for another one.
+    /// Passes an accepted connection to another core.
     pub fn hand_on(&mut self, machine: usize, conn: ConnId, to: u16, bytes: Vec<u8>) {
         let Some((wire, end)) = self.find_wire(machine, conn) else { return };
         self.machines[machine].free_slot(conn);
@@ -92,8 +92,8 @@ impl World {
         self.secure(wire, (machine, core, conn), to);
     }
 
-    /// In place of TLS: where both programs encrypt, each end hears the other's key, and a secret
-    /// that this wire alone has.
+    /// Stands in for TLS: if both nodes encrypt, each gets the peer's key and a per-connection
+    /// secret.
     fn secure(&mut self, wire: u64, (machine, core, conn): (usize, u16, ConnId), other: usize) {
         let both = self.machines[machine].credential.zip(self.machines[other].credential);
         let Some((_, peer)) = both else { return };
@@ -111,7 +111,7 @@ impl World {
         self.add(machine, core, Waiting::Connected(attempt, Err(OsError(errno))));
     }
 
-    /// An end sends: in pieces that may break anywhere.
+    /// Sends bytes in random fragments.
     pub fn send_bytes(&mut self, wire: u64, end: usize, bytes: Vec<u8>, took_ns: u64) {
         let Some(own) = self.wires.get_mut(wire) else { return };
         own.sending[end] = true;
@@ -165,7 +165,7 @@ impl World {
             (End::Client(client), Parcel::Bytes(bytes)) => {
                 self.on_client_bytes(client, wire, &bytes)?;
             }
-            // Servers only do that to each other.
+            // Servers half-close only peer connections.
             (End::Client(_), Parcel::Ended) => {}
             (End::Client(client), Parcel::Gone) => self.on_client_dropped(client, wire),
             (End::Node { machine, conn, .. }, Parcel::Bytes(bytes)) => {
@@ -184,7 +184,7 @@ impl World {
             return;
         }
         own.sending[end] = false;
-        // A send ends, one way or the other: a node that stops waits for that.
+        // Every send must complete or fail: a stopping node waits for it.
         let broken = own.broken;
         if let End::Node { machine, conn, .. } = own.ends[end] {
             let failed = Waiting::SendFailed(conn);
@@ -193,13 +193,13 @@ impl World {
         }
     }
 
-    /// An end closes; the other one hears of it behind what was sent.
+    /// Closes one end. The peer notices after the bytes in flight.
     pub fn close_end(&mut self, wire: u64, end: usize) {
         self.wires.leave(wire, end);
         self.send_parcel(wire, 1 - end, Parcel::Gone);
     }
 
-    /// Nothing more will come by a wire; its ends hear of that each in its time.
+    /// Breaks a connection. Each end notices after its own delay.
     pub fn break_wire(&mut self, wire: u64) {
         let Some(own) = self.wires.get_mut(wire).filter(|own| !own.broken) else { return };
         own.broken = true;
@@ -231,7 +231,7 @@ impl World {
         }
     }
 
-    /// What was held up arrives where it can.
+    /// Delivers held parcels whose path is open again.
     pub fn let_go(&mut self) -> Result<(), String> {
         for wire in self.wires.ids() {
             for to in 0..2 {

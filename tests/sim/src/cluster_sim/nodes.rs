@@ -15,8 +15,7 @@ pub const ENOSPC: i32 = 28;
 const SHARDS_LOOKED_AT_MAX: usize = 8;
 const LOOK_AGAIN_NS: u64 = 1_000_000;
 
-/// More turns in a row that a node asks for itself and in which nothing comes of it: it would keep
-/// a processor busy for good.
+/// More consecutive self-scheduled idle turns count as a busy loop.
 const SPINS_MAX: usize = 100_000;
 
 impl World {
@@ -46,7 +45,7 @@ impl World {
         Ok(())
     }
 
-    /// The process ends; what others hear of that, and when, depends. It comes back after a while.
+    /// Kills the process and schedules its restart. If `silent`, peers notice only after a delay.
     pub fn stop(&mut self, machine: usize, silent: bool, back_after_ns: u64) {
         if !self.machines[machine].is_up() {
             return;
@@ -78,7 +77,6 @@ impl World {
         self.machines[machine].turns[usize::from(core)] = Some(place);
     }
 
-    /// A core has something to do and gets to it soon.
     pub fn schedule_soon(&mut self, machine: usize, core: u16) {
         let delay_ns = self.rng.below(20_000);
         self.schedule_turn(machine, core, self.now_ns + delay_ns);
@@ -91,13 +89,12 @@ impl World {
         }
     }
 
-    /// To the core whose connection it is.
+    /// Queues input for the core that owns `conn`.
     pub fn add_for(&mut self, machine: usize, conn: ConnId, input: Waiting) {
         let core = self.machines[machine].core_of(conn);
         self.add(machine, core, input);
     }
 
-    /// To all cores.
     pub fn add_to_all(&mut self, machine: usize, input: impl Fn() -> Waiting) {
         if self.machines[machine].is_up() {
             (0..self.machines[machine].cores()).for_each(|core| self.add(machine, core, input()));
@@ -151,7 +148,7 @@ impl World {
     }
 
     fn turn(&mut self, (machine, core): (usize, u16), began_ns: u64) -> Result<(), String> {
-        // Tells whose lines these are.
+        // Tags log lines with node and core.
         let _at = tracing::info_span!("at", node = machine + 1, core).entered();
         let own = &mut self.machines[machine];
         own.set_clock(self.now_ns);
@@ -267,7 +264,7 @@ impl World {
         let memory_ns = if reads { own.memory_stands_until_ns } else { 0 };
         let until_ns = own.disk_stands_until_ns.max(memory_ns);
         if until_ns > self.now_ns {
-            // It may be let go before.
+            // Poll, since the stall may be lifted early.
             let until_ns = until_ns.min(self.now_ns + LOOK_AGAIN_NS);
             self.at(until_ns, Event::Disk { machine, core, start, operation });
             return Ok(());
@@ -290,7 +287,7 @@ impl World {
         Ok(())
     }
 
-    /// What must hold of a replica and the others' at any time.
+    /// Checks the invariants of the machine's replicas.
     fn look_at(&mut self, machine: usize) -> Result<(), String> {
         if let Some(message) = self.unexplained.take() {
             return Err(format!("node {} stopped: {message}", machine + 1));
@@ -298,7 +295,7 @@ impl World {
         if self.machines[machine].shards() != self.plan.shards {
             return Ok(());
         }
-        // Of very many shards a turn has a look at a few.
+        // With many shards, each turn checks a sample.
         let step = usize::from(self.plan.shards).div_ceil(SHARDS_LOOKED_AT_MAX);
         for shard in self.shards().skip(self.now_ns as usize % step).step_by(step) {
             self.look_at_replica(machine, shard)?;

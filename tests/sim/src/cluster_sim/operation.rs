@@ -13,7 +13,7 @@ pub const COUNTERS: u64 = 2;
 pub const LISTS: u64 = 2;
 pub const PAIRS: u64 = 2;
 
-/// Most filler behind a value: the log is to grow.
+/// Padding after a value, to make the log grow.
 const FILLER_BYTES_MAX: u64 = 600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +28,7 @@ pub enum Operation {
     Increment {
         key: u64,
     },
-    /// WATCH and GET, then SET within MULTI of what follows, which is what was read if nobody else
-    /// came between.
+    /// Optimistic increment: WATCH and GET, then SET of the next value within MULTI.
     WatchIncrement {
         key: u64,
     },
@@ -40,7 +39,7 @@ pub enum Operation {
         key: u64,
         value: u64,
     },
-    /// The same, and those who listen hear of it; within a transaction, or behind it.
+    /// RPUSH, then PUBLISH of the value, in a transaction or a pipeline.
     Tell {
         key: u64,
         value: u64,
@@ -59,12 +58,12 @@ pub enum Operation {
         key: u64,
         transaction: bool,
     },
-    /// Until so many nodes have what was written before.
+    /// WAIT for `nodes` followers.
     Wait {
         nodes: u64,
         timeout_ms: u64,
     },
-    /// A register that ends after a while, by the wall clock of whoever leads.
+    /// SET with a TTL, which runs on the leader's wall clock.
     SetFor {
         key: u64,
         value: u64,
@@ -73,7 +72,7 @@ pub enum Operation {
     GetWhile {
         key: u64,
     },
-    /// A step of the counter that all newer types keep.
+    /// Increments the counter of `sim::tally`.
     Tally {
         value: u64,
     },
@@ -98,7 +97,7 @@ impl Operation {
         }
     }
 
-    /// Reads of everything but what [`Transaction`]s change.
+    /// Reads of all keys except those of [`Transaction`]s.
     pub fn audit() -> Vec<Operation> {
         let gets = (0..REGISTERS).map(|key| Operation::Get { key });
         let counts = (0..COUNTERS).map(|key| Operation::Count { key });
@@ -173,7 +172,7 @@ impl Operation {
         }
     }
 
-    /// What is asked once so much is answered, of one that takes two steps.
+    /// The second request of a two-step operation, once the first is answered.
     pub fn encode_second(&self, replies: &[Reply]) -> Option<Vec<u8>> {
         let (Operation::WatchIncrement { key }, [Reply::Simple(_), read]) = (self, replies) else {
             return None;
@@ -184,7 +183,7 @@ impl Operation {
         Some(words.into_iter().flat_map(encode).collect())
     }
 
-    /// Whether that is all, as what it began with was refused.
+    /// Whether a two-step operation ended early because its first step was refused.
     pub fn is_over(&self, replies: &[Reply]) -> bool {
         let refused = |reply: &Reply| matches!(reply, Reply::Error(_));
         matches!(self, Operation::WatchIncrement { .. })
@@ -192,7 +191,7 @@ impl Operation {
             && replies.iter().any(refused)
     }
 
-    /// What its last reply says; no reply is an error here.
+    /// Parses the result. The caller has already handled refusals.
     pub fn read(&self, replies: &[Reply]) -> Result<Seen, String> {
         let reply = replies.last().ok_or("no reply")?;
         let before = replies.get(1).unwrap_or(reply);
@@ -252,14 +251,14 @@ fn value(reply: &Reply) -> Result<Option<u64>, String> {
     }
 }
 
-/// Why a transaction was not done.
+/// The refusal reason for an aborted EXEC.
 pub const WATCHED: &str = "a watched key has changed";
 
-/// Why an operation was surely not done, if its replies say so. A message may have gone out all the
-/// same, behind a write that was refused.
+/// Returns the reason if the replies show that the operation had no effect. A PUBLISH after a
+/// refused write may still have run.
 pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     if let [Reply::Integer(_), Reply::Error(_)] = replies {
-        // Only that others hear of it was: the primary was one no more.
+        // Only the PUBLISH was refused: the leader stepped down after the push.
         return Ok(None);
     }
     let refused = |reply: &Reply| matches!(reply, Reply::Error(_));
@@ -276,7 +275,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         }
         _ => None,
     });
-    // What was watched has changed, or the node where it was leads no more.
+    // A watched key changed, or the node that held the watch lost leadership.
     if let [.., _, Reply::Null] = replies
         && replies.len() == 5
     {
@@ -310,5 +309,5 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     if known { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
 }
 
-/// The refusal of a read of several shards, after READONLY alone.
+/// Refuses a multi-shard read. Valid only after READONLY.
 pub const UNALIGNED: &str = "LOADING This follower is catching up";

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::plan::Trouble;
 
-/// Counts, with what a report calls each.
+/// Declares the counters, each with its label in reports.
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident: $kind:ty = $shown:literal,)*) => {
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,7 +13,7 @@ macro_rules! counts {
             /// How often each of [`Trouble::ALL`] came.
             pub troubles: [usize; Trouble::ALL.len()],
             pub virtual_ns: u64,
-            /// Of everything that the clients heard, and when: the same for the same seed.
+            /// Hash of all replies and their times; equal for equal seeds.
             pub digest: u64,
         }
 
@@ -33,22 +33,22 @@ macro_rules! counts {
 
 counts! {
     done: usize = "operations done",
-    /// Done ones of several keys.
+    /// Completed multi-key operations.
     transactions: usize = "of several keys",
     refused: usize = "refused",
     unknown: usize = "unknown",
-    /// Operations of which clients know nothing because a node closed their connection.
+    /// Operations refused with MOVED.
     redirected: usize = "redirected",
     in_doubt: usize = "told to be in doubt",
     cut_off: usize = "cut off",
-    /// Times that clients said that they ask no more, and waited for answers.
+    /// Half-closes by clients with replies pending.
     ended: usize = "ended before their answers",
     /// Reads that followers answered.
     follower_reads: usize = "reads of followers",
-    /// Answers that so many nodes have something, and how many they were together.
+    /// WAIT replies, and the sum of their counts.
     held: usize = "waits for nodes",
     holders: usize = "nodes that they gave",
-    /// Messages that listeners heard.
+    /// Messages that subscribers received.
     heard: usize = "messages heard",
     compared: usize = "cached values and events compared",
     revoked_tried: usize = "revoked rights tried",
@@ -57,7 +57,7 @@ counts! {
     gaps: usize = "gaps of archives",
     kills: usize = "kills",
     power_cuts: usize = "power cuts",
-    /// Ended in good order by SIGTERM.
+    /// Graceful stops by SIGTERM.
     stops: usize = "stops",
     /// Planned hand-overs after which another node led.
     hand_overs: u64 = "hand-overs",
@@ -66,8 +66,7 @@ counts! {
     wires_broken: usize = "broken connections",
     disk_failures: usize = "failed disks",
     disks_full: usize = "full disks",
-    /// Bits that flipped, starts that went on from a checkpoint before a damaged one, and starts
-    /// that were refused; and machines that were taken out for that.
+    /// Flipped bits, fallbacks to an older checkpoint, refused starts, and machines replaced.
     rotten_logs: usize = "bits of logs flipped",
     rotten_checkpoints: usize = "of checkpoints",
     fallbacks: usize = "starts from the checkpoint before",
@@ -76,16 +75,15 @@ counts! {
     /// Operations on checkpoints' files that failed.
     spoilt: usize = "failed operations on checkpoints",
     wall_leaps: usize = "leaps of wall clocks",
-    /// Leaps of monotonic clocks, and reads that were not looked at for them but for what a
-    /// follower promises.
+    /// Monotonic clock jumps, and reads therefore checked only as follower reads.
     leaps: usize = "of others",
     doubtful_reads: usize = "reads by leases that may not hold",
     /// Starts with an empty directory.
     wipes: usize = "wiped",
-    /// Starts with a copy of long ago.
+    /// Starts with a stale copy of the directory.
     old_directories: usize = "with an old directory",
     moves: usize = "moved to another address",
-    /// Nodes that joined, were taken out, and drained or not any more.
+    /// Nodes added, removed, and drained or undrained.
     joined: usize = "joined",
     removed: usize = "removed",
     drained: usize = "drained",
@@ -93,26 +91,25 @@ counts! {
     /// The operator's looks at a cluster with spread leaders; replicas without data in the end.
     spread: usize = "looks at spread leaders",
     vacant: usize = "vacant replicas",
-    /// Changes of the election timeout, and starts that waited for the one before.
+    /// Election timeout changes, and starts that waited out the old timeout.
     retimes: usize = "other timeouts",
     waits: usize = "starts that waited",
-    /// Nodes that got another program, versions that were raised, and starts that were refused
-    /// because the program lacked one.
+    /// Binary changes, version raises, and starts refused because the binary was too old.
     upgrades: usize = "other programs",
     raises: usize = "versions raised",
     version_refusals: usize = "starts of old programs refused",
     terms: u64 = "terms",
     checkpoints: usize = "checkpoints",
-    /// Keys that ended, at those that are up at the end, since their start.
+    /// Keys expired by the processes running at the end.
     expired: u64 = "keys ended",
     rebuilds: usize = "rebuilds",
-    /// Entries from one on were voided, as seen by a node.
+    /// Times that a node saw a log suffix voided.
     voids: u64 = "voids",
-    /// Checkpoints that came from other nodes, to those that were up at the end, since their start.
+    /// Checkpoints received by the processes running at the end.
     received: u64 = "checkpoints received",
-    /// Bytes of entries that those which are up at the end have read from their logs for others.
+    /// Log bytes read for followers by the processes running at the end.
     log_bytes: u64 = "bytes from logs",
-    /// Rare ways that were taken.
+    /// Buggify points that fired.
     rare_ways: u64 = "rare ways",
 }
 

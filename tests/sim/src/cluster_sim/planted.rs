@@ -83,10 +83,10 @@ planted! {
     cut_unheld CutUnheld 4
 }
 
-/// Kinds of troubles that there were when the first seeds here were found.
+/// The number of fault kinds when the first seeds here were found.
 const KINDS_KEPT: usize = 17;
 
-/// What tests vary: one seed's cluster without most of what [`Plan`] may add.
+/// The base plan for tests, with most options of [`Plan`] off.
 pub fn plan(seed: u64) -> Plan {
     let nodes = if seed.is_multiple_of(4) { 5 } else { 3 };
     let shards = 1 + (seed % 3) as u16 * 2;
@@ -129,12 +129,12 @@ pub fn plan(seed: u64) -> Plan {
     }
 }
 
-/// What shows soon that a rule is switched off: which trouble, how many shards and cores.
+/// A plan that exposes `fault` quickly.
 fn plan_to_find(fault: Fault, seed: u64) -> Plan {
     let usual = plan(seed);
     let longer = Plan { nodes: 3, operations: 400, ..usual };
     match fault {
-        // A turn has to stop, on a leader that is replaced meanwhile.
+        // A leader must be replaced while paused within a turn.
         Fault::RepliesUnleased => {
             let (only, election_timeout_ms) = (Some(Trouble::PauseInTurn), 60);
             let small = Plan { nodes: 3, shards: 1, cores: 1, operations: 800, ..usual };
@@ -150,11 +150,11 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         Fault::EndForgotten | Fault::OpenTaken => {
             Plan { shards: 3, cores: 1, buggify: true, ..longer }
         }
-        // A leader must not hear that another one has come after it.
+        // The old leader must not learn of its successor.
         Fault::LeasesToldKept => {
             Plan { only: Some(Trouble::FailoverDeaf), shards: 1, cores: 2, ..longer }
         }
-        // Nothing else parts an old leader from the others better than another timeout.
+        // The timeout change alone separates the old leader from its peers best.
         Fault::ShorterAtOnce => {
             let only = Some(Trouble::PartitionsEnd);
             let (shards, cores, election_timeout_ms) = (1, 1, 1_000);
@@ -168,7 +168,7 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         }
         Fault::HoldersAssumed => Plan { waits: true, ..usual },
         Fault::HeardUnreleased => Plan { tells: true, ..usual },
-        // What was copied must be lost and the copy not: their cores write and send each by itself.
+        // The source must be lost and the copy survive, so they need separate cores.
         Fault::WitnessForgotten => {
             let (only, cores) = (Some(Trouble::PowerCut), 2);
             let wide = Plan { shards: 3, cores, only, buggify: true, ..longer };
@@ -176,7 +176,7 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         }
         Fault::CheckpointUnsynced => Plan { only: Some(Trouble::PowerCut), ..usual },
         Fault::HandoverUndrained => Plan { only: Some(Trouble::Failover), ..usual },
-        // Nothing goes wrong.
+        // No faults.
         Fault::FollowerExpires => {
             Plan { only: Some(Trouble::PartitionsEnd), ending_keys: true, ..usual }
         }
@@ -193,8 +193,7 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             let wide = Plan { shards: 5, cores: 3, clients: 24, buggify: true, ..longer };
             Plan { only: Some(Trouble::Stop), transactions_percent: 100, ..wide }
         }
-        // A node that came leads, and others start with a core that has no shard.
-        // All are elsewhere, and only names lead there.
+        // All nodes change address, and can be found only by host name.
         Fault::NamesForgotten => Plan { only: Some(Trouble::Move), named: true, ..longer },
         Fault::AskersUnseen => Plan { only: Some(Trouble::Move), ..longer },
         // A seed with which every COPY is large, and a leader that is cut off.
@@ -212,18 +211,18 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
     }
 }
 
-/// The same where who was away is sent checkpoints.
+/// Like `plan_to_find`, for bugs that need checkpoint transfers.
 fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
     let killed = Plan { only: Some(Trouble::Kill), nodes: 3, cores: 1, ..usual };
     match fault {
-        // Leads are apart for a while.
+        // Shards have different leaders for a while.
         Fault::SendsOnlyServing => Plan { shards: 3, ..killed },
         Fault::PiecesMixed => Plan { shards: 1, operations: 500, ..killed },
-        // What one shard knows by a checkpoint, another one has yet to be told.
+        // One shard learns an outcome from a checkpoint before another shard knows it.
         Fault::FullAwaitsMarker => Plan { shards: 3, transactions_percent: 100, ..killed },
         Fault::MarkerUnsaid => Plan { shards: 3, cores: 1, transactions_percent: 75, ..usual },
         Fault::OutIgnored => {
-            // Memory is read again only where it cannot be kept.
+            // A shard is rebuilt only if its in-memory state cannot be kept.
             let only = Some(Trouble::PauseInTurn);
             Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..usual }
         }

@@ -106,7 +106,7 @@ impl World {
                 return Err("a connection has lost its script".into());
             }
             (_, Reply::Error(_)) => return Ok(false),
-            // An older leader does not tell what a checkpoint depends on.
+            // An older leader does not report what a checkpoint depends on.
             (Probe::Sums, _) if sum(reply) != 0 && !self.plan.upgrades => {
                 return Err(format!("a read sees half a transaction: {reply:?}"));
             }
@@ -134,7 +134,7 @@ fn read_accounts(rng: &mut Rng) -> String {
     }
 }
 
-/// Of all strings in a reply that are numbers.
+/// Sums the numeric strings in a reply.
 fn sum(reply: &Reply) -> i64 {
     match reply {
         Reply::Bulk(text) => engine::number::parse_i64(text).unwrap_or(0),

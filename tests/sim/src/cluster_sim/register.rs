@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 /// A write, or a read of the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access {
-    /// Nothing before the first write.
+    /// `None` before the first write.
     pub value: Option<u64>,
     pub writes: bool,
     pub asked_ns: u64,
-    /// Never, if it is not known whether it was done.
+    /// `u64::MAX` if the outcome is unknown.
     pub answered_ns: u64,
 }
 
@@ -37,7 +37,7 @@ impl Cluster {
 
 pub fn check(accesses: &[Access]) -> Result<(), String> {
     let mut clusters = collect(accesses);
-    // Of a write that nobody saw and that was never answered, nothing is known.
+    // An unanswered write that was never read constrains nothing.
     clusters.retain(|cluster| cluster.reads > 0 || cluster.first_answer_ns < u64::MAX);
     for access in accesses.iter().filter(|access| !access.writes) {
         let cluster = clusters.iter().find(|cluster| cluster.value == access.value);

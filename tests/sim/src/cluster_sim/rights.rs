@@ -17,24 +17,24 @@ const PROBES: usize = 3;
 const THINK_NS_MAX: u64 = 120_000_000;
 const PATIENCE_NS: u64 = 3_000_000_000;
 const TOKEN_MS: u64 = 120;
-/// A token has ended by then on the slowest clock.
+/// A token has expired by then on the slowest clock.
 const TOKEN_OVER_NS: u64 = TOKEN_MS * 1_250_000;
 
 #[derive(Default)]
 pub struct Rights {
     last: u64,
-    /// The right whose grant was answered, and whether its end was asked for.
+    /// The acknowledged grant, and whether its revocation was sent.
     granted: Option<(u64, bool)>,
-    /// Those whose end was answered.
+    /// Acknowledged revocations.
     revoked: Vec<u64>,
 }
 
 #[derive(Default)]
 pub struct Actor {
     is_operator: bool,
-    /// It checks something other than rights.
+    /// If set, the actor runs this probe instead of checking rights.
     probe: Option<Probe>,
-    /// The right as whose user this connection has logged in.
+    /// The right whose user is logged in on this connection.
     user: Option<u64>,
     /// The time at which its token was made.
     token_ns: Option<u64>,
@@ -42,7 +42,7 @@ pub struct Actor {
     received: Vec<u8>,
 }
 
-/// Commands under way.
+/// Commands in flight.
 struct Step {
     right: u64,
     was_revoked: bool,
@@ -110,7 +110,7 @@ impl World {
         }
     }
 
-    /// A grant in doubt is never used. An end in doubt is repeated.
+    /// A grant in doubt is never used. A revocation in doubt is repeated.
     fn next_change(&mut self) -> (u64, Vec<String>) {
         self.rights.last += u64::from(self.rights.granted.is_none());
         let n = self.rights.last;
@@ -202,7 +202,7 @@ impl World {
         } else if !actor.is_operator {
             actor.user = Some(n);
             self.outcome.revoked_tried += usize::from(step.was_revoked);
-            // A lease on the users outlives its time where a clock has leapt.
+            // After a clock jump, the lease on the users may last too long.
             let is_certain = step.asked_ns >= self.history.leases_hold_ns();
             if step.was_revoked && error.is_none() && is_certain {
                 return Err(format!("right {n} was taken away, and works for client {client}"));

@@ -8,13 +8,13 @@ use server::mesh::members::MembersOrder;
 use super::machine::State;
 use super::world::{Event, World};
 
-/// Machines that are refused are noticed by then.
+/// The operator notices a refused start within this time.
 const NOTICED_NS_MAX: u64 = 1_000_000_000;
 const ASK_NS_MAX: u64 = 200_000_000;
 
 impl World {
-    /// A bit of the log that later records call durable, or of a checkpoint. Those whose disks stay
-    /// as they are must be a majority, whatever becomes of the others.
+    /// Flips a bit in a checkpoint, or in a log record that later records mark durable. A majority
+    /// of the disks stays intact.
     pub fn rot(&mut self, machine: usize) {
         let rotten = self.machines.iter().filter(|machine| machine.is_rotten).count();
         let most = match self.plan.spreads {
@@ -47,10 +47,10 @@ impl World {
         self.history.note(self.now_ns, || format!("a bit of node {} flips: {what}", machine + 1));
     }
 
-    /// A start of a node with flipped bits was refused: it says where.
+    /// Handles a corrupt node's refused start. The error must locate the corruption.
     pub fn lose_rotten(&mut self, machine: usize, why: &str) -> Result<(), String> {
         let in_file = why.contains(" at offset ") && why.contains(".log");
-        // Of the checkpoints themselves a start tells before it looks into the logs.
+        // Startup reports corrupt checkpoints before it reads the logs.
         let in_checkpoint = why.contains("no valid checkpoint") || why.contains(".ckpt");
         if !in_file && !in_checkpoint {
             return Err(format!("a start is refused, and does not say where: {why}"));
@@ -64,7 +64,7 @@ impl World {
         Ok(())
     }
 
-    /// The operator takes it out, and then has another machine join.
+    /// The operator removes the machine, then adds a new one.
     pub fn replace(&mut self, machine: usize) {
         let members = self.members();
         if !members.is_empty() && !members.contains(&machine) {

@@ -47,7 +47,7 @@ impl World {
             || !matches!(kind, Trouble::OldDirectory | Trouble::Rot | Trouble::Wipe)
     }
 
-    /// With the first node that has split, the shards of the world are the new ones.
+    /// Adopts the new shard count once the first node has split.
     pub fn note_split(&mut self, machine: usize) {
         let count = self.machines[machine].shards();
         if count > self.plan.shards {
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// After each turn. Troubles seldom meet the few turns of a split, so they are brought there.
+    /// Runs after each turn. Random faults rarely hit the brief split, so this injects some.
     pub fn look_at_split(&mut self, machine: usize) {
         let own = &self.machines[machine];
         let first = own.node().and_then(|node| node.core(0).see().members(0));
@@ -78,7 +78,7 @@ impl World {
     }
 }
 
-/// The disk that a start makes of this one. `tests/tests/server/splits` cuts the power in between.
+/// Splits a disk as startup does. `tests/tests/server/splits` tests power cuts during this.
 pub fn split_disk(config: &Config, mut old: Disk, plan: SplitPlan) -> Result<Disk, String> {
     let before = Identity { split: Some(plan.clone()), ..identity_of(config) };
     let recovered = recover_disk_of(config, &before, &mut old, Hasher64::new([1; 4]))?;

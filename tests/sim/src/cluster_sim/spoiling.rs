@@ -6,15 +6,15 @@ use super::nodes::{EIO, ENOSPC};
 use super::world::World;
 
 const SPOILS_NS_MAX: u64 = 20_000_000_000;
-/// What failed is not begun again before: a second, less what a clock is fast.
+/// Shortest retry delay: one second, less clock drift.
 const RETRY_NS_MIN: u64 = 950_000_000;
 
-/// Of operations on checkpoints' files.
+/// A period of injected checkpoint I/O errors.
 #[derive(Clone, Copy, Debug)]
 pub struct Spoiling {
     until_ns: u64,
     errno: i32,
-    /// Of a hundred, so many fail.
+    /// Share of operations that fail.
     percent: u64,
 }
 
@@ -26,7 +26,7 @@ impl World {
         self.machines[machine].spoiling = Some(Spoiling { until_ns, errno, percent });
     }
 
-    /// The error that an operation ends with, if it is one on a checkpoint and fails.
+    /// The errno to inject into a checkpoint operation, if any.
     pub fn spoils(
         &mut self,
         machine: usize,
@@ -51,7 +51,7 @@ impl World {
         Ok(Some(spoiling.errno))
     }
 
-    /// A file that could not be made is not made again at once.
+    /// Checks that a failed checkpoint file is not recreated too soon.
     fn look_at_retry(&self, machine: usize, core: u16, operation: u64) -> Result<(), String> {
         let own = &self.machines[machine];
         let Some(node) = own.node() else { return Ok(()) };
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// No member's last checkpoint has failed, where that went wrong on purpose.
+    /// Whether all members have recovered from injected checkpoint errors.
     pub fn are_checkpoints_well(&self) -> bool {
         let failed = |machine: &Machine| {
             let node = machine.node();
@@ -90,12 +90,12 @@ mod tests {
     use crate::sim::node::Node;
 
     const SPOILT_NS: u64 = 12_000_000_000;
-    /// Of one core: after one second, two, four; and the first one.
+    /// Per core: the first attempt, and retries after 1, 2 and 4 seconds.
     const FAILURES_MAX: usize = 4;
     const UNDER_WAY_MAX: u64 = 64;
 
-    /// A follower was away for longer than the others remember, and cannot write what it is sent.
-    /// Returns how many operations failed; nothing if the others remember all that it lacks.
+    /// A lagging follower cannot write the checkpoints that it receives. Returns the number of
+    /// failed operations, or `None` if it caught up without a checkpoint.
     fn spoil_follower(seed: u64) -> Result<Option<usize>, String> {
         let only = Some(Trouble::PartitionsEnd);
         let plan = Plan { nodes: 3, shards: 1, cores: 1, operations: 1_000, only, ..plan(seed) };
@@ -118,7 +118,7 @@ mod tests {
             let node = world.machines[machine].node()?;
             node.core(0).see().replica(0).map(|seen| seen.last.0)
         };
-        // One that has caught up still lacks what is under way.
+        // Even a current follower lacks the entries in flight.
         if last(2).map(|last| last + UNDER_WAY_MAX) >= last(0).min(last(1)) {
             return Ok(None);
         }
@@ -134,13 +134,12 @@ mod tests {
         (0..20).filter_map(|seed| spoil_follower(seed).unwrap()).take(6).collect()
     }
 
-    /// And one that takes them again at once, or rather as soon as its leader sends them again,
-    /// fails more often than that.
+    /// Also checks that a follower without backoff exceeds the limit.
     #[test]
     #[ignore = "a long search"]
     fn a_follower_that_cannot_write_checkpoints_is_sent_them_more_and_more_rarely() {
         let patient = failures();
-        // Each fails, and its removal too; those of its own follow each other after ten seconds.
+        // Each attempt and its cleanup fail. Local checkpoints retry every ten seconds.
         assert!(patient.iter().all(|count| *count <= 2 * FAILURES_MAX + 4), "{patient:?}");
         assert!(patient.iter().sum::<usize>() >= 12, "{patient:?}");
         plant(Some(Fault::SpoiltAtOnce));

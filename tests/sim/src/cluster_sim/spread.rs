@@ -11,14 +11,14 @@ use server::replica::shard::Standing;
 use super::world::{Event, World};
 
 const PERIOD_NS: u64 = 500_000_000;
-/// Shards move one after the other, and a checkpoint that broke off is given up after 20 s.
+/// Shards move one at a time, and an interrupted checkpoint transfer times out after 20 s.
 const PLACED_NS_MAX: u64 = 120_000_000_000;
 
 /// What the operator wants.
 pub struct Operator {
     rng: Rng,
     wants_together: bool,
-    /// It has stopped to give random orders, and sees to what it wants.
+    /// Random orders have ended; the operator only pursues its goal.
     is_steady: bool,
 }
 
@@ -79,8 +79,8 @@ impl World {
         (self.operator.is_steady, self.operator.wants_together) = (true, false);
     }
 
-    /// The faults have ceased. The shards come to their places, are read there, also after a start
-    /// of all nodes, and then come together.
+    /// After the faults: awaits placement and reads all shards, repeats that after a full restart,
+    /// then returns to one leader.
     pub fn end_spread(&mut self) -> Result<(), String> {
         self.keep_spread();
         for is_again in [false, true] {
@@ -108,7 +108,7 @@ impl World {
         self.see(machine, shard)?.members(shard)
     }
 
-    /// Nobody comes or goes, and each shard is as the roster wants it.
+    /// Whether membership is stable and each shard is placed as the roster specifies.
     pub fn is_placed(&self) -> bool {
         let Some(roster) =
             self.roster().filter(|it| it.layout.is_spread() && it.layout.is_balanced)
@@ -123,7 +123,7 @@ impl World {
             && self.shards().all(|shard| self.is_shard_placed(roster, shard).is_some())
     }
 
-    /// It has its replicas, which are equal. The other nodes have nothing of it.
+    /// `Some` if the shard's replicas are equal, and no other node has its data.
     fn is_shard_placed(&self, roster: &Roster, shard: u16) -> Option<()> {
         let all = self.members();
         let serves = |machine: &usize| {
@@ -149,8 +149,7 @@ impl World {
     }
 }
 
-/// The words of an operation where leaders may be spread: the keys of one pair share a slot, and so
-/// do those of the tally.
+/// Adds hash tags for spread leaders: one pair's keys share a slot, as do the tally's.
 pub fn with_tags(words: &str) -> String {
     let tag = |word: &str| match word {
         "a1" | "b1" => format!("{{pair}}{word}"),

@@ -13,11 +13,11 @@ use crate::sim::node::Waiting;
 const SEEDS: u64 = 16;
 /// Several in each shard.
 const KEYS: usize = 30;
-/// The node holds its lease for longer, and its checkpoints are not there by then.
+/// A TTL that expires within the lease, before the checkpoints finish.
 const KEY_MS: &str = "100";
 const STOP_NS_MAX: u64 = 8_000 * MS;
 
-/// Keys end while it stops and has yet to make checkpoints of some shards.
+/// Keys expire while the stopping node still has shards to checkpoint.
 fn stop_alone(seed: u64) -> Result<(), String> {
     let (nodes, shards, cores, kinds) = (3, 3, 1, 0);
     let mut world = World::new(Plan { nodes, shards, cores, kinds, ..plan(seed) })?;
@@ -35,7 +35,7 @@ fn stop_alone(seed: u64) -> Result<(), String> {
     for other in others(primary) {
         world.stop(other, false, STOP_NS_MAX);
     }
-    // Until the node has heard of that.
+    // Let the leader notice.
     world.run_for(10 * MS)?;
     let stops = world.outcome.stops;
     world.add_to_all(primary, || Waiting::Shutdown);

@@ -14,21 +14,21 @@ use super::wires::End;
 use super::world::World;
 
 const SEEDS: u64 = 12;
-/// One of these shows that the rule is needed: that takes more than that it comes to be.
+/// Exposing the planted bug takes more seeds than reaching the scenario.
 const PLANTED_SEEDS: Range<u64> = 50..500;
 const ELECTION_NS_MAX: u64 = 5_000 * MS;
 const HALVES_NS: u64 = 40 * MS;
 const AWAY_NS: u64 = 6_000 * MS;
-/// Less than a node waits until it stands for election.
+/// Shorter than the election timeout.
 const STANDS_NS: u64 = 200 * MS;
 
-/// Who led a shard last, and in which term.
+/// A shard's latest term and leader.
 fn leader_of(world: &World, shard: u16) -> Option<(u64, usize)> {
     let of_shard = world.leaders.range((shard, 0)..=(shard, u64::MAX));
     of_shard.map(|((_, term), machine)| (*term, *machine)).next_back()
 }
 
-/// What a core says to other nodes does not arrive any more.
+/// Stalls a core's peer connections.
 fn silence(world: &mut World, machine: usize, core: u16) -> Vec<u64> {
     let mut silenced = world.wires.of_machine(machine);
     silenced.retain(|id| {
@@ -51,9 +51,9 @@ fn silence(world: &mut World, machine: usize, core: u16) -> Vec<u64> {
     silenced
 }
 
-/// The first shard's parts are lost with the primary, the second one's are there. Of the next
-/// leader's first entry in the first shard, which stands where a part had been, a follower knows
-/// by its checkpoint only, and it is the one that has to settle all that. Whether that came to be.
+/// The leader dies with transaction parts replicated in shard 1 but not in shard 0. Its successor's
+/// first entry takes a lost part's index. A follower that has this entry only in a checkpoint must
+/// then resolve the transactions. Returns whether the seed reached this scenario.
 fn lose_halves(seed: u64) -> Result<bool, String> {
     let (nodes, shards, cores, operations) = (3, 2, 2, 1_000);
     let (kinds, transactions_percent) = (0, 100);

@@ -14,17 +14,17 @@ use super::world::{Event, World};
 use crate::sim::client::Reply;
 use crate::sim::node::Waiting;
 
-/// Clients wait so long for an answer, or less: some hardly, some longer than an election takes.
+/// Scales of client timeouts: one short, one longer than an election.
 const PATIENCE_NS_MAX: [u64; 2] = [150_000_000, 1_000_000_000];
 const PIPELINE_MAX: u64 = 3;
 /// About as long as a hand-over.
 const HESITATION_NS: u64 = 20_000_000;
-/// Longer than some clients have patience; 0 is for ever.
+/// Longer than some client timeouts. A WAIT timeout of 0 blocks forever.
 const WAIT_MS_MAX: u64 = 400;
-/// Keys that end by themselves, and when at most.
+/// The number of keys with a TTL, and the longest TTL.
 const ENDING_KEYS: u64 = 8;
 const KEY_MS_MAX: u64 = 2_000;
-/// Reads of a follower by one connection.
+/// Follower reads per connection.
 const READS_MAX: u64 = 30;
 /// Between the ports of a machine's cores: more than there are machines.
 pub const PORT_STEP: u16 = 100;
@@ -55,7 +55,7 @@ impl World {
                 Some(operation) => operation,
                 None if script || self.left == 0 => break,
                 None => {
-                    // Reads of followers do not count: they go on whatever happens.
+                    // Follower reads do not count: they succeed even without a leader.
                     let reader = own.reader;
                     self.left -= usize::from(!reader);
                     own.reads_left -= u64::from(reader && own.reads_left > 0);
@@ -82,7 +82,7 @@ impl World {
             };
             self.ask(client, operation);
             if matches!(operation, Operation::WatchIncrement { .. }) {
-                // The next ones would come between its steps.
+                // Further operations would land between its two steps.
                 return self.await_answers(client);
             }
         }
@@ -93,10 +93,10 @@ impl World {
         self.await_answers(client);
     }
 
-    /// Now and then a client says that it asks no more, before it has an answer.
+    /// Sometimes half-closes the connection with replies pending.
     fn end_side(&mut self, client: usize) {
         let own = &mut self.clients[client];
-        // Not from what decides the rest.
+        // A separate generator, so that other draws are unaffected.
         let drawn = Rng::new(self.plan.seed ^ own.connection << 32).below(4);
         if let Some(wire) = own.wire.filter(|_| self.plan.ends && drawn == 0) {
             own.ended = true;
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// One that listens does so again wherever it gets to.
+    /// Reconnects and resubscribes a disconnected listener.
     fn listen(&mut self, client: usize) {
         if self.clients[client].wire.is_some() || !self.connect_client(client) {
             return;
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// Takes what a listener hears. False if it is to go elsewhere.
+    /// Records a subscriber's messages. Returns false if it must try another node.
     fn on_heard(&mut self, client: usize, bytes: &[u8]) -> Result<bool, String> {
         let Some(told) = self.clients[client].on_bytes_heard(bytes)? else { return Ok(false) };
         for (list, value) in told {
@@ -143,11 +143,11 @@ impl World {
         self.after(delay_ns, Event::Patience { client, connection, answers });
     }
 
-    /// Now and then: whether nodes have what was written before.
+    /// Sometimes sends WAIT.
     fn ask_for_nodes(&mut self, client: usize) {
         let own = &self.clients[client];
-        // Whose script ends is not to have anything under way.
-        // Some ask for more nodes than there are, for ever.
+        // A script must end with nothing in flight, and a WAIT for too many nodes may block
+        // forever.
         let asks = self.plan.waits && !own.reader && !own.scripted && !self.patient;
         if asks && self.rng.below(3) == 0 {
             let nodes = 1 + self.rng.below(self.plan.nodes);
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// Now and then: of keys that end by themselves.
+    /// Sometimes writes or reads a key with a TTL.
     fn ask_for_a_while(&mut self, client: usize) {
         let own = &self.clients[client];
         let asks = self.plan.ending_keys && !own.reader && !own.scripted;
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Now and then: something that others hear of.
+    /// Sometimes pushes a value and publishes it.
     fn tell(&mut self, client: usize) {
         let own = &self.clients[client];
         let tells = self.plan.tells && !own.reader && !own.scripted;
@@ -211,7 +211,7 @@ impl World {
         });
         let bytes = operation.encode(&mut self.rng, self.plan.spreads);
         let bytes = match operation {
-            // A balance has more digits than a number of Lua.
+            // A balance exceeds the precision of a Lua number.
             Operation::Transaction(super::transaction::Transaction::Move { .. }) => bytes,
             // A script that does not name its key may fail alone, and the others run.
             _ if self.plan.spreads && operation.reply_count() > 1 => bytes,
@@ -231,7 +231,7 @@ impl World {
         });
     }
 
-    /// Whether it is connected, perhaps just now. Otherwise it tries another machine in a while.
+    /// Connects if necessary. On failure, schedules another attempt and returns false.
     pub fn connect_client(&mut self, client: usize) -> bool {
         if self.clients[client].wire.is_some() {
             return true;
@@ -277,7 +277,7 @@ impl World {
         true
     }
 
-    /// It goes to that machine, or any.
+    /// Schedules a reconnect to `to`, or to a random machine.
     fn move_client(&mut self, client: usize, to: Option<usize>) {
         let machine = to.unwrap_or_else(|| self.rng.below(self.machines.len() as u64) as usize);
         self.clients[client].machine = machine.min(self.machines.len() - 1);
@@ -285,7 +285,7 @@ impl World {
         self.after(delay_ns, Event::Step { client });
     }
 
-    /// Its connection is no more: of what it has asked nothing is known.
+    /// Handles a lost connection: operations in flight have unknown outcomes.
     fn lose_client(&mut self, client: usize) {
         for asked in self.clients[client].forget() {
             self.leave_unknown(client, &asked);
@@ -296,13 +296,13 @@ impl World {
         if let Some(operation) = asked.operation {
             self.outcome.unknown += 1;
             self.ask_again(client, operation);
-            // Until something is written there is no end.
+            // The run continues until a write succeeds.
             let goes_on = self.calm && self.written_ns.is_none();
             self.left += usize::from(goes_on && !self.clients[client].reader);
         }
     }
 
-    /// What a client must know is asked again.
+    /// Retries a scripted operation.
     fn ask_again(&mut self, client: usize, operation: Operation) {
         if self.clients[client].scripted {
             match self.plan.spreads {
@@ -337,7 +337,7 @@ impl World {
         self.leave_node(client, None);
     }
 
-    /// It begins anew, elsewhere perhaps.
+    /// Disconnects the client, which reconnects to a random machine.
     pub fn drop_client(&mut self, client: usize) {
         self.leave_node(client, None);
     }
@@ -418,7 +418,7 @@ impl World {
         text.ends_with(&format!(":{port}")).then_some(()).ok_or(format!("not core {home}: {text}"))
     }
 
-    /// Returns why it was refused, if that is because of where it was asked.
+    /// Records a reply. Returns its error if the client should try another node.
     fn on_answer(&mut self, client: usize, asked: &Asked) -> Result<Option<String>, String> {
         if asked.replies.iter().any(|reply| matches!(reply, Reply::Error(text) if text == IN_DOUBT))
         {
@@ -481,7 +481,7 @@ fn think_ns(rng: &mut Rng) -> u64 {
     rng.below(most_ns)
 }
 
-/// `READONLY This node follows node 2. …` or `MOVED 7 host:2`: the machine that is.
+/// The machine named by `READONLY This node follows node 2. …` or `MOVED 7 host:2`.
 fn named_node(text: &str) -> Option<usize> {
     let (_, rest) = if text.starts_with("MOVED ") {
         text.rsplit_once(':')?

@@ -10,7 +10,7 @@ use super::planted::{KEPT, SEEDS_MAX, try_seed};
 use super::register::{Access, check};
 use super::world::{World, run};
 
-/// With what else a seed decides.
+/// The base plan plus the options drawn from the seed.
 fn full_plan(seed: u64) -> Plan {
     let (election_timeout_ms, retimed) = Plan::timeouts_of(seed);
     let (buggify, upgrades) = (Plan::buggifies(seed), Plan::upgrades_of(seed));
@@ -34,7 +34,7 @@ fn caches_and_notifications_agree_with_the_leader() {
     assert!(compared.sum::<usize>() > 40);
 }
 
-/// What the seeds of the tests meet is asked for too: troubles that never come would prove nothing.
+/// Also asserts coverage: faults that never occur would prove nothing.
 #[test]
 #[ignore = "a long search"]
 fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {
@@ -63,7 +63,7 @@ fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {
     assert!(sum.rot_refused > 0 && sum.replaced > 0, "{sum}");
     assert!(sum.wall_leaps > 0 && sum.leaps > 0 && sum.doubtful_reads > 0, "{sum}");
     assert!(sum.spoilt > 0, "{sum}");
-    // Each kind comes, and an outcome says so.
+    // Every kind of fault occurred.
     let never = Trouble::ALL.iter().zip(sum.troubles).filter(|(_, times)| *times == 0);
     assert_eq!(never.map(|(kind, _)| kind).collect::<Vec<_>>(), [] as [&Trouble; 0]);
 }
@@ -90,8 +90,7 @@ fn clients_that_follow_moved_lose_nothing() {
     assert!(sum.redirected > 100 && sum.in_doubt > 0 && sum.follower_reads > 100, "{sum}");
 }
 
-/// A machine seldom has an old directory at hand, and a run in which it has is long: so it is asked
-/// for by itself.
+/// This fault needs a long run and rarely completes in a mix, so it is tested alone.
 #[test]
 fn old_directories_are_put_back() {
     let mut sum = Outcome::default();
@@ -108,8 +107,8 @@ fn old_directories_are_put_back() {
     panic!("{sum}");
 }
 
-/// Programs of three versions, one after the other and back again, and the version raised now and
-/// then: no node takes what its program does not apply, and none that was raised is lost.
+/// Under upgrades, downgrades and version raises, no node accepts a version that its binary lacks,
+/// and no raise is lost.
 #[test]
 #[ignore = "a long search"]
 fn versions_are_raised_while_programs_change() {
@@ -125,8 +124,7 @@ fn versions_are_raised_while_programs_change() {
     println!("{sum}");
 }
 
-/// Nodes stop in good order and hand over, nothing else goes wrong: who is cut off has asked what
-/// was not done.
+/// With only graceful stops and hand-overs, a request cut off by a disconnect had no effect.
 #[test]
 #[ignore = "a long search"]
 fn a_planned_end_leaves_no_write_in_doubt() {
@@ -149,8 +147,8 @@ fn a_planned_end_leaves_no_write_in_doubt() {
     }
 }
 
-/// Every rare way is one that some run takes; the loss of a piece of a checkpoint takes longer to
-/// show than a test may, and [`Point::LinkFull`] loses them too.
+/// Every buggify point fires in some run. `PieceLost` is exempt: it takes too long, and
+/// [`Point::LinkFull`] loses checkpoint pieces too.
 #[test]
 #[ignore = "a long search"]
 fn every_rare_way_is_taken() {
@@ -170,8 +168,7 @@ fn every_rare_way_is_taken() {
     panic!("never taken: {never:?}");
 }
 
-/// Rare: a new primary finds transactions of which the one before had brought only some parts to a
-/// majority.
+/// Rare: a new leader finds transactions that its predecessor committed only in part.
 #[test]
 fn what_a_lost_primary_left_half_done_is_voided() {
     let voids = |seed| {
@@ -184,9 +181,8 @@ fn what_a_lost_primary_left_half_done_is_voided() {
     assert!((0..SEEDS_MAX).any(|seed| voids(seed) > 0));
 }
 
-/// What seeds found once is found again when its rule is switched off: here, and in
-/// [`super::transfers`], [`super::takeovers`] and [`super::stops`]. This seed does so still: cores
-/// without a shard had not heard of a node, where rare ways are taken.
+/// Past failures are kept as planted bugs: here, and in [`super::transfers`], [`super::takeovers`]
+/// and [`super::stops`]. With this seed and buggify, cores without a shard did not learn of a node.
 #[test]
 fn a_seed_that_once_failed_does_not() {
     let found = Plan {
@@ -214,7 +210,7 @@ fn a_seed_gives_the_same_run_again() {
     }
 }
 
-/// A kind of troubles that comes behind the others moves no other one, and no run that has none.
+/// Appending a fault kind changes neither the other weights nor the runs that omit it.
 #[test]
 fn one_more_kind_of_troubles_moves_nothing_else() {
     let mut absent = 0;
@@ -238,9 +234,9 @@ fn every_fault_has_its_test() {
     assert!(Fault::OF_CLUSTERS.iter().chain(&Fault::OF_SPREAD).all(has_one));
 }
 
-/// What a copy was made of does not take part in its transaction: no client is told anything wrong
-/// of any key alone, nor of keys that are always written together. Only the graph of several keys
-/// finds this: it is looked at last, when replicas were equal and each key's history was right.
+/// The bug leaves a COPY's source out of its transaction. Single keys and pairs still look valid,
+/// so only the dependency graph finds it. That check runs last, after replica comparison and the
+/// per-key checks.
 #[test]
 fn copies_of_what_was_lost_are_found_by_the_graph_of_several_keys() {
     let kept = KEPT.iter().find(|(fault, _)| *fault == Fault::WitnessForgotten);
@@ -250,9 +246,9 @@ fn copies_of_what_was_lost_are_found_by_the_graph_of_several_keys() {
     assert!(finding.what.starts_with("several keys: "), "{finding:?}");
 }
 
-/// Whether some order of the operations is right, by trying all.
+/// Brute-force reference: tries every order.
 fn is_linearizable(left: &[Access], value: Option<u64>) -> bool {
-    // What was never answered need not have been.
+    // Unanswered writes need not have taken effect.
     if left.iter().all(|access| access.writes && access.answered_ns == u64::MAX) {
         return true;
     }

@@ -9,9 +9,9 @@ use super::world::{Event, World};
 const PERIOD_NS: u64 = 3_000_000_000;
 
 pub struct Timeouts {
-    /// What a start gets.
+    /// The election timeout for nodes that boot now.
     pub now_ms: u64,
-    /// Of this alone: see [`Plan::timeouts_of`].
+    /// A separate generator: see [`Plan::timeouts_of`].
     rng: Rng,
 }
 
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// What was begun is brought to its end.
+    /// Restarts the nodes that still have an old timeout.
     pub fn retime_the_rest(&mut self) {
         (0..self.machines.len()).for_each(|machine| self.retime_one(machine));
     }

@@ -13,10 +13,10 @@ const LISTS: u64 = 4;
 const ACCOUNTS: u64 = 3;
 const SETS: u64 = 2;
 const COPIES_READ_MAX: u64 = 3;
-/// Of a bank, whose accounts are others than those of the next: 3^36 is within 63 bits.
+/// Transfers per bank, each bank with its own accounts: 3^36 fits in 63 bits.
 const MOVES_MAX: u64 = 36;
 
-/// Some of the lists.
+/// A bit set of lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Lists(u8);
 
@@ -29,7 +29,7 @@ impl Lists {
         self.0.count_ones() as usize
     }
 
-    /// So many of those that are not among `others`, or all there are.
+    /// Up to `count` random lists that are not in `others`.
     fn random(rng: &mut Rng, count: u64, others: Lists) -> Lists {
         let mut left: Vec<u64> = (0..LISTS).filter(|list| others.0 & 1 << list == 0).collect();
         let count = count.min(left.len() as u64);
@@ -44,36 +44,36 @@ impl fmt::Debug for Lists {
     }
 }
 
-/// With MULTI where it takes more than one command.
+/// A multi-key operation, wrapped in MULTI if it has several commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transaction {
     /// RPUSH of the tag to some lists, and LRANGE of others.
     Append { tag: u64, to: Lists, of: Lists },
-    /// DECRBY and INCRBY of what no other move moves.
+    /// DECRBY and INCRBY of an amount unique in the bank.
     Move { number: u64, from: u64, to: u64 },
     /// MGET of all accounts of a bank.
     Audit { bank: u64 },
-    /// SADD of what is added only once.
+    /// SADD of a unique member.
     Add { sets: u64, member: u64 },
-    /// SMOVE, which is asked for only once.
+    /// SMOVE, at most once per member.
     Shift { sets: u64, member: u64 },
     /// SMEMBERS of both sets.
     Members { sets: u64 },
-    /// COPY of a list to a key of its own: what it saw shows even if it was never answered.
+    /// COPY of a list to a new key, which reveals the read even if the reply is lost.
     Copy { number: u64 },
     /// LRANGE of copies.
     Copies { first: u64, count: u64 },
 }
 
-/// What is asked in a run.
+/// Generates a run's multi-key operations.
 pub struct Transactions {
-    /// Of a hundred operations.
+    /// Share of all operations.
     percent: u64,
-    /// Of these alone: a run without them is as it was before there were any.
+    /// A separate generator, so that other draws are unaffected.
     rng: Rng,
     moves: u64,
     copies: u64,
-    /// Members that nobody has tried to shift.
+    /// Members without an SMOVE so far.
     members: Vec<(u64, u64)>,
 }
 
@@ -83,7 +83,7 @@ impl Transactions {
         Transactions { percent, rng, moves: 0, copies: 0, members: Vec::new() }
     }
 
-    /// Now and then one is asked for, instead of something else.
+    /// Returns a transaction in `percent` of the calls.
     pub fn draw(&mut self, tag: u64, writes_percent: u64) -> Option<Transaction> {
         if self.percent == 0 || self.rng.below(100) >= self.percent {
             return None;
@@ -139,7 +139,7 @@ impl Transactions {
         self.moves / MOVES_MAX + 1
     }
 
-    /// Reads of everything that they change.
+    /// Reads of all keys that transactions write.
     pub fn audit(&self) -> Vec<Transaction> {
         if self.percent == 0 {
             return Vec::new();
@@ -158,7 +158,7 @@ impl Transaction {
         !self.puts().is_empty()
     }
 
-    /// What it does to what, if it is done: nothing else does the same.
+    /// The elements written on success, each unique to this transaction.
     pub fn puts(&self) -> Vec<(Object, u64)> {
         match *self {
             Transaction::Append { tag, to, .. } => {
@@ -178,7 +178,7 @@ impl Transaction {
         }
     }
 
-    /// As [`Transaction::puts`] of one that has seen this: what is not there does not go anywhere.
+    /// Like [`Transaction::puts`], but empty if `sights` show that the source was missing.
     pub fn puts_having_seen(&self, sights: &[(Object, Sight)]) -> Vec<(Object, u64)> {
         let puts = match self {
             Transaction::Copy { .. } => sights.is_empty(),
@@ -229,7 +229,7 @@ impl Transaction {
         if commands > 1 { commands + 2 } else { 1 }
     }
 
-    /// What its last reply says.
+    /// Parses the last reply into observations.
     pub fn read(&self, reply: &Reply) -> Result<Vec<(Object, Sight)>, String> {
         let wrong = || format!("{self:?} was answered {reply:?}");
         let parts = match reply {
@@ -332,7 +332,7 @@ fn amount_of(number: u64) -> i64 {
     3_i64.pow((number % MOVES_MAX) as u32)
 }
 
-/// What was done to an account that has so much: its digits are -1, 0 and 1.
+/// Decodes a balance into its transfers, as balanced ternary.
 fn moves_of(bank: u64, mut balance: i64) -> Vec<u64> {
     let mut moves = Vec::new();
     for number in bank * MOVES_MAX.. {

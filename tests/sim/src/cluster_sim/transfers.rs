@@ -19,27 +19,25 @@ use crate::sim::files::PIECE_BYTES;
 use crate::sim::node::Waiting;
 
 const SEEDS: u64 = 6;
-/// Where once is seldom enough.
+/// Repetitions of a scenario that one attempt rarely reaches.
 const ROUNDS: usize = 8;
 /// Bytes of values, so that a checkpoint goes in several pieces.
 const VALUE_BYTES: usize = 20_000;
-/// A checkpoint is there before the next one is made.
+/// Fast enough to transfer a checkpoint before the next is made.
 const BYTES_PER_SECOND: u64 = 64 << 20;
-/// In this time more is written than is remembered.
+/// Downtime in which more is written than the leader retains.
 const AWAY_NS: u64 = 1_500 * MS;
-/// Until a checkpoint begins to come.
+/// Timeout for a transfer to begin.
 const BEGIN_NS_MAX: u64 = 8_000 * MS;
-/// Until a node has what the others have.
 const CAUGHT_UP_NS_MAX: u64 = 10_000 * MS;
 const PART: &str = "a part of a checkpoint";
-/// Kept in memory of a node that is to remember everything.
+/// A catch-up buffer that retains every entry.
 const ALL_BYTES: usize = 1 << 26;
 
-/// What happens; nothing if what it is about did not come to be with this seed. An error says what
-/// was not as it should be.
+/// Returns whether the seed reached the intended situation, or the violation found.
 type Scenario = fn(&mut World) -> Result<bool, String>;
 
-/// Three nodes that remember little, one shard, and clients that write all the time.
+/// Three nodes with little log retention, one shard, and clients that write all the time.
 fn begin(seed: u64) -> Result<World, String> {
     let (nodes, shards, cores, operations) = (3, 1, 1, usize::MAX / 2);
     let kinds = 0;
@@ -53,21 +51,21 @@ fn begin(seed: u64) -> Result<World, String> {
     world.run_for(AWAY_NS)?;
     let (machine, mut rng) = (leader(&world), Rng::new(seed));
     for key in ["first", "second", "third"] {
-        // Letters of which a checkpoint cannot make less.
+        // Random letters resist compression.
         let letters = (0..VALUE_BYTES).map(|_| char::from(b'a' + rng.below(26) as u8));
         ask_once(&mut world, machine, &[&["SET", key, &letters.collect::<String>()]]);
     }
     Ok(world)
 }
 
-/// A follower that was away, and is sent a checkpoint of which it has a part: the sender has heard
-/// of the first piece once the second is there.
+/// Runs until a lagging follower has part of a checkpoint, and returns the follower. The second
+/// piece's arrival proves that the first was acknowledged.
 fn send_part(world: &mut World) -> Result<usize, String> {
     let follower = others(leader(world))[0];
     world.stop(follower, false, AWAY_NS);
     world.run_until(BEGIN_NS_MAX, PART, |world| {
         let own = &world.machines[follower];
-        // It makes some of its own, which go no further than it has come.
+        // The follower's own checkpoints never exceed its applied index.
         let is_sent = |name: &str| {
             let finished = name.strip_suffix(".new").and_then(parse_name);
             finished.is_some_and(|(_, at)| at > seen(own).applied)
@@ -84,7 +82,7 @@ fn send_part(world: &mut World) -> Result<usize, String> {
     Ok(follower)
 }
 
-/// It has what who leads has now, soon.
+/// Waits until the machine has applied the leader's current last entry.
 fn await_caught_up(world: &mut World, machine: usize) -> Result<(), String> {
     let last = seen(&world.machines[leader(world)]).last;
     world.run_until(CAUGHT_UP_NS_MAX, "what the others have", |world| {
@@ -95,14 +93,14 @@ fn await_caught_up(world: &mut World, machine: usize) -> Result<(), String> {
 
 fn the_receiver_starts_again(world: &mut World) -> Result<bool, String> {
     let follower = send_part(world)?;
-    // Else another checkpoint would come instead.
+    // Stop writing, or a newer checkpoint would be sent instead.
     world.left = 0;
     world.stop(follower, true, MS);
     world.run_for(2 * MS)?;
     await_caught_up(world, follower).map(|()| true)
 }
 
-/// It leads again and sends another one: nobody else can, as the third node stands still.
+/// The sender is re-elected, since the third node is paused, and sends another checkpoint.
 fn the_sender_starts_again(world: &mut World) -> Result<bool, String> {
     let follower = send_part(world)?;
     let sender = leader(world);
@@ -116,8 +114,8 @@ fn the_sender_starts_again(world: &mut World) -> Result<bool, String> {
     await_caught_up(world, follower).map(|()| true)
 }
 
-/// The sender goes away. The third node brings the receiver up to date from its memory, and hands
-/// over to it; then the one that has sent lacks what only a checkpoint of the receiver has.
+/// The sender stops. The third node catches the receiver up from memory, and hands over to it. The
+/// old sender then needs a checkpoint from the receiver.
 fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
     let sender = leader(world);
     for machine in others(sender) {
@@ -130,7 +128,7 @@ fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
         return Ok(false);
     }
     let follower = match send_part(world) {
-        // The sender has remembered all that it lacked.
+        // The follower caught up without a checkpoint.
         Err(what) if what.starts_with(PART) => return Ok(false),
         sent => sent?,
     };
@@ -151,8 +149,8 @@ fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
     await_caught_up(world, sender).map(|()| true)
 }
 
-/// What it confirms does not arrive, and then some entries do not arrive either: it is taken to
-/// lack all that it has not confirmed.
+/// The follower's acknowledgements are lost, then some entries too. The leader assumes that it
+/// lacks all unacknowledged entries.
 fn the_receiver_has_come_further(world: &mut World) -> Result<bool, String> {
     for machine in 0..3 {
         world.machines[machine].config.catch_up_memory_bytes = 1_500;
@@ -182,7 +180,7 @@ fn the_receiver_has_come_further(world: &mut World) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Another checkpoint is there before the group has heard of it.
+/// During a rebuild, a second checkpoint is on disk before the Raft group knows of it.
 fn memory_is_read_beside(world: &mut World) -> Result<bool, String> {
     let follower = send_part(world)?;
     let sender = leader(world);
@@ -213,7 +211,7 @@ fn memory_is_read_beside(world: &mut World) -> Result<bool, String> {
     await_caught_up(world, follower).map(|()| true)
 }
 
-/// How often it came to be, or what was wrong.
+/// Returns how many seeds reached the scenario.
 fn try_all(scenario: Scenario) -> Result<usize, String> {
     let mut times = 0;
     for seed in 0..SEEDS {
@@ -227,7 +225,7 @@ fn try_all(scenario: Scenario) -> Result<usize, String> {
     Ok(times)
 }
 
-/// All is right, and is not with the fault.
+/// The scenario must pass, and must fail with `fault` planted.
 fn check(scenario: Scenario, fault: Fault) {
     let times = try_all(scenario).unwrap();
     assert!(times > 0, "it never came to be");

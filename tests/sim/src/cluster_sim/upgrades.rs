@@ -9,15 +9,14 @@ use server::mesh::members::MembersOrder;
 use super::plan::Plan;
 use super::world::{Event, World};
 
-/// The newest program applies so many.
 const MOST: u16 = Version::NEWEST.0;
 const PERIOD_NS: u64 = 600_000_000;
 const BACK_NS_MAX: u64 = 20_000_000;
 
 pub struct Upgrades {
-    /// Of this alone: see [`Plan::upgrades_of`].
+    /// A separate generator: see [`Plan::upgrades_of`].
     rng: Rng,
-    /// The highest version that was ever asked for, and that any group has had.
+    /// The highest version requested, and the highest that any group reached.
     ordered: Version,
     raised: Version,
 }
@@ -34,7 +33,7 @@ fn program(most: u16) -> Versions {
 }
 
 impl World {
-    /// A cluster of the oldest version, on programs of any.
+    /// Starts the cluster at version 1, on random binaries.
     pub fn begin_upgrades(&mut self) {
         for machine in &mut self.machines {
             let [one, other] = [0; 2].map(|_| 1 + self.upgrades.rng.below(MOST.into()) as u16);
@@ -70,13 +69,13 @@ impl World {
             0 => self.raise(any),
             1..4 => self.raise(next),
             4 => {
-                // A node gets the program of before at the same time: it does not know better.
+                // Race the raise with a downgrade of one node.
                 self.raise(next);
                 self.upgrade_soon(machine, raised);
             }
             5 => self.upgrade_soon(machine, MOST),
             6 => (0..self.machines.len()).for_each(|machine| self.upgrade_soon(machine, next)),
-            // It may be too old, by mistake.
+            // The operator may install a binary that is too old.
             _ => {
                 let mistaken = self.upgrades.rng.below(4) == 0;
                 self.upgrade_soon(machine, if mistaken { any } else { any.max(raised) });
@@ -95,13 +94,13 @@ impl World {
         self.after(delay_ns, Event::UpgradeOne { machine, most });
     }
 
-    /// The node is started again with a program that applies so many versions.
+    /// Restarts the node with a binary that supports versions up to `most`.
     pub fn upgrade_one(&mut self, machine: usize, most: u16) {
         if self.machines[machine].config.applied == program(most) {
             return;
         }
         let back_ns = self.upgrades.rng.below(BACK_NS_MAX);
-        // One that is down comes back when it would have come anyhow.
+        // A node that is down keeps its scheduled boot.
         self.stop(machine, false, back_ns);
         self.machines[machine].config.applied = program(most);
         self.outcome.upgrades += 1;
@@ -110,8 +109,8 @@ impl World {
         });
     }
 
-    /// A start was refused. That is right where its log has a version that its program lacks, then
-    /// it gets the newest one; or where bits of its disk have flipped.
+    /// Handles a refused start. It is valid only if the disk is corrupt, or if the binary is too
+    /// old for the log; then the node is upgraded.
     pub fn start_refused(&mut self, machine: usize, why: String) -> Result<(), String> {
         let applied = self.machines[machine].config.applied;
         let lacks = why.contains("and this binary supports");
@@ -130,15 +129,15 @@ impl World {
         Ok(())
     }
 
-    /// What was begun is brought to its end.
+    /// Upgrades all nodes to the newest binary.
     pub fn upgrade_the_rest(&mut self) {
         if self.plan.upgrades {
             (0..self.machines.len()).for_each(|machine| self.upgrade_one(machine, MOST));
         }
     }
 
-    /// A group has a version here: its program must apply it, and no group of this start may have
-    /// had a higher one.
+    /// Checks that the binary supports the group's version, and that the version has not decreased
+    /// since boot.
     pub fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
         let own = &mut self.machines[machine];
         let core = own.home_of(shard);
@@ -162,7 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// A version that any group has ever had is that of all members' groups.
+    /// Checks that all members' groups have the highest version ever reached.
     pub fn check_versions(&self) -> Result<(), String> {
         for machine in self.members() {
             let Some(node) = self.machines[machine].node() else { continue };

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use server::machine::io::ConnId;
 
-/// Who is at an end of a wire.
+/// An endpoint of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     Client(usize),
-    /// A machine's process, by which of its starts.
+    /// A process, identified by machine and boot count.
     Node {
         machine: usize,
         start: u32,
@@ -17,13 +17,13 @@ pub enum End {
     },
 }
 
-/// What travels.
+/// A unit of delivery on a connection.
 #[derive(Debug)]
 pub enum Parcel {
     Bytes(Vec<u8>),
-    /// The other side sends no more, and still listens.
+    /// The peer has half-closed.
     Ended,
-    /// The other side is gone.
+    /// The peer has closed.
     Gone,
 }
 
@@ -32,21 +32,21 @@ pub enum Parcel {
 pub struct Way {
     /// When the last parcel sent arrives: the network keeps their order.
     pub until_ns: u64,
-    /// What has arrived at a place that is cut off.
+    /// Parcels held back by a partition or stall.
     pub held: VecDeque<Parcel>,
 }
 
 pub struct Wire {
     pub ends: [End; 2],
-    /// The ends that still listen.
+    /// By end: still open.
     pub alive: [bool; 2],
-    /// Ends with a send of which they have not heard.
+    /// By end: a send has not completed.
     pub sending: [bool; 2],
-    /// By the end that they lead to.
+    /// Indexed by the receiving end.
     pub ways: [Way; 2],
     /// Nothing arrives for a while.
     pub stalled: bool,
-    /// Nothing will ever arrive: each end hears of it in its time.
+    /// Nothing arrives any more. Each end notices after its own delay.
     pub broken: bool,
 }
 
@@ -63,7 +63,7 @@ impl Wire {
 pub struct Wires {
     all: BTreeMap<u64, Wire>,
     last: u64,
-    /// From a machine to another nothing arrives.
+    /// Partitioned `(from, to)` pairs of machines.
     pub cut: BTreeSet<(usize, usize)>,
 }
 
@@ -96,7 +96,7 @@ impl Wires {
         self.all.iter().filter(|(_, wire)| ends_there(wire)).map(|(id, _)| *id).collect()
     }
 
-    /// An end listens no more. The wire goes once neither does.
+    /// Closes one end, and removes the wire once both are closed.
     pub fn leave(&mut self, wire: u64, end: usize) {
         let Some(own) = self.all.get_mut(&wire) else { return };
         own.alive[end] = false;
@@ -105,7 +105,7 @@ impl Wires {
         }
     }
 
-    /// Whether what goes to this end does not get there now.
+    /// Whether delivery to this end is blocked.
     pub fn is_held(&self, wire: u64, to: usize) -> bool {
         let Some(own) = self.all.get(&wire) else { return true };
         own.stalled || own.broken || self.is_cut_for(own, to)

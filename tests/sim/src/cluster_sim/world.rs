@@ -27,7 +27,7 @@ pub enum Event {
         core: u16,
         start: u32,
     },
-    /// The rest of a turn that stopped after it had read the clock.
+    /// Resumes a turn that paused after reading the clock.
     Rest {
         machine: usize,
         core: u16,
@@ -44,7 +44,7 @@ pub enum Event {
         machine: usize,
         start: u32,
     },
-    /// A connect arrives where it goes to.
+    /// A connection attempt reaches its target.
     Dial {
         machine: usize,
         core: u16,
@@ -63,23 +63,23 @@ pub enum Event {
         to: usize,
         parcel: Parcel,
     },
-    /// The network has taken all of a send.
+    /// A send completes.
     Taken {
         wire: u64,
         end: usize,
         bytes: Vec<u8>,
     },
-    /// An end hears that the wire is broken.
+    /// An end notices that the wire is broken.
     Broken {
         wire: u64,
         end: usize,
     },
-    /// A wire gives up if it is cut still.
+    /// A connection times out if still partitioned.
     TimeOut {
         wire: u64,
     },
     Mend,
-    /// The next step towards a start with a copy of its directory.
+    /// The next step of `Trouble::OldDirectory`.
     PutBack {
         machine: usize,
     },
@@ -89,7 +89,7 @@ pub enum Event {
     Step {
         client: usize,
     },
-    /// A client has waited since it had so many answers.
+    /// A client times out, unless its reply count has passed `answers`.
     Patience {
         client: usize,
         connection: u64,
@@ -104,22 +104,22 @@ pub enum Event {
     Split,
     /// The machine that joins asks again.
     Admit,
-    /// A machine whose disk is damaged is to be taken out.
+    /// The operator replaces a machine with a corrupt disk.
     Replace {
         machine: usize,
     },
     Trouble,
     /// The next order about spread leaders.
     Operate,
-    /// All nodes are to have another election timeout.
+    /// The operator picks a new election timeout.
     Retime,
-    /// A node is started again to get it.
+    /// A node restarts with the new election timeout.
     RetimeOne {
         machine: usize,
     },
-    /// Some node is to have another program, or the version is to be raised.
+    /// The operator changes a binary, or raises the cluster version.
     Upgrade,
-    /// A node is started again with a program that applies versions up to this.
+    /// A node restarts with a binary that supports versions up to `most`.
     UpgradeOne {
         machine: usize,
         most: u16,
@@ -144,39 +144,39 @@ pub struct World {
     pub upgrades: Upgrades,
     pub operator: Operator,
     pub transactions: Transactions,
-    /// A machine that has no number yet.
+    /// A machine that has no node ID yet.
     pub joining: Option<usize>,
     /// The cluster began as a lone server, and has not had all its voters yet.
     pub is_growing: bool,
-    /// Not all nodes have these shards yet.
+    /// The target shard count of an unfinished split.
     pub splits_into: Option<u16>,
-    /// Machines whose start was refused for damage, and that an operator has yet to take out.
+    /// Corrupt machines that the operator has yet to remove.
     pub to_replace: usize,
     /// Logs keep everything.
     pub roomy: bool,
-    /// Nothing goes wrong any more.
+    /// Fault injection has ended.
     pub calm: bool,
-    /// Clients wait for answers as long as it takes.
+    /// Clients never time out.
     pub patient: bool,
     /// Operations that clients may still begin.
     pub left: usize,
     pub last_value: u64,
     pub last_connection: u64,
-    /// When a write that had been asked for since the faults ceased was answered.
+    /// When the first write sent after the faults was acknowledged.
     pub written_ns: Option<u64>,
     pub calm_since_ns: u64,
-    /// Memory as of each entry of each shard, wherever it was seen first.
+    /// The first digest seen for each shard and log index.
     pub digests: BTreeMap<(u16, u64), Digest>,
-    /// Who led each shard in each term.
+    /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
-    /// A node has stopped, and not because of its disk.
+    /// The error of a node that failed without a disk fault.
     pub unexplained: Option<String>,
     pub outcome: Outcome,
-    /// How often each rare way was taken.
+    /// How often each buggify point fired.
     pub rare_ways: Vec<(Point, u64)>,
 }
 
-/// Clients that listen, where any do.
+/// Subscribers in a run with `Plan::tells`.
 const LISTENERS: usize = 2;
 
 /// Runs one seed. An error says what was violated.
@@ -193,7 +193,7 @@ impl World {
     pub fn new(plan: Plan) -> Result<World, String> {
         let mut rng = Rng::new(plan.seed);
         let count = if plan.grows { 1 } else { plan.nodes as usize };
-        // In the others a node that was away may need what the logs have no more.
+        // Without `roomy`, a lagging node may need entries that the logs have dropped.
         let roomy = rng.below(3) > 0;
         let hosts = Hosts::default();
         let machines =
@@ -243,7 +243,7 @@ impl World {
         Ok(world)
     }
 
-    /// Starts machines and clients, and schedules the first troubles.
+    /// Starts machines and clients, and schedules the first faults.
     fn begin(&mut self) -> Result<(), String> {
         let (plan, count) = (self.plan, self.machines.len());
         if plan.grows {
@@ -287,7 +287,7 @@ impl World {
         self.at(self.now_ns + delay_ns, event);
     }
 
-    /// Returns the event's place.
+    /// Returns the event's key in the queue.
     pub fn at(&mut self, at_ns: u64, event: Event) -> (u64, u64) {
         self.last_event += 1;
         let place = (at_ns.max(self.now_ns), self.last_event);
@@ -295,7 +295,7 @@ impl World {
         place
     }
 
-    /// The next event.
+    /// Runs the next event.
     pub fn step(&mut self) -> Result<(), String> {
         let Some((place, event)) = self.events.pop_first() else {
             return Err("nothing happens any more".into());
@@ -341,14 +341,14 @@ impl World {
             Event::Retime => self.retime(),
             Event::RetimeOne { machine } => self.retime_one(machine),
             Event::Upgrade => self.upgrade(),
-            // What was not begun in time is not.
+            // No binary changes after the faults have ceased.
             Event::UpgradeOne { .. } if self.calm => {}
             Event::UpgradeOne { machine, most } => self.upgrade_one(machine, most),
         }
         Ok(())
     }
 
-    /// Until this is so, or an error that says it never was.
+    /// Runs until `done`, or fails after `within_ns`.
     pub fn run_until(
         &mut self,
         within_ns: u64,
@@ -381,7 +381,7 @@ impl World {
         0..self.plan.shards
     }
 
-    /// How the nodes stand.
+    /// Describes every node's state, for failure reports.
     pub fn sight(&self) -> String {
         let nodes = self.machines.iter().map(|machine| match machine.node() {
             Some(node) => {

@@ -32,7 +32,7 @@ fn write(directory: &Path, disk: &Disk) {
     }
 }
 
-/// A start as far as the data: what it finds, or why it is refused.
+/// Runs startup through recovery. Returns the data or the refusal.
 fn start(directory: &Path, image: &Image) -> Result<State, String> {
     let lock = DataLock::acquire(directory).map_err(|error| error.to_string())?;
     let identity = Identity::load_or_create(directory, SHARDS, None)?;
@@ -65,8 +65,8 @@ fn directory_of(image: &Image) -> tempfile::TempDir {
     directory
 }
 
-/// Every bit of it: what it says is needed to read everything else. Where it goes unnoticed it
-/// says the same: in capital letters, or without the line that checks it.
+/// Flips every bit, since all other files depend on the identity. An undetected flip must keep the
+/// meaning: it changes letter case, or hides the checksum line.
 #[test]
 fn a_flip_in_the_identity_is_refused_or_harmless() {
     let image = Image::small(Ending::Stopped);
@@ -89,7 +89,7 @@ fn a_flip_in_the_identity_is_refused_or_harmless() {
     assert!(refused > sound.len() * 6, "{refused} of {} bits were noticed", sound.len() * 8);
 }
 
-/// Who holds it is a matter of the system's; what stands in it is for a message.
+/// The kernel tracks the lock; the file's content only serves an error message.
 #[test]
 fn a_flip_in_the_lock_file_is_harmless() {
     let image = Image::small(Ending::Stopped);

@@ -14,7 +14,7 @@ use crate::sim::disk::Disk;
 use crate::sim::quiet::Quiet;
 use crate::sim::recovery::recover_disk;
 
-/// Two of them on the first core, so that it writes several records at once.
+/// Two shards are on the first core, so that it writes several records at once.
 pub const SHARDS: usize = 3;
 
 /// A shard of each core.
@@ -42,7 +42,7 @@ pub struct Image {
     pub ending: Ending,
 }
 
-/// A key of this shard, told from others by `tag`.
+/// A key of this shard, distinguished by `tag`.
 fn key(shard: usize, tag: &str) -> String {
     let mut names = (0..).map(|number| format!("{tag}{number}"));
     let of_shard = |name: &String| shard_of_slot(slot_of(name.as_bytes()), SHARDS) == shard;
@@ -82,8 +82,8 @@ fn config() -> Config {
 }
 
 impl Image {
-    /// Every type, a transaction over both shards, two checkpoints of each shard, and behind them
-    /// a log with a start in the middle.
+    /// Every type, a transaction over both shards, two checkpoints of each shard, and after them a
+    /// log with a restart in the middle.
     pub fn small(ending: Ending) -> Image {
         let config = config();
         let mut node = Quiet::start(&config, Disk::default()).expect("it starts");
@@ -98,7 +98,7 @@ impl Image {
         let disk = node.kill().expect("it settles");
         let mut node = Quiet::start(&config, disk).expect("it starts");
         write(&mut node, "three");
-        // So that every record but the last one of each log is called durable by another.
+        // So that a later record marks each record durable, except each log's last.
         OF_CORE.iter().for_each(|shard| run(&mut node, &[format!("SET {} 1", key(*shard, "k"))]));
         node.settle().expect("it settles");
         let before = state_of(&config, &mut node.disk().copy()).expect("it is sound").0;
@@ -106,7 +106,7 @@ impl Image {
         Image::of(config, node, before, ending)
     }
 
-    /// Several segments of each log, some of them made of older ones.
+    /// Several segments per log, some of them recycled.
     pub fn long() -> Image {
         let config = config();
         let mut node = Quiet::start(&config, Disk::default()).expect("it starts");

@@ -13,7 +13,7 @@ use super::image::{Ending, Image};
 use crate::sim::disk::Disk;
 use crate::sim::node::IDENTITY;
 
-/// What is summed of a segment's header.
+/// The checksummed part of a segment header.
 const SEGMENT_HEADER_BYTES: usize = 68;
 const SECTOR_BYTES: usize = 512;
 /// Zeros so close to another byte may be fields of a header.
@@ -40,7 +40,7 @@ impl File {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nobody reads it, or what stands there is of no account.
+    /// Never read, or ignored.
     Unused,
     /// A record of the log, or a segment's header, that begins here.
     Needed {
@@ -51,9 +51,9 @@ pub enum Kind {
     Last {
         core: u16,
     },
-    /// Of the checkpoint that a start begins with.
+    /// In the newest checkpoint.
     Newest,
-    /// Of the one before.
+    /// In the previous checkpoint.
     Older,
 }
 
@@ -86,12 +86,12 @@ impl Flip {
     }
 }
 
-/// A flip at every byte, at one byte a sector where no write has come to yet.
+/// One flip per byte, or per sector in unwritten space.
 pub fn flips(image: &Image) -> Vec<Flip> {
     flips_thinned(image, 1)
 }
 
-/// As [`flips`], but in each file only every so many bytes.
+/// Like [`flips`], but only every `step` bytes.
 pub fn flips_thinned(image: &Image, step: usize) -> Vec<Flip> {
     let mut flips = flips_of_logs(image, step);
     flips.extend(flips_of_checkpoints(image, step));
@@ -142,13 +142,13 @@ fn add(
     kind_at: impl Fn(usize) -> Kind,
 ) {
     flips.extend(places.map(|at| {
-        // Another bit for each byte, and not the same for the same field of all records.
+        // Vary the bit by byte and by block, so that a field is hit in different bits.
         let bit = ((at % 8) ^ (at / BLOCK_BYTES % 8)) as u8;
         Flip { file: file.clone(), at, bit, kind: kind_at(at) }
     }));
 }
 
-/// Segment, bytes, and what they are.
+/// Segment number, byte range and purpose.
 type Part = (u64, Range<usize>, Kind);
 
 /// The headers and records of a log.
@@ -162,7 +162,7 @@ fn parts_of_log(image: &Image, core: u16) -> Vec<Part> {
         let mut at = BLOCK_BYTES;
         while at < bytes.len() {
             let found = RecordHeader::read(&bytes[at..], start).ok();
-            // Others are what a segment held before.
+            // Out-of-sequence records are left over in a recycled segment.
             let next = |lsn: u64| last_lsn.is_none_or(|last| lsn == last + 1);
             match found.filter(|(header, ..)| next(header.lsn.0)) {
                 Some((header, payload, _)) => {

@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 use image::{Ending, Image};
 use map::{Flip, Kind, flips, flips_thinned};
 
-/// Of the zeros that fill up blocks one in so many is flipped; all with `QUORING_EVERY_BYTE`.
+/// Sampling interval in padding. `QUORING_EVERY_BYTE` flips all of it.
 const PADDING_STEP: usize = 31;
 
 /// How many flips had each outcome.
 type Counts = BTreeMap<&'static str, usize>;
 
-/// Flips each of these bits; every outcome is the one that its place asks for.
+/// Checks that each flip has the outcome expected for its position.
 fn check(image: &Image, flips: &[Flip]) -> Counts {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let parts = flips.chunks(flips.len().div_ceil(threads));
@@ -42,14 +42,14 @@ fn check(image: &Image, flips: &[Flip]) -> Counts {
     });
     let mut sum = Counts::new();
     for counts in counted {
-        // The panic of a thread has said what is wrong.
+        // The thread's panic has printed the cause.
         let counts = counts.expect("every flip has the outcome that it should");
         counts.into_iter().for_each(|(outcome, count)| *sum.entry(outcome).or_default() += count);
     }
     sum
 }
 
-/// What the flip came to, if that is right.
+/// Asserts the flip's outcome, and returns its label.
 fn check_one(image: &Image, flip: &Flip) -> &'static str {
     match (&flip.kind, image.recover_with(flip)) {
         (Kind::Needed { start }, Err(text)) => {
@@ -70,7 +70,7 @@ fn check_one(image: &Image, flip: &Flip) -> &'static str {
                     assert_eq!(damaged, [flip.file.name()], "{flip:?}");
                     "repaired"
                 }
-                // Of this one a start reads the ends only.
+                // Startup reads only the two ends of the older checkpoint.
                 Kind::Older => "older",
                 Kind::Seal => "seal",
                 _ => {
@@ -102,7 +102,7 @@ fn a_flip_at_any_byte_after_an_orderly_stop_is_repaired_or_refused() {
 #[ignore = "a long search"]
 fn a_flip_at_any_byte_after_a_kill_costs_the_last_record_at_most() {
     let image = Image::small(Ending::Killed);
-    // The checkpoints, and what is not used, are those of the other test.
+    // The other test covers checkpoints and unused bytes.
     let needed = |flip: &Flip| flip.file.is_log() && flip.kind != Kind::Unused;
     let flips: Vec<Flip> = flips(&image).into_iter().filter(needed).collect();
     let counts = check(&image, &flips);

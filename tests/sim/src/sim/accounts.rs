@@ -7,14 +7,14 @@ use super::workload::ACCOUNTS;
 
 type Balances = [i64; ACCOUNTS as usize];
 
-/// Combinations of transfers without an answer that are looked at: with more nothing is said.
+/// The check is skipped beyond this many combinations of unanswered transfers.
 const COMBINATIONS_MAX: usize = 200_000;
 
 #[derive(Default)]
 pub struct Accounts {
-    /// What acknowledged transfers leave.
+    /// Balances after all acknowledged transfers.
     acknowledged: Balances,
-    /// What each transfer without an answer adds.
+    /// The change of each unanswered transfer.
     lost: Vec<Balances>,
     /// As last audited.
     audited: Option<Balances>,
@@ -26,12 +26,12 @@ impl Accounts {
         add(&mut self.acknowledged, &change(from, to, amount));
     }
 
-    /// A crash took a transfer's answer.
+    /// A transfer's reply was lost in a crash.
     pub fn lose(&mut self, from: u64, to: u64, amount: u64) {
         self.lost.push(change(from, to, amount));
     }
 
-    /// All balances at one moment: money neither comes nor goes.
+    /// Checks that a snapshot of all balances conserves money.
     pub fn audit(&mut self, balances: Vec<i64>) -> Result<(), String> {
         let balances: Balances = balances.try_into().map_err(|_| "not all accounts")?;
         let sum: i64 = balances.iter().sum();
@@ -42,7 +42,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// Nothing is under way since before the last audit.
+    /// Requires that no transfer was in flight during or after the last audit.
     pub fn check(&self) -> Result<(), String> {
         let Some(audited) = self.audited else { return Err("never audited".into()) };
         let mut possible = BTreeSet::from([self.acknowledged]);

@@ -21,13 +21,13 @@ fn a_slow_log_holds_clients_back_and_lets_them_go_on() {
     let mut hand = Hand::start(config(1), 2);
     let value = "x".repeat(VALUE_BYTES);
     let mut sent = 0;
-    // The disk does not answer: what is appended waits, then what is received.
+    // The disk stalls: first appends queue up, then client input.
     while hand.paused.is_empty() {
         hand.send(0, encode(&["SET", "key", &value]));
         hand.turn(0);
         sent += 1;
         let taken = sent * VALUE_BYTES;
-        // Two values of slack: a command is not cut, and one write is under way.
+        // Slack: a command is not split, and one write is in flight.
         let most = LOG_QUEUED_BYTES_MAX + UNSENT_REPLY_BYTES_MAX + 3 * VALUE_BYTES;
         assert!(taken < most, "{taken} bytes were taken");
     }
@@ -62,7 +62,7 @@ fn a_long_pipeline_gives_way_to_other_clients() {
     hand.send(1, encode(&["PING"]));
     hand.turn(0);
     let first = hand.replies(0);
-    // Once as they come, and once more when all clients have had their turn.
+    // One batch on arrival, and another after all clients were served.
     let most = 2 * (COMMANDS_PER_CLIENT_AND_TURN_MAX + COMMANDS_AHEAD_MAX);
     assert!(first > 0 && first <= most, "{first} commands of one client in a turn");
     assert_eq!(hand.replies(1), 1, "the other one is served in the same turn");
@@ -85,7 +85,7 @@ fn a_client_with_much_to_run_is_not_received_from() {
     assert!(hand.paused.is_empty());
 }
 
-/// So many clients each ask another core so often for a value of a MiB.
+/// Each client reads a 1 MiB value from another core, `commands` times.
 fn ask_for_large_values(hand: &mut Hand, clients: u32, commands: usize) {
     let other = key(1, "key");
     hand.send(0, encode(&["SET", &other, &"x".repeat(1 << 20)]));
@@ -106,7 +106,7 @@ fn who_reads_nothing_is_owed_little_by_other_cores() {
     let list = hand.text(1);
     let unread = list.split(" omem=").skip(1).filter_map(|rest| rest.split(' ').next());
     let unread: usize = unread.filter_map(|bytes| bytes.parse::<usize>().ok()).sum();
-    // What may be unread, and what was under way when it still was less.
+    // The limit, plus the replies in flight when it was reached.
     let most = 2 * UNSENT_REPLY_BYTES_MAX + (1 << 20);
     assert!((UNSENT_REPLY_BYTES_MAX / 2..most).contains(&unread), "{unread} bytes");
     hand.read(0);
@@ -126,7 +126,7 @@ fn a_core_answers_others_so_much_a_turn() {
         hand.turn(1);
         turns += 1;
     }
-    // Each of them is a message, and the last one of a turn goes beyond the bound.
+    // Each value is one message, and a turn's last message may exceed the limit.
     let most = ANSWERED_BYTES_PER_TURN_MAX / (1 << 20) + 1;
     assert!(turns >= values / most, "{values} MiB in {turns} turns");
     hand.settle();
@@ -172,7 +172,7 @@ fn keys_expire_some_a_turn() {
         hand.now_ns += HOUSEKEEPING_PERIOD_NS;
         hand.settle();
     }
-    // Each turn that deletes some writes its own entry.
+    // Each turn that deletes keys writes its own entry.
     assert!(hand.operations >= 3, "{keys} keys went in {} turns", hand.operations);
     hand.send(0, encode(&["DBSIZE"]));
     hand.settle();
@@ -201,7 +201,7 @@ fn a_query_that_grows_beyond_its_limit_and_one_client_too_many_are_closed() {
     assert_eq!(hand.closed, [0, 3]);
 }
 
-/// Who has the password may leave more unread, and waits with its next commands.
+/// An authenticated client may leave more unread, and gets backpressure instead.
 #[test]
 fn a_client_without_the_password_leaves_little_unread() {
     let config = Config { requirepass: Some(b"secret".to_vec()), ..config(1) };
@@ -238,7 +238,7 @@ fn a_client_that_reads_nothing_is_closed_when_the_server_stops() {
     hand.unread = true;
     (0..2).for_each(|number| hand.send(number, words("ECHO text")));
     hand.turn(0);
-    // Until then it may take as long as it likes.
+    // No drain timeout applies before shutdown.
     hand.now_ns += 2 * UNREAD_DRAIN_NS_MAX;
     hand.settle();
     hand.node.add(0, Waiting::Shutdown);
@@ -260,13 +260,13 @@ fn words(line: &str) -> Vec<u8> {
     encode(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// A set of so many members, and its deletion.
+/// Commands that create and delete a set.
 fn set_and_deletion(members: usize) -> [Vec<u8>; 2] {
     let members: Vec<String> = (0..members).map(|n| format!("member:{n}")).collect();
     [words(&format!("SADD set {}", members.join(" "))), words("DEL set")]
 }
 
-/// What of deleted values is not freed yet, as client 1 is told in this turn.
+/// The backlog of lazy freeing, as INFO reports it in this turn.
 fn pending(hand: &mut Hand) -> usize {
     hand.send(1, words("INFO memory"));
     hand.turn(0);
@@ -281,7 +281,7 @@ fn what_is_deleted_is_freed_some_a_turn() {
     let [add, delete] = set_and_deletion(FREED_PER_TURN_MAX * 29 / 10);
     hand.send(0, add);
     hand.settle();
-    // A slice ends the turn of the deletion too; one may be a quarter more than its bound.
+    // The DEL's own turn frees a slice too. A slice may exceed its limit by a quarter.
     hand.send(0, delete);
     hand.turn(0);
     assert_eq!([0; 3].map(|_| pending(&mut hand)), [1, 1, 0]);
@@ -303,7 +303,7 @@ fn while_memory_is_short_each_command_frees_some() {
     }
 }
 
-/// Some 24 MB of keys, of which 4 may stay: each eviction's turn and the wait of clients.
+/// About 24 MB of keys against a limit of 4 MB.
 #[test]
 fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     const KEYS: usize = 3_000;
@@ -345,7 +345,7 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
             hand.node.finish_disk(core, operation);
         }
     }
-    // With less to go than a debt that is bearable nobody would have waited.
+    // Clients wait only while the excess is above the tolerated debt.
     assert!(waited >= 3, "{waited} turns");
     hand.settle();
     hand.send(0, words("SET one more"));
@@ -358,11 +358,11 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     assert!(used < LIMIT_BYTES + (1 << 20), "{used} bytes");
 }
 
-/// Commands that bring in memory take more away than they bring, in the same turn.
+/// A command that allocates evicts more than it adds, in the same turn.
 #[test]
 fn commands_that_need_memory_evict_beside_the_turns_own() {
     let mut hand = Hand::start(config(1), 1);
-    // What is over is no debt for which clients wait.
+    // The excess is too small to make clients wait.
     let value = "x".repeat(400);
     let keys = 4 * EVICTED_PER_TURN_MAX;
     hand.send(0, words("CONFIG SET maxmemory-policy allkeys-random"));
@@ -409,8 +409,8 @@ fn a_core_sleeps_so_long_and_no_longer() {
     assert_eq!(hand.text(0), "+OK\r\n-ERR DEBUG SLEEP takes at most 60 seconds\r\n");
 }
 
-/// The last command that waits is what makes the client, or the log, wait: there is nothing left
-/// to be resumed, and it is received from again.
+/// The last queued command triggers client or log backpressure. No command is left to resume, but
+/// reading from the socket must resume.
 #[test]
 fn a_client_whose_last_command_is_too_much_is_received_from_again() {
     let mut hand = Hand::start(config(1), 1);
@@ -423,7 +423,7 @@ fn a_client_whose_last_command_is_too_much_is_received_from_again() {
     hand.send(0, commands);
     hand.settle();
     assert_eq!((hand.replies(0), &hand.paused[..]), (pings + 2, &[][..]));
-    // As a long word comes in: received from and not, by turns.
+    // While a long argument arrives, reading alternately pauses and resumes.
     let set = encode(&["SET", "key", &"x".repeat(LOG_QUEUED_BYTES_MAX * 5 / 4)]);
     for piece in set.chunks(1 << 20) {
         hand.send(0, piece.to_vec());

@@ -18,7 +18,7 @@ use super::client::{Reply, parse};
 
 /// Clients of this kind in a run that has any.
 pub const CACHES: usize = 2;
-/// The time that the audit has for its answers, and then for what is still under way.
+/// Timeout for the audit's replies, and again for pushes in flight.
 pub const AUDIT_NS_MAX: u64 = 5_000_000_000;
 
 const MODES: [&str; 5] = ["", " NOLOOP", " OPTIN", " OPTOUT", " BCAST"];
@@ -33,7 +33,7 @@ pub struct Cache {
     rng: Rng,
     keys: Vec<String>,
     session: Session,
-    /// The last mark that was heard of, by hash tag.
+    /// The last mark notified, by hash tag.
     last_heard: BTreeMap<String, u64>,
     heard: Vec<String>,
     last_mark: u64,
@@ -83,7 +83,7 @@ impl Cache {
         self.session = Session::default();
     }
 
-    /// Whether it has something to send. `is_busy`: the other clients are still at work.
+    /// Whether the client has something to send. `is_busy`: the other clients are still at work.
     pub fn wants_step(&self, is_busy: bool) -> bool {
         self.session.expected.is_empty() && (is_busy || self.is_auditing && !self.is_audited())
     }
@@ -92,14 +92,14 @@ impl Cache {
         self.session.is_audited
     }
 
-    /// The invalidations and notifications that it still has to get after its audit.
+    /// Invalidations and notifications still outstanding after the audit.
     pub fn missed(&self) -> Option<String> {
         let Session { stale, unheard, is_audited, .. } = &self.session;
         (*is_audited && stale.len() + unheard.len() > 0)
             .then(|| format!("a cache keeps old values of {stale:?}; not notified of {unheard:?}"))
     }
 
-    /// Its next commands.
+    /// Encodes the next commands.
     pub fn step(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let commands = match self.session.mode {
@@ -133,7 +133,7 @@ impl Cache {
         bytes
     }
 
-    /// Takes bytes of the server. False if this node does not serve it.
+    /// Handles server input. Returns false if the node refuses to serve this client.
     pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<bool, String> {
         self.session.received.extend_from_slice(bytes);
         while let Some((reply, len)) = parse(&self.session.received)? {
@@ -167,7 +167,7 @@ impl Cache {
         (format!("SET {key} 1"), Expected::Mark(key))
     }
 
-    /// Reads some keys that it lacks, in one command or in a transaction.
+    /// Reads some uncached keys, in one command or in a transaction.
     fn read(&mut self, mode: &str) -> Vec<(String, Expected)> {
         let lacking = self.keys.iter().filter(|key| !self.session.values.contains_key(*key));
         let keys: Vec<String> = lacking.filter(|_| self.rng.below(3) == 0).cloned().collect();

@@ -9,7 +9,7 @@ use super::own_keys::OwnKeys;
 use super::streams::Streams;
 use super::workload::{COUNTERS, LIFE_MS, Operation, QUEUES};
 
-/// Milliseconds that a clock of whole milliseconds may be off by.
+/// Rounding error of a millisecond clock.
 const CLOCK_GRAIN_NS: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -23,13 +23,14 @@ struct Counter {
 }
 
 impl Counter {
-    /// The highest value that somebody had seen by then.
+    /// The highest value returned before `at_ns`.
     fn known_at(&self, at_ns: u64) -> i64 {
         let before = self.ended.partition_point(|(ended_ns, _)| *ended_ns < at_ns);
         before.checked_sub(1).map_or(0, |place| self.ended[place].1)
     }
 
-    /// It has every increment that was acknowledged by then, and none that nobody asked for.
+    /// `value` must include all increments acknowledged before `began_ns`, and no more than were
+    /// sent.
     fn check_bounds(&self, value: i64, began_ns: u64) -> Result<(), String> {
         let least = self.added_ns.iter().filter(|added_ns| **added_ns < began_ns).count() as i64;
         if value < least || value > self.begun as i64 {
@@ -53,7 +54,7 @@ struct Brief {
     value: u64,
     from_ns: u64,
     to_ns: u64,
-    /// A crash took the answer: perhaps it was not.
+    /// The reply was lost in a crash, so the key may not have been set.
     unsure: bool,
 }
 
@@ -76,13 +77,13 @@ pub struct Checker {
     /// When tokens were added, and how many may have been.
     tokens_added_ns: Vec<u64>,
     tokens_begun: usize,
-    /// The disk was full for a while, or memory: writes may be refused.
+    /// The disk or memory may be full, so writes may be refused.
     pub may_refuse: bool,
-    /// Keys with a time may go before it, but never come back.
+    /// Keys with a TTL may be evicted early, but never reappear.
     pub may_evict: bool,
-    /// Transactions that a watched key let through, and those that it did not.
+    /// WATCH transactions that committed, and that aborted.
     pub watched: (usize, usize),
-    /// Elements that pops were given.
+    /// Elements returned by pops.
     pub popped: u64,
     /// Pops whose replies were lost in a crash: so many items may be gone.
     lost_pops: usize,
@@ -110,11 +111,10 @@ impl Default for Checker {
     }
 }
 
-/// What is left in a queue counts as popped then.
+/// The pop time assigned to items left in a queue.
 const AT_THE_END: (u64, u64) = (u64::MAX, u64::MAX);
 
 impl Checker {
-    /// Of a node with so many shards.
     pub fn of_shards(shards: usize) -> Checker {
         Checker { own: OwnKeys::of_shards(shards), ..Checker::default() }
     }
@@ -203,8 +203,8 @@ impl Checker {
         }
     }
 
-    /// A crash took the answers of what a client had asked, in this order: each was done or not,
-    /// but of its writes to one shard only the first ones may have been.
+    /// Records a pipeline whose replies were lost in a crash. Of its writes to each shard, only a
+    /// prefix may have taken effect.
     pub fn on_lost(&mut self, client: usize, asked: &[Asked], now_ns: u64) {
         let set = asked.iter().filter_map(|asked| match asked.operation {
             Operation::SetOwn { key, value } => Some((key, value)),
@@ -260,7 +260,7 @@ impl Checker {
         Ok(())
     }
 
-    /// What anyone has seen of a counter is never taken back.
+    /// A counter never falls below an observed value.
     fn on_read_counter(
         &mut self,
         counter: u64,
@@ -278,7 +278,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Between what was read and the transaction nobody else may have changed the counter.
+    /// The counter must not change between the read and a successful EXEC.
     fn on_watched_increment(
         &mut self,
         counter: u64,
@@ -312,7 +312,7 @@ impl Checker {
         Ok(())
     }
 
-    /// Tokens move, but none comes or goes.
+    /// The number of tokens is conserved by moves.
     fn on_tokens(&self, reply: &Reply, span: (u64, u64)) -> Result<(), String> {
         let Reply::Many(lengths) = reply else { return Err("no lengths".into()) };
         let mut sum = 0;
@@ -373,7 +373,7 @@ impl Checker {
         Ok(())
     }
 
-    /// The end: what is left in a queue, and what came out of it before.
+    /// Records the items left in a queue at the end.
     fn on_rest(&mut self, queue: u64, reply: &Reply) -> Result<(), String> {
         let Reply::Many(rest) = reply else { return Err("not a list".into()) };
         for item in rest {
@@ -387,21 +387,20 @@ impl Checker {
         Ok(())
     }
 
-    /// A crash took part of the answers: the rest is asked for again.
+    /// Discards the final queue reads after a crash, so that they can be repeated.
     pub fn forget_rest(&mut self) {
         for item in self.items.values_mut().filter(|item| item.popped == Some(AT_THE_END)) {
             item.popped = None;
         }
     }
 
-    /// Once everything is answered, every queue's rest and at last all balances.
+    /// Call after all replies, the final queue reads, and then a final read of the balances.
     pub fn check_end(&self) -> Result<(), String> {
         self.accounts.check()?;
         self.check_queues()
     }
 
-    /// Once every queue's rest is known: nothing is lost, and each queue gave first what it got
-    /// first.
+    /// Checks, after the final reads, that the queues lost nothing and kept FIFO order.
     fn check_queues(&self) -> Result<(), String> {
         let lost: Vec<_> = self
             .items
@@ -441,7 +440,7 @@ fn expect_ok(reply: &Reply) -> Result<(), String> {
     if *reply == Reply::Simple("OK".into()) { Ok(()) } else { Err("not OK".into()) }
 }
 
-/// The disk is full, or memory: nothing was done.
+/// Whether the operation was refused for lack of disk space or memory.
 pub fn is_refused(replies: &[Reply]) -> bool {
     replies.iter().any(|reply| match reply {
         Reply::Error(text) => text.contains("MISCONF ") || text.contains("OOM "),
@@ -450,7 +449,7 @@ pub fn is_refused(replies: &[Reply]) -> bool {
     })
 }
 
-/// A copy is never newer than what it was taken of, which only grows.
+/// A copy never exceeds its source counter, which only grows.
 fn compare(reply: &Reply) -> Result<(), String> {
     let Reply::Many(pair) = reply else { return Err("not two values".into()) };
     let [counter, copy] = pair.as_slice() else { return Err("not two values".into()) };
@@ -481,7 +480,7 @@ fn number(reply: &Reply) -> Result<Option<u64>, String> {
     }
 }
 
-/// A value was read: it must be a possible one, and is then the only one.
+/// Checks that the value read is in `possible`, and narrows the set to it.
 fn read(possible: &mut Possible, reply: &Reply) -> Result<(), String> {
     let value = number(reply)?;
     if !possible.contains(&value) {

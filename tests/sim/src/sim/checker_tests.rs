@@ -4,7 +4,7 @@ use super::checker::Checker;
 use super::client::{Asked, Reply};
 use super::workload::{ACCOUNTS, Operation};
 
-/// What client 0 asks and is told, at times that follow each other.
+/// Sequential requests and replies of client 0.
 struct History {
     checker: Checker,
     now_ns: u64,
@@ -32,7 +32,7 @@ impl History {
         self.answer(asked, vec![reply])
     }
 
-    /// A pipeline whose answers a crash takes.
+    /// A pipeline whose replies are lost in a crash.
     fn lose(&mut self, operations: Vec<Operation>) {
         let asked: Vec<Asked> = operations.into_iter().map(|one| self.ask(one)).collect();
         self.checker.on_lost(0, &asked, self.now_ns);
@@ -46,7 +46,7 @@ impl History {
         self.answer(asked, replies).expect("it ran");
     }
 
-    /// The end, at which accounts 0 and 1 have this.
+    /// Runs the final check with these balances in accounts 0 and 1.
     fn end(&mut self, first: i64, second: i64) -> Result<(), String> {
         let mut balances = vec![Reply::Null; ACCOUNTS as usize];
         (balances[0], balances[1]) = (bulk(first), bulk(second));
@@ -142,7 +142,7 @@ fn a_transaction_that_did_not_run_adds_nothing_to_a_counter() {
 
 #[test]
 fn transfers_are_neither_lost_nor_doubled() {
-    // One that was acknowledged, and one that was perhaps done.
+    // One acknowledged transfer, and one with an unknown outcome.
     for (moved, may_be) in [(0, false), (5, true), (10, true), (15, false)] {
         let mut history = History::new();
         history.transfer(TRANSFER);

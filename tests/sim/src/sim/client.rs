@@ -18,18 +18,17 @@ pub enum Reply {
     Many(Vec<Reply>),
 }
 
-/// An operation under way.
+/// An operation in flight.
 #[derive(Debug)]
 pub struct Asked {
     pub operation: Operation,
     pub started_ns: u64,
-    /// Replies that have come, of those it takes.
+    /// Replies received so far.
     pub replies: Vec<Reply>,
 }
 
 impl Asked {
-    /// Whether a pop has waited for nothing until its time was over, a longer one than a core may
-    /// have paused.
+    /// Whether a pop timed out, with a timeout longer than any pause of a core.
     pub fn has_waited(&self) -> bool {
         let is_long =
             matches!(self.operation, Operation::Pop { timeout_ms, .. } if timeout_ms >= 20);
@@ -41,24 +40,24 @@ impl Asked {
 pub struct Client {
     /// Its core and connection.
     pub connected: Option<(u16, ConnId)>,
-    /// It says no more on that connection.
+    /// The client has half-closed the connection.
     pub ended: bool,
-    /// It is gone, and hears of nothing, until all that it asked has run.
+    /// The client has vanished, and receives nothing until all its requests have run.
     pub gone: bool,
     pub asked: VecDeque<Asked>,
     received: Vec<u8>,
-    /// When the last bytes that it sent arrive: the network keeps their order.
+    /// Arrival time of the last request bytes; delivery is in order.
     pub sent_until_ns: u64,
-    /// When the last bytes sent to it arrive.
+    /// Arrival time of the last reply bytes.
     pub answered_until_ns: u64,
-    /// Connections it has had.
+    /// Connections so far.
     pub generation: u32,
-    /// It runs this in place of operations.
+    /// If set, runs instead of the normal workload.
     pub cache: Option<Cache>,
 }
 
 impl Client {
-    /// Whether what is sent to that connection reaches it.
+    /// Whether bytes sent on `conn` reach this client.
     pub fn hears(&self, conn: ConnId) -> bool {
         !self.gone && self.connected.is_some_and(|(_, own)| own == conn)
     }
@@ -79,7 +78,7 @@ impl Client {
         Ok(done)
     }
 
-    /// The connection is gone: what was asked may or may not have been done.
+    /// Returns the operations in flight, whose outcome is unknown.
     pub fn disconnect(&mut self) -> Vec<Asked> {
         self.connected = None;
         (self.ended, self.gone) = (false, false);

@@ -23,10 +23,10 @@ use server::storage::orders::{
 
 use super::files::Files;
 
-/// What a drive writes whole.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
-/// What a disk has left, as the node on it sees it.
+/// Free bytes, as reported to the node.
 #[derive(Clone, Debug)]
 pub struct Available(Arc<AtomicU64>);
 
@@ -44,7 +44,7 @@ impl std::ops::Deref for Available {
     }
 }
 
-/// Which record each core's log has had, as the node on this disk says it.
+/// By core: the record that the node reports its log to have reached.
 #[derive(Clone, Debug, Default)]
 pub struct Reach(Arc<Mutex<BTreeMap<u16, u64>>>);
 
@@ -57,7 +57,7 @@ impl Reach {
 /// One core's segments by number. Copies of a disk share a segment until one of them writes to it.
 pub type Segments = BTreeMap<u64, Arc<Vec<u8>>>;
 
-/// A log operation that has not ended.
+/// A storage operation in flight.
 pub enum UnderWay {
     Write {
         id: u64,
@@ -70,14 +70,14 @@ pub enum UnderWay {
         header: BlockBuffer,
         size_bytes: u64,
         recycle: Option<u64>,
-        /// Its last zeros are written once the core's writes have come to so many bytes.
+        /// Zero-filling finishes once the core has written this many log bytes.
         paced_until_bytes: u64,
     },
     Remove {
         number: u64,
     },
     Checkpoint(FileOperation),
-    /// A shard is read again: from what is there when it ends.
+    /// Rebuilds a shard from the disk's state at completion.
     Rebuild(Box<RebuildOrder>),
     /// A piece of a checkpoint is read.
     ReadPiece(Box<PieceOrder>),
@@ -85,9 +85,9 @@ pub enum UnderWay {
     Verify(Box<VerifyOrder>),
     /// A piece of the log is read.
     ReadLog(Box<LogPieceOrder>),
-    /// Names are looked up: no matter of the disk, but of a thread that waits as well.
+    /// A DNS lookup: not disk I/O, but also blocking work on a thread.
     LookUp(Box<LookUpOrder>),
-    /// Threads share a disk that has no operations.
+    /// The mutex lets threads share an idle `Disk`.
     Large(Mutex<LargeWork>),
     Archive(Box<ArchiveStep>),
     PrepareGrowth(Box<Preparation>),
@@ -96,15 +96,15 @@ pub enum UnderWay {
 #[derive(Default)]
 pub struct Disk {
     pub available: Available,
-    /// Under which its logs were encrypted.
+    /// Encryption labels that the logs have used.
     pub labels: std::collections::HashSet<replication::cipher::Label>,
     /// By core.
     logs: Vec<Segments>,
     under_way: BTreeMap<(u16, u64), UnderWay>,
     last_operation: u64,
-    /// Of log writes, by core.
+    /// Log bytes, by core.
     written_bytes: BTreeMap<u16, u64>,
-    /// What a start must find.
+    /// The segments and records that recovery must find.
     pub newest: Newest,
     pub reach: Reach,
     /// Checkpoints, and those that a start found damaged.
@@ -163,7 +163,7 @@ impl Disk {
         self.logs.get(usize::from(core))?.keys().next().copied()
     }
 
-    /// What a start must find, with what was said since the last one.
+    /// The segments and records that recovery must find, including reports since the last start.
     pub fn newest(&self) -> Newest {
         let mut newest = self.newest.clone();
         for (core, record) in self.reach.0.lock().expect("no thread but this one").iter() {
@@ -173,19 +173,18 @@ impl Disk {
         newest
     }
 
-    /// A copy of what is on it, while nothing is under way.
+    /// Requires that no operation is in flight.
     pub fn copy(&self) -> Disk {
         assert!(self.under_way.is_empty(), "a copy has no operations");
         let (logs, newest) = (self.logs.clone(), self.newest());
         Disk { logs, newest, files: self.files.clone(), ..Disk::default() }
     }
 
-    /// From now on it has no space, or plenty.
     pub fn set_full(&self, full: bool) {
         self.available.store(if full { 0 } else { u64::MAX }, Ordering::Relaxed);
     }
 
-    /// What a power cut would leave now that takes all that is under way.
+    /// The disk after a power cut that loses all operations in flight.
     pub fn durable(&self) -> Disk {
         let (logs, newest) = (self.logs.clone(), self.newest());
         let mut disk = Disk { logs, newest, files: self.files.clone(), ..Disk::default() };
@@ -209,7 +208,7 @@ impl Disk {
                 within_bytes,
             }) => {
                 let written = self.written_bytes.get(&core).copied().unwrap_or_default();
-                // One that is used again has no zeros to be written.
+                // A recycled segment needs no zero-filling.
                 let paced_until_bytes = if recycle.is_some() { 0 } else { written + within_bytes };
                 UnderWay::Prepare { number, header, size_bytes, recycle, paced_until_bytes }
             }
@@ -238,7 +237,7 @@ impl Disk {
         self.last_operation
     }
 
-    /// Ends an operation well: its data is on stable storage.
+    /// Completes an operation, making its data durable.
     pub fn finish(&mut self, core: u16, operation: u64) -> UnderWay {
         let ended = self.under_way.remove(&(core, operation)).expect("it ends once");
         match &ended {
@@ -281,11 +280,11 @@ impl Disk {
         self.newest.segments.push((core, number));
     }
 
-    /// A core's newest segment is gone, or empty.
+    /// Deletes or empties a core's newest segment.
     pub fn lose_newest(&mut self, chance: u64) -> Option<LostSegment> {
         let core = (chance % self.logs.len().max(1) as u64) as u16;
         let log = self.logs.get_mut(usize::from(core))?;
-        // One that a power cut left has nothing yet, and was not told of.
+        // A segment left by a power cut is still empty and unrecorded.
         let number = *log.last_key_value()?.0;
         if !self.newest.segments.contains(&(core, number)) {
             return None;
@@ -301,7 +300,6 @@ impl Disk {
         self.log(core).insert(number, bytes);
     }
 
-    /// What is on it.
     pub fn used_bytes(&self) -> u64 {
         let segments = self.logs.iter().flat_map(BTreeMap::values);
         let files = self.files.list();
@@ -309,8 +307,8 @@ impl Disk {
             + files.iter().map(|(_, bytes)| bytes).sum::<u64>()
     }
 
-    /// How much more it takes once an operation has ended. `copies`: a write to the log needs as
-    /// much for a moment.
+    /// Additional space that an operation needs. With `copies` (copy-on-write), a log write briefly
+    /// needs its own size.
     pub fn needed_bytes(&self, core: u16, operation: u64, copies: bool) -> u64 {
         match self.under_way.get(&(core, operation)) {
             Some(UnderWay::Prepare { size_bytes, recycle: None, .. }) => *size_bytes,
@@ -330,7 +328,6 @@ impl Disk {
             )
     }
 
-    /// What an operation of a checkpoint does, if it is one.
     pub fn checkpoint_operation(&self, core: u16, operation: u64) -> Option<&FileOperation> {
         match self.under_way.get(&(core, operation))? {
             UnderWay::Checkpoint(operation) => Some(operation),
@@ -338,7 +335,7 @@ impl Disk {
         }
     }
 
-    /// Ends an operation badly: of its data anything may be there.
+    /// Fails an operation. Any part of its data may have been written.
     pub fn fail(&mut self, core: u16, operation: u64, rng: &mut Rng) -> UnderWay {
         let ended = self.under_way.remove(&(core, operation)).expect("it ends once");
         if let UnderWay::Write { segment, offset, buffer, .. } = &ended {
@@ -370,8 +367,7 @@ impl Disk {
         matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Checkpoint(_)))
     }
 
-    /// The checkpoint whose file an operation under way is about, if it makes or fills one; and
-    /// whether it makes it.
+    /// The checkpoint file that an operation creates or fills, and whether it creates it.
     pub fn checkpoint_made(&self, core: u16, operation: u64) -> Option<(String, bool)> {
         let Some(UnderWay::Checkpoint(operation)) = self.under_way.get(&(core, operation)) else {
             return None;
@@ -386,7 +382,7 @@ impl Disk {
         }
     }
 
-    /// Whether an operation under way is about a checkpoint, of whichever node.
+    /// Whether an operation concerns a local or received checkpoint.
     pub fn is_about_checkpoint(&self, core: u16, operation: u64) -> bool {
         matches!(
             self.under_way.get(&(core, operation)),
@@ -394,12 +390,12 @@ impl Disk {
         )
     }
 
-    /// Whether an operation under way reads a shard again.
+    /// Whether an operation is a shard rebuild.
     pub fn reads_memory(&self, core: u16, operation: u64) -> bool {
         matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Rebuild(_)))
     }
 
-    /// Whether any does.
+    /// Whether any shard rebuild is in flight.
     pub fn is_reading_memory(&self) -> bool {
         self.under_way.values().any(|operation| matches!(operation, UnderWay::Rebuild(_)))
     }
@@ -412,7 +408,7 @@ impl Disk {
         matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Write { .. }))
     }
 
-    /// Some bit of what later records call durable.
+    /// A random bit in the records that later records mark durable.
     pub fn acknowledged_bit(&self, rng: &mut Rng) -> Option<Bit> {
         let core = rng.below(self.logs.len().max(1) as u64) as u16;
         let (last, end) = self.told(core)?;
@@ -420,7 +416,7 @@ impl Disk {
         let numbers: Vec<u64> = log.keys().copied().filter(|number| *number <= last).collect();
         let segment = numbers[rng.below(numbers.len() as u64) as usize];
         let bytes = if segment == last { end as usize } else { log[&segment].len() };
-        // Where something is written, and not in the padding.
+        // Prefer data to padding.
         let is_written = |at: &usize| log[&segment][at / 8] != 0;
         let places = (0..64).map(|_| rng.below(bytes as u64 * 8) as usize);
         let at = places.reduce(|at, next| if is_written(&at) { at } else { next })?;
@@ -428,7 +424,7 @@ impl Disk {
         Some(Bit { core, segment, at })
     }
 
-    /// Where the last record ends that another one calls durable: segment and offset.
+    /// Segment and end offset of the last record that a later one marks durable.
     fn told(&self, core: u16) -> Option<(u64, u64)> {
         let log = self.logs.get(usize::from(core))?;
         let mut records = Vec::new();
@@ -451,7 +447,7 @@ impl Disk {
         Arc::make_mut(bytes)[at / 8] ^= 1 << (at % 8);
     }
 
-    /// The power goes: each operation under way meets this damage, or any.
+    /// Each operation in flight suffers `damage`, or random damage if `None`.
     pub fn cut_power(&mut self, rng: &mut Rng, damage: Option<Damage>) {
         self.cut_operations(rng, damage);
         self.files.cut_power(rng);
@@ -465,7 +461,7 @@ impl Disk {
                 UnderWay::Prepare { number, header, size_bytes, recycle, .. } => match damage {
                     Damage::Kept => self.prepare(core, number, &header, size_bytes, recycle),
                     Damage::Lost => {}
-                    // The old one has lost its name, the new one has none yet.
+                    // The recycled file has lost its old name, and lacks the new one.
                     _ => recycle.into_iter().for_each(|old| {
                         self.log(core).remove(&old);
                     }),

@@ -10,7 +10,7 @@ use replication::log::{LogIdentity, LogOperation};
 use server::config::Config;
 use server::storage::orders::StorageOperation;
 
-/// One disk operation in so many is followed by a rotation.
+/// One disk operation in this many is followed by a rotation.
 const ROTATION_ODDS: u64 = 100;
 
 /// The keyring of the configuration stands for `keys.toml`.
@@ -39,7 +39,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// `None` for a plain node.
+    /// `None` for an unencrypted node.
     pub fn begin(config: &Config, node: LogIdentity, seed: u64) -> Option<Keys> {
         let stored = Some(config.encryption.keyring.clone()).filter(Keyring::is_on)?;
         let mut rng = Rng::new(seed);

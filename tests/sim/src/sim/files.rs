@@ -8,13 +8,12 @@ use replication::checkpoint::{CheckpointSource, FileOperation};
 use server::storage::checkpoints::CheckpointDirectory;
 use server::storage::orders::{Piece, PieceOrder};
 
-/// Bytes of a piece: some blocks, so that even small files go in several.
+/// Small, so that even small files are sent in several pieces.
 pub const PIECE_BYTES: usize = 8192;
 
 #[derive(Clone, Debug, Default)]
 struct File {
     bytes: Vec<u8>,
-    /// All of it is on stable storage.
     synced: bool,
 }
 
@@ -22,7 +21,7 @@ struct File {
 struct Renamed {
     from: String,
     to: String,
-    /// What had the new name until then.
+    /// The file that the rename overwrote.
     replaced: Option<File>,
 }
 
@@ -33,7 +32,7 @@ pub struct Files {
     open: BTreeMap<u16, String>,
     /// Files that got their final names.
     named: usize,
-    /// Renames that the directory may yet forget.
+    /// Renames that are not yet durable.
     renamed: Vec<Renamed>,
 }
 
@@ -42,7 +41,7 @@ impl Files {
         self.open.get(&core).map(String::as_str)
     }
 
-    /// An operation of a core ended well.
+    /// Completes an operation successfully.
     pub fn finish(&mut self, core: u16, operation: &FileOperation) {
         match operation {
             FileOperation::Create { name } => {
@@ -79,8 +78,7 @@ impl Files {
         }
     }
 
-    /// The power goes: what is not synced may be there in part or not at all, and renames may be
-    /// forgotten.
+    /// Unsynced data may be partly or wholly lost, and unsynced renames undone.
     pub fn cut_power(&mut self, rng: &mut Rng) {
         for Renamed { from, to, replaced } in std::mem::take(&mut self.renamed).into_iter().rev() {
             if rng.below(2) == 0
@@ -101,7 +99,7 @@ impl Files {
         self.open.clear();
     }
 
-    /// Flips some bit of a finished checkpoint; says which.
+    /// Flips a random bit of a finished checkpoint, and returns the file's name.
     pub fn rot(&mut self, rng: &mut Rng) -> Option<String> {
         let names: Vec<String> =
             self.there.keys().filter(|name| name.ends_with(".ckpt")).cloned().collect();
@@ -112,7 +110,7 @@ impl Files {
         Some(name)
     }
 
-    /// Flips some bit that is set in a checkpoint's blocks: of what it has of the shard.
+    /// Flips a random set bit in a checkpoint's data blocks.
     pub fn rot_blocks(&mut self, name: &str, rng: &mut Rng) {
         let bytes = self.bytes_mut(name);
         let blocks = PAGE_BYTES..bytes.len() - PAGE_BYTES;

@@ -11,21 +11,21 @@ use super::client::{Reply, parse};
 use super::disk::Disk;
 use super::node::{Effect, Node, Waiting};
 
-/// Turns in which everything that goes on comes to its end.
+/// Enough turns for any activity to finish.
 pub const TURNS_MAX: usize = 20_000;
 
-/// A node turned by hand.
+/// A manually stepped node.
 pub struct Hand {
     pub node: Node,
     pub now_ns: u64,
     pub received: BTreeMap<u32, Vec<u8>>,
-    /// Operations of the disk that have not ended, while it is held.
+    /// Disk operations in flight.
     pub disk: Vec<(u16, u64)>,
-    /// So many were begun since this was last set.
+    /// Disk operations started since the last reset.
     pub operations: usize,
-    /// Messages to each core since this was last looked at.
+    /// Messages to each core since the last reset.
     pub messages: BTreeMap<u16, usize>,
-    /// Clients read nothing: sends stay under way.
+    /// Clients read nothing, so sends stay in flight.
     pub unread: bool,
     pub sending: Vec<(ConnId, Vec<u8>)>,
     pub paused: Vec<u32>,
@@ -48,7 +48,7 @@ impl Hand {
         hand
     }
 
-    /// Before its first turn.
+    /// Starts the node without running a turn.
     pub fn begin(config: Config, disk: Disk, clients: u32) -> Hand {
         let node = Node::start(&config, disk, &mut Rng::new(5));
         let node = node.map_err(|no| no.message).expect("it starts");
@@ -75,7 +75,7 @@ impl Hand {
         self.node.add(0, Waiting::Received(client(number), bytes));
     }
 
-    /// One turn; whether anything came of it.
+    /// Runs one turn. Returns whether it did anything.
     pub fn turn(&mut self, core: u16) -> bool {
         self.now_ns += 10_000;
         let mut any = false;
@@ -105,7 +105,7 @@ impl Hand {
         any
     }
 
-    /// Until nothing goes on, with a disk that answers at once.
+    /// Runs until idle, completing disk operations at once.
     pub fn settle(&mut self) {
         for _ in 0..TURNS_MAX {
             let mut any = !self.disk.is_empty();
@@ -131,12 +131,12 @@ impl Hand {
         }
     }
 
-    /// What a client has got since this was last asked.
+    /// Takes the text that a client has received.
     pub fn text(&mut self, number: u32) -> String {
         String::from_utf8(self.received.remove(&number).unwrap_or_default()).expect("text")
     }
 
-    /// How many replies a client has got since this was last asked; none is an error.
+    /// Takes and counts a client's replies. None may be an error.
     pub fn replies(&mut self, number: u32) -> usize {
         let bytes = self.received.remove(&number).unwrap_or_default();
         let (mut used, mut count) = (0, 0);
@@ -159,7 +159,7 @@ pub fn config(cores: usize) -> Config {
     })
 }
 
-/// A key of a shard, which of two cores is the core's own.
+/// A key in `shard` of two. With two cores, shard and core numbers match.
 pub fn key(shard: usize, tag: &str) -> String {
     let mut names = (0..).map(|number| format!("{tag}:{number}"));
     let of_shard = |name: &String| shard_of_slot(slot_of(name.as_bytes()), 2) == shard;

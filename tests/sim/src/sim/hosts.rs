@@ -12,7 +12,7 @@ use super::object_store::FaultyStore;
 pub struct Hosts(Arc<Mutex<BTreeMap<String, SocketAddr>>>, Arc<FaultyStore>);
 
 impl Hosts {
-    /// The one host that is no node.
+    /// The shared object store.
     pub fn store(&self) -> &FaultyStore {
         &self.1
     }

@@ -48,7 +48,7 @@ fn copies(from: &str, to: &[String]) -> Vec<u8> {
     to.iter().flat_map(|to| encode(&["COPY", from, to, "REPLACE"])).collect()
 }
 
-/// What is there after a kill and a start.
+/// The DBSIZE reply after a kill and restart.
 fn keys_after_a_start(hand: Hand, config: &Config) -> String {
     let mut again = Hand::start_from(config.clone(), hand.node.disk, 1);
     again.send(0, encode(&["DBSIZE"]));
@@ -56,15 +56,14 @@ fn keys_after_a_start(hand: Hand, config: &Config) -> String {
     again.text(0)
 }
 
-/// A turn of as many copies as there may be is no entry of their size: it goes on in others, and
-/// clients wait for the log.
+/// A turn full of COPYs is split into several entries, and clients wait for the log.
 #[test]
 fn a_turn_of_copies_is_many_entries() {
     for cores in [1, 2] {
         let mut hand = Hand::start(small(cores), 1);
         let value = "x".repeat(VALUE_BYTES);
         let from = key(0, "from");
-        // To the same shard, to the other one, and from that.
+        // Copy within the shard, to the other shard, and from it.
         let near: Vec<String> = (0..30).map(|n| key(0, &format!("near:{n}"))).collect();
         let far: Vec<String> = (0..30).map(|n| key(1, &format!("far:{n}"))).collect();
         hand.send(0, encode(&["SET", &from, &value]));
@@ -105,7 +104,7 @@ fn copies_beyond_the_bound_undo_their_transaction_or_script() {
 fn words_that_may_leave_too_much_are_refused_before_anything_changes() {
     let mut hand = Hand::start(small(1), 1);
     let set = |n: usize| encode(&["SET", &format!("key:{n}"), &"x".repeat(VALUE_BYTES)]);
-    // Each word may be in the log twice.
+    // Each argument may be in the log twice.
     let fit = SMALL.words_bytes_max / (2 * VALUE_BYTES);
     for (count, taken) in [(fit, true), (fit + 1, false)] {
         let sets: Vec<u8> = (0..count).flat_map(set).collect();
@@ -128,7 +127,7 @@ fn words_that_may_leave_too_much_are_refused_before_anything_changes() {
     assert!(text.ends_with("\r\n:0\r\n"), "{text:.200}");
 }
 
-/// Elements that go round and round through blocked clients are one operation each.
+/// Each move of an element through a blocked client is a separate operation.
 #[test]
 fn a_chain_of_moves_is_many_entries() {
     let mut hand = Hand::start(small(1), 41);
@@ -142,7 +141,7 @@ fn a_chain_of_moves_is_many_entries() {
     (0..=40).for_each(|n| assert_eq!(hand.replies(n), 1, "client {n}"));
 }
 
-/// As Redis does: what cannot be written is refused when it is queued.
+/// As in Redis, MULTI refuses the write when it is queued.
 #[test]
 fn on_a_full_disk_no_write_is_queued() {
     let full = "MISCONF The log cannot grow because the disk is full. Writes are refused until \
@@ -160,7 +159,7 @@ fn without_descriptors_no_write_is_queued() {
 fn check_that_writes_are_refused(errno: i32, full: &str) {
     let config = Config { log_segment_bytes: 1 << 20, ..config(1) };
     let mut hand = Hand::start(config.clone(), 4);
-    // This one's write is queued before.
+    // Client 1 queues its write before the disk fills.
     hand.send(1, [encode(&["MULTI"]), encode(&["SET", "key", "1"])].concat());
     hand.settle();
     assert_eq!(hand.text(1), "+OK\r\n+QUEUED\r\n");
@@ -184,7 +183,7 @@ fn check_that_writes_are_refused(errno: i32, full: &str) {
     let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
     assert_eq!(hand.text(2), format!("+OK\r\n-{full}{aborted}"));
     assert_eq!(hand.text(3), "+OK\r\n+QUEUED\r\n*1\r\n$-1\r\n");
-    // It passes, and nothing is lost.
+    // The error is transient, and nothing is lost.
     hand.now_ns += SEGMENT_RETRY_NS;
     hand.settle();
     hand.send(1, encode(&["SET", "key", "1"]));
@@ -193,8 +192,8 @@ fn check_that_writes_are_refused(errno: i32, full: &str) {
     assert_eq!(keys_after_a_start(hand, &config), ":2\r\n");
 }
 
-/// Until nothing goes on, with operations of core 0 that fail with what `fails` says. What client 0
-/// was told.
+/// Runs until idle, failing core 0's disk operations with the errno from `fails`. Returns client
+/// 0's replies.
 fn settle_failing(hand: &mut Hand, fails: impl Fn(&Disk, u64) -> Option<i32>) -> String {
     let mut rng = Rng::new(1);
     for _ in 0..TURNS_MAX {
@@ -228,7 +227,7 @@ fn a_failed_checkpoint_is_tried_again_after_some_time() {
     assert_eq!(saved(&mut hand), (true, false));
     hand.now_ns += CHECKPOINT_RETRY_NS - 1_000_000_000;
     assert_eq!(saved(&mut hand), (true, false), "not yet");
-    // Begun in the next turn, and some turns later there.
+    // The checkpoint starts in the next turn, and takes several.
     let again = (0..10).any(|_| {
         hand.now_ns += 1_000_000_000;
         saved(&mut hand) == (false, true)
@@ -236,7 +235,7 @@ fn a_failed_checkpoint_is_tried_again_after_some_time() {
     assert!(again, "it is tried again");
 }
 
-/// Whatever of a checkpoint finds no space, clients notice nothing, and the next one succeeds.
+/// ENOSPC at any step of a checkpoint is invisible to clients, and the next checkpoint succeeds.
 #[test]
 fn a_checkpoint_without_space_leaves_the_service_and_is_made_later() {
     let is_write = |o: &FileOperation| matches!(o, FileOperation::Write { .. });
@@ -260,7 +259,7 @@ fn a_checkpoint_without_space_leaves_the_service_and_is_made_later() {
             if failed.get() > 0 {
                 break;
             }
-            // A checkpoint has so much time for so many bytes.
+            // Checkpoints are rate-limited, so time must pass.
             hand.now_ns += 1_000_000;
         }
         assert!(said.starts_with("+OK\r\n+Background saving"), "{said}");
@@ -274,7 +273,7 @@ fn a_checkpoint_without_space_leaves_the_service_and_is_made_later() {
         hand.send(0, encode(&["BGSAVE"]));
         hand.settle();
         hand.text(0);
-        // It is for the next try, some time after the failed one.
+        // The retry comes after a delay.
         let made = (0..20).any(|_| {
             hand.now_ns += 1_000_000_000;
             hand.send(0, encode(&["INFO", "persistence"]));
@@ -288,8 +287,8 @@ fn a_checkpoint_without_space_leaves_the_service_and_is_made_later() {
     }
 }
 
-/// With a disk that does not answer, all that a core begins on files stays under way: the writes
-/// that there may be, a segment in preparation, a step of a checkpoint.
+/// On a stalled disk, a core has in flight only its allowed log writes, a segment preparation, and
+/// a checkpoint step.
 #[test]
 fn operations_on_files_are_few_however_slow_the_disk() {
     let config = Config {
@@ -302,7 +301,7 @@ fn operations_on_files_are_few_however_slow_the_disk() {
     let mut hand = Hand::start(config, 1);
     let set = encode(&["SET", "key", &"x".repeat(30_000)]);
     let (mut sent, mut most) = (0, 0);
-    // Each round the oldest operation ends, so that one of each kind is begun some time.
+    // Each round completes the oldest operation, so that every kind eventually starts.
     for _ in 0..1_000 {
         if hand.paused.is_empty() {
             hand.send(0, set.clone());
@@ -322,7 +321,7 @@ fn operations_on_files_are_few_however_slow_the_disk() {
     assert_eq!(hand.replies(0), sent);
 }
 
-/// A node with one shard and so many bytes of entries.
+/// A node with one shard and `bytes` of entries.
 fn logged(bytes: u64) -> Quiet {
     let config =
         super::encryption::as_switched(Config { cores: 1, shards: Some(1), ..Config::default() });
@@ -331,7 +330,7 @@ fn logged(bytes: u64) -> Quiet {
     for _ in 0..32 {
         quiet.run(&[&set]).expect("it is set");
     }
-    // A checkpoint under way has the time that it takes.
+    // Let a running checkpoint finish.
     quiet.run(&["BLPOP none 10"]).expect("it waits in vain");
     quiet
 }

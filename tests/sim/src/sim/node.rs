@@ -38,10 +38,10 @@ pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 
 /// time passes within a turn.
 pub type TurnClock = Arc<AtomicU64>;
 
-/// Whom a node's directory knows.
+/// The peers recorded in a node's directory.
 pub type Known = Arc<Remembered>;
 
-/// There are no files but the logs.
+/// The simulated `Host`. It has no files except the logs.
 struct Still {
     clock: TurnClock,
     known: Known,
@@ -107,55 +107,54 @@ const EPIPE: i32 = 32;
 /// The wall clock at the start of time.
 pub const EPOCH_MS: i64 = 1_700_000_000_000;
 
-/// What waits for a core's next turn.
+/// An input queued for a core's next turn.
 pub enum Waiting {
     Accepted(ConnId),
-    /// The same at this port.
+    /// Accepted at the given port.
     AcceptedAt(ConnId, u16),
-    /// By the port of other nodes.
-    /// And where it comes from.
+    /// Accepted at the peer port, from the given address.
     AcceptedPeer(ConnId, IpAddr),
     Received(ConnId, Vec<u8>),
     Ended(ConnId),
     Sent(ConnId, Vec<u8>),
     SentPart(ConnId),
     SendFailed(ConnId),
-    /// What became of a connect to another node.
+    /// The result of a connect to a peer.
     Connected(u64, Result<ConnId, OsError>),
     /// The handshake of a connection with another node is over.
     Secured(ConnId, Channel),
-    /// A connect has reached a program that ends connections with TLS.
+    /// A connect reached an older binary, which rejects TLS.
     ConnectedToOlder(u64, ConnId),
     Log(LogDone),
     Shutdown,
     Failover,
-    /// What an operator asks the primary for.
+    /// An operator's membership command to the leader.
     Members(MembersOrder),
     Grow(GrowthOrder),
 }
 
-/// What a turn asks of the world.
+/// An output of a turn, which the simulator carries out.
 pub enum Effect {
-    /// Bytes for a client, and whether the core waits to hear that they are out.
+    /// Bytes to send on a connection.
     Send {
         conn: ConnId,
         bytes: Vec<u8>,
     },
     Close(ConnId),
-    /// The other side is told that no more bytes follow.
+    /// Half-closes a connection.
     EndSend(ConnId),
     /// Connect to another node; only of a node with peers.
     Connect {
         attempt: u64,
         address: SocketAddr,
     },
-    /// A connection is for another core, with what was read of it.
+    /// Passes a connection to another core, with the bytes already read.
     HandOver {
         conn: ConnId,
         to: u16,
         bytes: Vec<u8>,
     },
-    /// Nothing more is to be read of it, or again.
+    /// Pauses or resumes reading.
     Pause(ConnId),
     Resume(ConnId),
     /// A core has a message, or an answer of the network.
@@ -185,11 +184,11 @@ pub struct Node {
     seats: Vec<Seat>,
     keys: Option<Keys>,
     pub disk: Disk,
-    /// Messages that each core is told to wait for each other because its ring is full.
+    /// The backlog behind full inter-core rings that is reported to each core.
     pub mesh_waiting: u32,
     /// How far the wall clock is ahead of the monotonic one.
     pub wall_ahead_ms: i64,
-    /// Where names lead.
+    /// Name resolution.
     pub hosts: Hosts,
     /// There is a network with other nodes: the world connects.
     has_peers: bool,
@@ -202,7 +201,7 @@ impl Node {
         Node::start_with(config, disk, rng, (TurnClock::default(), known, None), false)
     }
 
-    /// As one of several, with a clock that goes on within a turn.
+    /// Starts a cluster node, whose clock can advance within a turn.
     pub fn start_among_peers(
         config: &Config,
         disk: Disk,
@@ -240,7 +239,7 @@ impl Node {
         let recovered = recover_disk(config, disk, hasher)?;
         let (identity, seed, mut config) =
             (identity_of(config).log(0), rng.next_u64(), config.clone());
-        // Tests by hand give every start the same generator.
+        // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
         let host = || -> Box<dyn Host> {
@@ -254,7 +253,6 @@ impl Node {
         Ok((starts.into_iter().map(|start| seat(Core::new(start))).collect(), keys))
     }
 
-    /// A core's logic, to look at.
     pub fn core(&self, core: u16) -> &Core {
         &self.seats[usize::from(core)].core
     }
@@ -263,7 +261,7 @@ impl Node {
         self.seats.len() as u16
     }
 
-    /// Every core has stopped in good order.
+    /// Whether every core has stopped gracefully.
     pub fn has_stopped(&self) -> bool {
         self.seats.iter().all(|seat| seat.stopped)
     }
@@ -272,7 +270,7 @@ impl Node {
         self.seats[usize::from(core)].waiting.push_back(input);
     }
 
-    /// Ends a disk operation of a core well.
+    /// Completes a disk operation successfully.
     pub fn finish_disk(&mut self, core: u16, operation: u64) {
         let ended = self.disk.finish(core, operation);
         let done = log_done(&mut self.disk, &self.hosts, ended, Ok(()));
@@ -286,8 +284,8 @@ impl Node {
         self.add(core, Waiting::Log(done));
     }
 
-    /// One turn of a core with everything that waits for it, as the runtime gives it: other cores'
-    /// messages first. One that has stopped goes on for those that have not.
+    /// Runs a turn with all queued input, inter-core messages first, as the runtime does. A stopped
+    /// core still serves the cores that are running.
     pub fn turn(&mut self, core: u16, now_ns: u64) -> Vec<Effect> {
         let cores = self.seats.len();
         let seat = &mut self.seats[usize::from(core)];
@@ -336,7 +334,7 @@ impl Node {
             Output::Connect { attempt, address } if self.has_peers => {
                 Some(Effect::Connect { attempt, address })
             }
-            // There is no other node: nobody listens, and nobody came by the port of peers.
+            // A standalone node has no peers to connect to or accept.
             Output::Connect { attempt, .. } => {
                 self.add(core, Waiting::Connected(attempt, Err(OsError(ECONNREFUSED))));
                 Some(Effect::Mesh(core))
@@ -352,7 +350,7 @@ impl Node {
                     .for_each(|it| it.watch(core, &operation, &mut self.disk.labels));
                 Some(Effect::Disk(self.disk.start(core, operation)))
             }
-            // Its clients are never silent for so long.
+            // Simulated clients are never idle that long.
             Output::Keepalive { .. } => None,
             // Nobody connects to a node before it has welcomed them.
             Output::ListenToNodes { .. } => None,
@@ -423,7 +421,7 @@ fn deliver(core: &mut Core, input: Waiting) {
         return core.order_failover(FailoverOrder::Begin { to: None, sync_ns_max: None });
     }
     if let Waiting::Members(order) = input {
-        // It may be refused: the world looks at what comes of it.
+        // The order may be refused; the simulator checks only its effects.
         let _ = core.order_members(order);
         return;
     }

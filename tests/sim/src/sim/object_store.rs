@@ -21,7 +21,7 @@ pub struct FaultyStore {
 struct Faults {
     rng: Rng,
     refusals_left: u64,
-    /// A write whose sender has given up.
+    /// A write that arrives after its sender timed out.
     late: Option<(String, Vec<u8>)>,
 }
 

@@ -1,11 +1,10 @@
 //! Counts of a run's operations and faults.
 
-/// What happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub operations: usize,
     pub crashes: usize,
-    /// Of them, because the disk failed, and after an orderly stop.
+    /// Crashes caused by disk failure, and those after a graceful stop.
     pub disk_failures: usize,
     pub stops: usize,
     /// Starts that were refused because of a flipped bit.
@@ -15,7 +14,7 @@ pub struct Outcome {
     /// Transactions over a watched key that ran, and that did not.
     pub watches_kept: usize,
     pub watches_broken: usize,
-    /// Checkpoints that got their names, and those damaged at a start.
+    /// Finished checkpoints, and those damaged at a start.
     pub checkpoints: usize,
     pub checkpoints_rotten: usize,
     /// Operations of checkpoints for which there was no space.
@@ -25,7 +24,7 @@ pub struct Outcome {
     pub evicted: u64,
     pub expired: u64,
     pub popped: u64,
-    /// Clients that said no more, or were gone, behind what they had asked.
+    /// Clients that half-closed or vanished with requests in flight.
     pub ended: usize,
     /// Starts that were refused because a log's newest segment was gone.
     pub segments_missed: usize,
@@ -33,7 +32,7 @@ pub struct Outcome {
     pub compared: usize,
     pub disk_operations: u64,
     pub virtual_ns: u64,
-    /// Of everything that the clients heard, and when: the same for the same seed.
+    /// Hash of all replies and their times; equal for equal seeds.
     pub digest: u64,
 }
 

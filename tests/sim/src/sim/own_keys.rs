@@ -7,7 +7,7 @@ use engine::slot::{shard_of_slot, slot_of};
 
 use super::workload::OWN_KEYS;
 
-/// What all keys of a client hold; only those of one shard count.
+/// The values of a client's keys; only one shard's keys count.
 type State = [Option<u64>; OWN_KEYS as usize];
 
 pub struct OwnKeys {
@@ -43,7 +43,7 @@ impl OwnKeys {
         *states = with(states, key, value);
     }
 
-    /// A value was read: it is a possible one, and all that does not fit it is impossible now.
+    /// Checks that a value read is possible, and discards the states that contradict it.
     pub fn read(&mut self, client: usize, key: u64, value: Option<u64>) -> Result<(), String> {
         let shard = self.shard_of(client, key);
         let states = self.states(client, shard);
@@ -55,7 +55,7 @@ impl OwnKeys {
         Ok(())
     }
 
-    /// A crash took the answers of these writes, sent in this order. `may_refuse`: any of them may
+    /// A crash lost the replies to these writes, sent in this order. `may_refuse`: any of them may
     /// have been refused.
     pub fn lose(&mut self, client: usize, writes: &[(u64, u64)], may_refuse: bool) {
         for shard in 0..self.shards {

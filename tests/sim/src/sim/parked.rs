@@ -17,8 +17,8 @@ fn of_both() -> Vec<u8> {
     encode(&["MSET", &key(0, "both"), "1", &key(1, "both"), "1"])
 }
 
-/// Core `home`, whose shard is on its way to a client of the other core, hears of these commands
-/// of clients of core 0 meanwhile.
+/// Delivers `commands` from core 0's clients to core `home` while its shard is lent to the other
+/// core.
 fn park(hand: &mut Hand, home: u16, commands: &[Vec<u8>]) {
     let mover = client(commands.len() as u32);
     hand.node.add(1 - home, Waiting::Accepted(mover));

@@ -5,7 +5,7 @@ use server::limits::{DEEP_ANSWERS_MAX, EXPECTED_ANSWERS_MAX, EXPECTED_BRIEF_ANSW
 
 use super::hand::{Hand, config, key};
 
-/// Client 0 asks, and the others have had their first answers.
+/// Client 0 is fresh; the other clients have had their first replies.
 fn start(clients: u32) -> Hand {
     let mut hand = Hand::start(config(2), clients + 1);
     (1..=clients).for_each(|number| hand.send(number, gets(100)));

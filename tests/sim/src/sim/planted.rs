@@ -43,7 +43,7 @@ planted! {
     script_waits_holding ScriptWaitsHolding 237
 }
 
-/// Some breakages need several crashes, some a log that grows long before one.
+/// Some bugs need several crashes, some a log that grows long before one.
 pub fn plan_to_find(seed: u64) -> Plan {
     let usual = Plan { seed, clients: 6, operations: 300, crashes: 3, ..Plan::default() };
     let long = Plan { operations: 1_500, crashes: 1, ..usual };

@@ -10,7 +10,7 @@ use super::hand::{Hand, config, key};
 
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Of two clients on core 0 the second listens.
+/// Starts a node where client 1 subscribes to `a`.
 fn start(cores: usize, clients: u32) -> Hand {
     let mut hand = Hand::start(config(cores), clients);
     hand.send(1, encode(&["SUBSCRIBE", "a"]));
@@ -19,7 +19,7 @@ fn start(cores: usize, clients: u32) -> Hand {
     hand
 }
 
-/// One after the other, or each in a transaction, from a client that waits for no reply.
+/// A client pipelines PUBLISH commands, bare or each in a transaction.
 #[test]
 fn publishers_wait_while_much_is_under_way() {
     let message = "x".repeat(MESSAGE_BYTES);
@@ -36,7 +36,7 @@ fn publishers_wait_while_much_is_under_way() {
             published += hand.replies(0);
             heard += hand.replies(1);
             let under_way = (published / replies).saturating_sub(heard) * MESSAGE_BYTES;
-            // One is begun while there is room for it; replies of a turn leave at its end.
+            // The last message may exceed the limit; replies leave at the end of the turn.
             let most = PUBLISHED_BYTES_MAX + MESSAGE_BYTES;
             assert!(under_way <= most, "{under_way} bytes are under way");
             assert!(turns <= 4 * MESSAGES, "{heard} were heard in {turns} turns");
@@ -48,7 +48,7 @@ fn publishers_wait_while_much_is_under_way() {
     }
 }
 
-/// Nothing is sent to anybody when there is room again.
+/// No send occurs when the backlog clears.
 #[test]
 fn publishers_that_waited_go_on_though_nothing_else_happens() {
     let mut hand = start(1, 3);
@@ -57,7 +57,7 @@ fn publishers_that_waited_go_on_though_nothing_else_happens() {
     hand.send(0, encode(&["CLIENT", "REPLY", "OFF"]));
     hand.settle();
     hand.unread = false;
-    // The listener's first reply is still on its way: messages stay behind it.
+    // The subscriber's first reply is still in flight, so messages queue.
     hand.send(0, encode(&["PUBLISH", "a", &"x".repeat(PUBLISHED_BYTES_MAX + 1)]));
     hand.send(2, encode(&["PUBLISH", "a", "y"]));
     hand.settle();
@@ -89,7 +89,7 @@ fn clients_of_all_cores_wait_while_many_events_are_unreleased() {
     assert_eq!((hand.replies(0), hand.replies(1)), (4, most + 4));
 }
 
-/// Everybody has the channel `a`. Every third has `b` by a pattern, and the last one `c` too.
+/// All clients subscribe to `a`, every third to `b` by pattern, and the last to `c` too.
 #[test]
 fn thousands_of_subscribers_get_a_pipeline_in_few_sends_and_in_order() {
     const CLIENTS: u32 = 3_000;
@@ -143,7 +143,7 @@ fn one_message_reaches_so_many_subscribers_a_turn() {
         hand.turn(0);
         sends.push(hand.received.len());
     }
-    // The publisher is among them.
+    // One send goes to the publisher.
     assert_eq!(sends.iter().sum::<usize>(), clients + 1);
     assert_eq!(sends.iter().max(), Some(&(2 * SENDS_PER_TURN_MAX)), "{sends:?}");
 }

@@ -39,7 +39,7 @@ impl Quiet {
         Ok(quiet)
     }
 
-    /// Sends these commands at once, words separated by spaces; their replies, once all are there.
+    /// Pipelines commands of space-separated words, and returns all replies.
     pub fn run(&mut self, commands: &[&str]) -> Result<Vec<Reply>, String> {
         let words = |command: &&str| encode(&command.split(' ').collect::<Vec<_>>());
         let bytes = commands.iter().flat_map(words).collect();
@@ -55,7 +55,7 @@ impl Quiet {
         Ok(replies)
     }
 
-    /// Until nothing is under way: then the disk is as a kill would find it.
+    /// Runs until nothing is in flight.
     pub fn settle(&mut self) -> Result<(), String> {
         self.until(|quiet| quiet.due.is_empty())
     }
@@ -94,7 +94,7 @@ impl Quiet {
         Err("it does not come to an end".into())
     }
 
-    /// Until a core wants a turn.
+    /// Advances time to the next wake-up of a core.
     fn sleep(&mut self) -> Option<u16> {
         let wakes = self.wakes.iter().enumerate();
         let soonest = wakes.filter_map(|(core, at_ns)| Some(((*at_ns)?, core))).min();

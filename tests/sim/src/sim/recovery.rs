@@ -34,7 +34,6 @@ impl EntryStream for Entries {
     }
 }
 
-/// Whose disk a node of this configuration has.
 pub fn identity_of(config: &Config) -> Identity {
     let (shards, keyring) =
         (config.shards.unwrap_or(config.cores), config.encryption.keyring.clone());
@@ -59,7 +58,7 @@ pub fn identity_of(config: &Config) -> Identity {
     }
 }
 
-/// What a start finds on the disk, which is cleaned up by it as the server's directory is.
+/// Recovers from the disk and cleans it up, as server startup does.
 pub fn recover_disk(
     config: &Config,
     disk: &mut Disk,
@@ -96,7 +95,7 @@ pub fn recover_disk_of(
     Ok(Recovered { shards, tails, replayed, files })
 }
 
-/// `live`: it is being written.
+/// `live`: the log is being written.
 fn read_log(
     disk: &mut Disk,
     identity: &Identity,
@@ -137,7 +136,7 @@ fn load_checkpoints(
     Ok((shards, files, Bases::new(identity, applied, bases.into_iter())))
 }
 
-/// A shard again from what is on the disk of a node that runs, as the server's job does it.
+/// Rebuilds a shard from a running node's disk, as the server does.
 pub fn rebuild(disk: &mut Disk, order: &RebuildOrder) -> Result<Rebuilt, String> {
     let names = disk.files.list();
     let loaded = load_checkpoint(order, &disk.files, &names).map_err(|error| error.to_string())?;

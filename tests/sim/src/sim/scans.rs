@@ -19,7 +19,7 @@ fn key_of(shard: usize) -> String {
     names.find(of_shard).expect("every shard has keys")
 }
 
-/// Turns until nothing goes on, while the disk ends nothing.
+/// Runs until idle without completing disk operations.
 fn turn_all(hand: &mut Hand, cores: u16) {
     for _ in 0..TURNS_MAX {
         let turned = (0..cores).map(|core| hand.turn(core));
@@ -54,7 +54,7 @@ fn a_key_that_a_scan_found_over_is_deleted_in_the_log_too() {
     for (cores, first, last) in [(1, 0, 3), (2, 2, 3)] {
         let mut hand = of_four_shards(cores);
         let name = key_of(last);
-        // Only who comes across it deletes it.
+        // Lazy expiry only.
         hand.send(0, encode(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]));
         hand.send(0, encode(&["SET", &name, "1", "PX", "5"]));
         hand.settle();

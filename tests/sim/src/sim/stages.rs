@@ -17,7 +17,7 @@ fn ask(hand: &mut Hand, command: &str) -> String {
     lines.map(|line| line.trim_start_matches(':')).collect::<Vec<_>>().join(" ")
 }
 
-/// Of an entry of SLOWLOG STAGES, in whole milliseconds.
+/// The stage times of a SLOWLOG STAGES entry.
 fn stages_ms(entry: &str) -> [u64; 5] {
     ["queue", "run", "log", "quorum", "send"].map(|stage| {
         let (_, rest) = entry.split_once(&format!("{stage}_usec ")).expect("it has the stage");
@@ -37,7 +37,7 @@ fn a_write_is_timed_in_the_queue_and_in_the_log_of_either_core() {
         hand.node.mesh_waiting = MESH_WAITING_MAX + 1;
         hand.send(0, [encode(&["APPEND", &key, "v"]), encode(&["DEL", &key])].concat());
         hand.turn(0);
-        // At the other core it waits in the ring instead.
+        // A command for the other core waits in the ring instead.
         hand.node.mesh_waiting = 0;
         (0..core).for_each(|_| _ = hand.turn(0));
         hand.now_ns += 30 * MS;

@@ -10,8 +10,8 @@ use super::disk::{Damage, Disk};
 use super::hand::{Hand, config, key};
 use super::quiet::Quiet;
 
-/// What a start makes of a log that goes back to before an acknowledged transaction over its shard
-/// and another, whose own log has more.
+/// Starts with one log rolled back to before an acknowledged cross-shard transaction. The other
+/// shard's log is current.
 fn start_with_an_older_log() -> Result<(), String> {
     let config = config(2);
     let (here, there) = (key(0, "here"), key(1, "there"));
@@ -26,7 +26,7 @@ fn start_with_an_older_log() -> Result<(), String> {
     Quiet::start(&config, disk).map(drop)
 }
 
-/// Without the markers nothing tells it from a transaction that was never acknowledged.
+/// Only the markers distinguish this from a transaction that was never acknowledged.
 #[test]
 fn a_log_from_another_time_is_refused_for_what_others_call_decided() {
     let refused = start_with_an_older_log().expect_err("an acknowledged write is missing");
@@ -37,7 +37,7 @@ fn a_log_from_another_time_is_refused_for_what_others_call_decided() {
     assert_eq!(found, Ok(()), "without markers it goes unnoticed");
 }
 
-/// The log of one core is that of a start before, and no transaction tells.
+/// One core's log is from an earlier start, and no transaction reveals that.
 fn start_with_a_log_of_before() -> Result<Vec<Reply>, String> {
     let config = config(2);
     let here = key(0, "here");
@@ -62,7 +62,7 @@ fn a_log_that_had_gone_further_is_refused() {
     assert_eq!(found, Ok(vec![Reply::Bulk("old".into())]));
 }
 
-/// A backup is copied over an older directory, and breaks off: one checkpoint of it is there.
+/// Copying a backup over an older directory was interrupted after one checkpoint.
 fn start_with_a_newer_checkpoint() -> Result<Vec<Reply>, String> {
     let config = config(2);
     let (here, there) = (key(0, "here"), key(1, "there"));
@@ -92,10 +92,10 @@ fn a_checkpoint_from_a_later_time_is_refused() {
     assert_eq!(found, Ok(vec![Reply::Many(halves.to_vec())]));
 }
 
-/// Some turns of both cores, in which operations of the disk end for one of them alone.
+/// Runs both cores, completing only the disk operations of `core`.
 fn turn_with_disk_of(core: u16, hand: &mut Hand) {
     for _ in 0..100 {
-        // A checkpoint has so much time for so many bytes.
+        // Checkpoints are rate-limited, so time must pass.
         hand.now_ns += 1_000_000;
         for (of, operation) in std::mem::take(&mut hand.disk) {
             match of == core {
@@ -113,9 +113,9 @@ fn without_power(mut hand: Hand) -> Disk {
     disk
 }
 
-/// A transaction of which one core's log has its part and the other one's has not; then a start
-/// that voids it, in which the one disk stands still and the other one goes on; then another start.
-/// What is there of the transaction's two keys, and how many checkpoints were made beside the void.
+/// Logs a transaction on only one of two cores. A restart voids it while one core's disk stalls;
+/// then the node restarts again. Returns the two keys' values, and the number of checkpoints made
+/// during the stall.
 fn start_beside_a_void() -> (String, usize) {
     let (here, there) = (key(0, "here"), key(1, "there"));
     let mut hand = Hand::start(config(2), 1);
@@ -136,8 +136,8 @@ fn start_beside_a_void() -> (String, usize) {
     (hand.text(0), checkpoints)
 }
 
-/// What a checkpoint has counts as a part that is there, so there is none until it is on disk that
-/// the transaction is void.
+/// A transaction part covered by a checkpoint counts as present, so checkpoints must wait until the
+/// void is durable.
 #[test]
 fn no_checkpoint_overtakes_what_a_start_voids() {
     assert_eq!(start_beside_a_void(), ("*2\r\n$-1\r\n$5\r\nwhole\r\n".into(), 0));

@@ -54,7 +54,7 @@ pub enum StreamOperation {
 use StreamOperation::{Acknowledge, Add, Consume, Fields, Follow, Pending, Range, SetField, Tally};
 
 impl StreamOperation {
-    /// A random one; `value` is new.
+    /// `value` must be unique.
     pub fn random(rng: &mut Rng, value: u64) -> StreamOperation {
         let stream = rng.below(STREAMS);
         match rng.below(19) {

@@ -49,7 +49,6 @@ fn a_seed_gives_the_same_run_again() {
     }
 }
 
-/// Seeds that found something once.
 #[test]
 fn seeds_that_failed_before() {
     let plans = [
@@ -65,7 +64,7 @@ fn seeds_that_failed_before() {
             crashes: 3,
             ..Plan::default()
         },
-        // A SCAN found a key over in a shard that it was not known to go on to.
+        // A SCAN found an expired key in a shard that it was not expected to reach.
         Plan {
             seed: 1_795_861_462_745_896_473,
             clients: 6,
@@ -89,9 +88,8 @@ fn seeds_that_failed_before() {
     }
 }
 
-/// The power goes at the first, second, third … operation of the disks, whatever becomes of what
-/// is under way, and once more soon after the start: in runs with checkpoints, with evictions, with
-/// keys that expire, with blocking pops.
+/// Cuts power at each disk operation in turn, with each kind of damage, and again soon after the
+/// restart. The runs include checkpoints, eviction, expiry and blocking pops.
 #[test]
 #[ignore = "a long search"]
 fn a_power_cut_at_every_disk_operation_is_harmless() {
@@ -115,7 +113,7 @@ fn a_power_cut_at_every_disk_operation_is_harmless() {
     }
 }
 
-/// What the seeds of the tests meet: troubles that never come would prove nothing.
+/// Asserts coverage: faults that never occur would prove nothing.
 #[test]
 fn troubles_come() {
     let mut sum = Outcome::default();
@@ -131,7 +129,7 @@ fn troubles_come() {
     assert!(sum.watches_kept > 0 && sum.watches_broken > 0, "{sum}");
 }
 
-/// The seeds in which faults are looked for find nothing where there is none.
+/// The plans for planted bugs pass when no bug is planted.
 #[test]
 #[ignore = "a long search"]
 fn without_a_fault_nothing_is_found() {

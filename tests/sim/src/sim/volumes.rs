@@ -16,14 +16,14 @@ const ENOSPC: i32 = 28;
 const MIB: u64 = 1 << 20;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// A node on a disk of so many bytes, of which others have some.
+/// A node on a finite disk shared with other programs.
 struct Small {
     hand: Hand,
     size_bytes: u64,
     others_bytes: u64,
-    /// What is written goes to another place than what it replaces.
+    /// The file system is copy-on-write.
     copies: bool,
-    /// Operations that have ended, and the one at which others take all that is left.
+    /// Completed operations, and the count at which other programs fill the disk.
     ended: u64,
     fills_at: u64,
     rng: Rng,
@@ -58,14 +58,14 @@ impl Small {
         left
     }
 
-    /// Others take all that is left but so much.
+    /// Other programs take all free space except `but_bytes`.
     fn fill_by_others(&mut self, but_bytes: u64) {
         self.free();
         self.others_bytes = self.available_bytes().saturating_sub(but_bytes);
         self.available_bytes();
     }
 
-    /// Others give back what they took.
+    /// Other programs free their space.
     fn free(&mut self) {
         self.others_bytes = 0;
         self.available_bytes();
@@ -84,7 +84,7 @@ impl Small {
         self.available_bytes();
     }
 
-    /// Until nothing goes on.
+    /// Runs until idle.
     fn settle(&mut self) {
         for _ in 0..TURNS_MAX {
             let under_way = std::mem::take(&mut self.hand.disk);
@@ -102,7 +102,7 @@ impl Small {
         panic!("it does not come to an end");
     }
 
-    /// What a command is answered, with some time for what follows.
+    /// Returns a command's reply, allowing time for background work.
     fn run(&mut self, words: &[&str]) -> String {
         self.hand.send(0, encode(words));
         self.settle();
@@ -110,7 +110,7 @@ impl Small {
         self.hand.text(0)
     }
 
-    /// What lacks is asked for once a second.
+    /// Failed allocations are retried once a second.
     fn pass_time(&mut self) {
         for _ in 0..20 {
             self.hand.now_ns += SECOND_NS / 10;
@@ -122,9 +122,9 @@ impl Small {
         self.try_set(key, 0).expect("an answer")
     }
 
-    /// Whether it is taken, if that is answered while time passes.
+    /// Whether the SET was accepted; `None` without a reply.
     fn try_set(&mut self, key: u64, version: u64) -> Option<bool> {
-        // As long in a checkpoint as it is.
+        // Random bytes resist checkpoint compression.
         let rest = (0..10_000).map(|_| char::from(b'0' + self.rng.below(64) as u8));
         let value = format!("{version:08}{}", rest.collect::<String>());
         self.hand.send(0, encode(&["SET", &format!("key:{key}"), &value]));
@@ -147,12 +147,12 @@ impl Small {
         (!text.is_empty()).then_some(text == "+OK\r\n")
     }
 
-    /// Writes new keys until some in a row are refused; how many were taken.
+    /// Writes new keys until five in a row are refused. Returns the number accepted.
     fn fill(&mut self) -> u64 {
         self.write_until_refused(u64::MAX)
     }
 
-    /// The same with so many keys, over and over.
+    /// Like `fill`, cycling over `keys` keys.
     fn write_until_refused(&mut self, keys: u64) -> u64 {
         let (mut taken, mut refused) = (0, 0);
         while refused < 5 {
@@ -179,7 +179,7 @@ fn little_data_is_served_for_ever() -> Result<(), String> {
     Ok(())
 }
 
-/// Others fill the disk, or leave too little for a segment, and give back all, or what is needed.
+/// Other programs leave no room for a segment, then free all their space or just enough.
 fn service_returns_with_space() -> Result<(), String> {
     for (but_bytes, then_bytes) in [(0, 60 * MIB), (MIB, 60 * MIB), (MIB, 6 * MIB)] {
         // The last quarter of a segment is more than what is written at once.
@@ -194,7 +194,7 @@ fn service_returns_with_space() -> Result<(), String> {
     Ok(())
 }
 
-/// Data fills the disk; deleting it leads out.
+/// Data fills the disk; deleting keys restores service.
 fn deletions_make_room() -> Result<(), String> {
     let mut small = Small::start(16 * MIB, false);
     let taken = small.fill();
@@ -209,12 +209,12 @@ fn deletions_make_room() -> Result<(), String> {
     check(small.set(0), "no service after all was deleted")
 }
 
-/// What was acknowledged before, during and after a lack of space for writes is there.
+/// Writes acknowledged before, during and after ENOSPC on log writes all survive.
 fn writes_are_done_again() -> Result<(), String> {
     let mut small = Small::start(64 * MIB, true);
     (0..50).for_each(|key| assert!(small.set(key)));
     small.fill_by_others(0);
-    // The first one is under way; others are refused.
+    // The first write stays in flight; the rest are refused.
     let during: Vec<String> = (50..60).map(|n| small.run(&["SET", &n.to_string(), "1"])).collect();
     check(!during.concat().contains('+'), &format!("{during:?}"))?;
     small.free();

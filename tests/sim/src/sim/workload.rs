@@ -80,19 +80,19 @@ pub enum Operation {
         value: u64,
     },
     GetExpiring,
-    /// WATCH and UNWATCH of a key that may have expired: who looks at it deletes it.
+    /// WATCH and UNWATCH of a key, which may trigger lazy expiry.
     Watch,
     /// WATCH, GET, MULTI, INCR, EXEC in one go: aborted, or one more than what was read.
     WatchedIncrement {
         counter: u64,
     },
-    /// `maxmemory` so low that all that may go is evicted and what needs memory refused, or none.
+    /// Sets `maxmemory` to unlimited, or so low that all evictable keys go and writes are refused.
     Limit {
         bytes: u64,
     },
-    /// Commands that ask every shard or scan, or have others wait; they only have to be answered.
+    /// Commands that visit every shard, scan or pause clients. Any reply is accepted.
     Noise(&'static str),
-    /// What is left in a queue at the end.
+    /// The final read of a queue.
     Rest {
         queue: u64,
     },
@@ -111,7 +111,7 @@ const NOISE: [&str; 9] = [
 ];
 
 impl Operation {
-    /// A random one; `value` is new. `limits`: among those that change `maxmemory`.
+    /// `value` must be unique. `limits` allows changes of `maxmemory`.
     pub fn random(rng: &mut Rng, value: u64, limits: bool) -> Operation {
         if limits && rng.below(12) == 0 {
             return Operation::Limit { bytes: u64::from(rng.below(3) == 0) };
@@ -156,13 +156,11 @@ impl Operation {
         }
     }
 
-    /// Whether it may wait for a key.
     pub fn blocks(&self) -> bool {
         use StreamOperation::{Consume, Follow};
         matches!(self, Operation::Pop { .. } | Operation::Stream(Consume { .. } | Follow { .. }))
     }
 
-    /// Whether it has others wait.
     pub fn pauses(&self) -> bool {
         matches!(self, Operation::Noise(command) if command.starts_with("CLIENT PAUSE"))
     }

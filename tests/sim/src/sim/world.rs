@@ -27,9 +27,9 @@ pub struct Plan {
     pub clients: usize,
     pub operations: usize,
     pub crashes: usize,
-    /// The power goes when the disk gets this operation, and again soon after the next start.
+    /// Cuts power at this disk operation, and again soon after the restart.
     pub cut: Option<(u64, Damage)>,
-    /// Rare ways in production code are taken often.
+    /// Rare paths in production code are taken often.
     pub buggify: bool,
     /// Half of the operations are on streams, expiring fields and the tally.
     pub streams: bool,
@@ -40,7 +40,7 @@ pub struct Plan {
 
 /// Virtual time without an answer after which the node counts as stuck.
 const STUCK_NS: u64 = 60_000_000_000;
-/// How often it is looked whether a paced operation may end.
+/// Polling interval for paced disk operations.
 const PACED_NS: u64 = 1_000_000;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
@@ -58,9 +58,9 @@ enum Event {
         client: usize,
         conn: ConnId,
     },
-    /// A client says something.
+    /// A client sends its next requests.
     Step(usize),
-    /// One that was gone is there again.
+    /// A vanished client returns.
     Back(usize),
 }
 
@@ -83,7 +83,7 @@ struct World {
     failed: bool,
     /// SIGTERM was sent: the server may close connections.
     stopping: bool,
-    /// Clients say no more, or are gone, while what they asked is under way.
+    /// Clients half-close or vanish with requests in flight.
     leaving: bool,
     plan: Plan,
 }
@@ -111,7 +111,7 @@ fn live(plan: Plan) -> Result<Outcome, String> {
     for crash in 0..plan.crashes {
         let until = plan.operations.saturating_sub((crash + 1) * part);
         world.run_until(|world| world.left <= until)?;
-        // Somewhere in what comes next.
+        // Stop or crash at a random later event.
         world.go_on_for(40)?;
         if world.rng.below(4) == 0 {
             world.stop()?;
@@ -148,7 +148,7 @@ impl World {
             ..Config::default()
         };
         if plan.seed % 5 == 4 {
-            // Nearly every operation ends its entries: as with large values, before its turn does.
+            // Nearly every operation closes its entries mid-turn, as large values do.
             config.entry.closed_bytes = 60;
         }
         if matches!(plan.seed % 7, 2 | 3) {
@@ -170,7 +170,7 @@ impl World {
         checker.may_evict = rng.below(5) == 0;
         checker.may_refuse = checker.may_evict || !trouble.full_ns.is_empty();
         if checker.may_evict {
-            // Only what has a time may go: the accounts must stay.
+            // Evict only keys with a TTL: the accounts must stay.
             config.eviction.policy =
                 [Policy::VolatileLru, Policy::VolatileTtl, Policy::VolatileRandom]
                     [rng.below(3) as usize];
@@ -241,7 +241,7 @@ impl World {
         Ok(())
     }
 
-    /// So many events at most, if there are as many.
+    /// Runs a random number of events below `events_max`.
     fn go_on_for(&mut self, events_max: u64) -> Result<(), String> {
         for _ in 0..self.rng.below(events_max) {
             if self.events.is_empty() {
@@ -252,7 +252,7 @@ impl World {
         Ok(())
     }
 
-    /// The next event.
+    /// Runs the next event.
     fn step(&mut self) -> Result<(), String> {
         let Some(((at_ns, number), event)) = self.events.pop_first() else {
             return Err(format!("nothing happens any more; {}", self.waiting()));
@@ -331,7 +331,7 @@ impl World {
                     let at_ns = self.clients[client].answered_until_ns.max(after_ns) + 1;
                     self.schedule(at_ns, Event::Dropped { client, conn });
                 }
-                // What was received already may still arrive, so nothing is held up here.
+                // A core must accept input after a pause anyway, so pauses are ignored.
                 Effect::Pause(_) | Effect::Resume(_) => {}
                 Effect::Mesh(to) => self.schedule_soon(to),
                 Effect::Disk(operation) => {
@@ -349,7 +349,7 @@ impl World {
         }
     }
 
-    /// SIGTERM: whatever is under way comes to an end by itself.
+    /// Sends SIGTERM and lets the work in flight finish.
     fn stop(&mut self) -> Result<(), String> {
         let (crashes, began_ns) = (self.outcome.crashes, self.now_ns);
         self.stopping = true;
@@ -366,7 +366,7 @@ impl World {
         Ok(())
     }
 
-    /// The power goes, and comes back to a node with perhaps another number of cores.
+    /// Cuts power and restarts the node, possibly with another core count.
     fn crash(&mut self, damage: Option<Damage>) -> Result<(), String> {
         self.outcome.crashes += 1;
         self.stopping = false;
@@ -384,8 +384,8 @@ impl World {
         Ok(())
     }
 
-    /// Starts, now and then with a bit of the logs flipped: then the start is refused and the bit
-    /// mended, or nothing is wrong.
+    /// Starts the node, sometimes with a log bit flipped. The flip must be harmless, or the start
+    /// refused; then the bit is restored.
     fn start(&mut self, mut disk: Disk) -> Result<Node, String> {
         if self.last_value % 4 == 1 {
             disk = self.start_without_newest(disk)?;
@@ -395,12 +395,12 @@ impl World {
         flipped.into_iter().for_each(|bit| disk.flip(bit));
         if flipped.is_none()
             && self.outcome.checkpoints_rotten == 0
-            // There may be one checkpoint alone.
+            // After a full disk, only one checkpoint may exist.
             && self.trouble.full_ns.is_empty()
             && self.rng.below(3) == 0
             && disk.files.rot(&mut self.rng).is_some()
         {
-            // The one before and the log have everything.
+            // The previous checkpoint and the log have everything.
             self.outcome.checkpoints_rotten += 1;
         }
         match (Node::start(&self.config, disk, &mut self.rng), flipped) {
@@ -419,7 +419,7 @@ impl World {
         }
     }
 
-    /// A start that lacks a core's newest segment is refused; then that is there again.
+    /// Checks that a start without a core's newest segment is refused, then restores the segment.
     fn start_without_newest(&mut self, mut disk: Disk) -> Result<Disk, String> {
         let Some(lost) = disk.lose_newest(self.last_value) else { return Ok(disk) };
         match Node::start(&self.config, disk, &mut Rng::new(self.last_value)) {
@@ -432,7 +432,7 @@ impl World {
         }
     }
 
-    /// Everything is answered: what is left must be what the answers say.
+    /// Checks the final data against all replies.
     fn finish(&mut self) -> Result<(), String> {
         loop {
             let crashes = self.outcome.crashes;
@@ -453,7 +453,7 @@ impl World {
         self.events.insert((at_ns, self.last_event), event);
     }
 
-    /// A core has something to do: it gets to it soon, or after the machine had it wait.
+    /// Schedules a turn soon, occasionally after a long scheduling delay.
     fn schedule_soon(&mut self, core: u16) {
         let pause_ns = if self.rng.below(200) == 0 { 5_000_000 } else { 5_000 };
         let delay_ns = self.rng.below(pause_ns);

@@ -4,7 +4,7 @@ use engine::rng::Rng;
 
 use super::{Deed, Fate, Object, Sight, check};
 
-/// What every object has, in the order in which it got it.
+/// Each object's elements, in write order.
 type State = BTreeMap<Object, Vec<u64>>;
 
 const OBJECTS: [Object; 3] = [Object::List(0), Object::List(1), Object::Sets(0)];
@@ -20,7 +20,7 @@ fn has(state: &State, object: Object) -> &[u64] {
     state.get(&object).map_or(&[], Vec::as_slice)
 }
 
-/// Whether an answer is right for one that finds the first state and leaves the second.
+/// Whether `sight` is valid for an operation that turns `before` into `after`.
 fn fits(object: Object, sight: &Sight, before: &State, after: &State) -> bool {
     let same = |all: &[u64], state: &State| match object {
         Object::List(_) => has(state, object) == all,
@@ -38,9 +38,9 @@ fn fits(object: Object, sight: &Sight, before: &State, after: &State) -> bool {
     }
 }
 
-/// Whether some order of the deeds is right, by trying all.
+/// Brute-force reference: tries every order.
 fn is_linearizable(left: &[&Deed], state: &State) -> bool {
-    // What was never answered need not have been.
+    // Unanswered operations need not have taken effect.
     let first_answer_ns = left.iter().map(|deed| answered_ns(deed)).min().unwrap_or(u64::MAX);
     if first_answer_ns == u64::MAX {
         return true;
@@ -58,7 +58,7 @@ fn is_linearizable(left: &[&Deed], state: &State) -> bool {
     })
 }
 
-/// Deeds that were done one after the other, each with what it saw.
+/// A valid history, from a serial execution.
 fn random_history(rng: &mut Rng) -> Vec<Deed> {
     let mut state = State::new();
     let count = 2 + rng.below(5);
@@ -107,7 +107,7 @@ fn random_deed(rng: &mut Rng, number: u64, state: &mut State) -> Deed {
     };
     let mut puts: Vec<_> = OBJECTS.iter().map(|object| (*object, number)).collect();
     puts.retain(|_| rng.below(3) == 0);
-    // Of some that nobody has heard of nothing was done.
+    // Some unanswered operations have no effect.
     if fate != Fate::Unknown || rng.below(3) > 0 {
         for (object, what) in &puts {
             state.entry(*object).or_default().push(*what);
@@ -116,7 +116,7 @@ fn random_deed(rng: &mut Rng, number: u64, state: &mut State) -> Deed {
     Deed { name: format!("deed {number}"), asked_ns, fate, puts, sights: Vec::new() }
 }
 
-/// Something is not as it was: an answer, or when there was asked for it.
+/// Corrupts one observation or request time.
 fn spoil(rng: &mut Rng, deeds: &mut [Deed]) {
     let (place, other) = (rng.below(deeds.len() as u64), rng.below(deeds.len() as u64));
     let (place, other) = (place as usize, other as usize);
@@ -181,7 +181,7 @@ fn deed(name: &str, times: (u64, u64), puts: &[(Object, u64)], sights: &[(Object
     Deed { name, asked_ns: times.0, fate, puts: puts.into(), sights: sights.into() }
 }
 
-/// Two lists that two deeds come to in different orders; each list alone is right.
+/// Two lists order two operations differently; each list alone is valid.
 #[test]
 fn a_cycle_is_told_in_words() {
     let [left, right, _] = OBJECTS;
@@ -207,7 +207,7 @@ fn a_cycle_is_told_in_words() {
     }
 }
 
-/// What was refused is not to be there, nor what nobody asked for.
+/// Reads must not see refused writes, or values never written.
 #[test]
 fn what_must_not_be_there_is_found() {
     let [list, ..] = OBJECTS;
@@ -223,7 +223,7 @@ fn what_must_not_be_there_is_found() {
     assert_eq!(told, "1 is in List(0), which nobody put there: read");
 }
 
-/// One that was never answered has copied what was not there in the end.
+/// An unanswered COPY captured an element that was later lost.
 #[test]
 fn what_a_copy_shows_was_there() {
     let [list, ..] = OBJECTS;

@@ -2,16 +2,16 @@ use engine::rng::Rng;
 
 use super::*;
 
-/// Whether some order of the steps is right, by trying all.
+/// Brute-force reference: tries every order.
 fn is_linearizable(left: &[Step], all: &mut Vec<Option<u64>>) -> bool {
-    // What was never answered need not have been.
+    // Unanswered writes need not have taken effect.
     if left.iter().all(|step| step.grows && step.answered_ns == u64::MAX) {
         return true;
     }
     let first_answer_ns = left.iter().map(|step| step.answered_ns).min().unwrap_or(u64::MAX);
     (0..left.len()).any(|place| {
         let step = &left[place];
-        // What a follower has may be of any time before.
+        // A follower read may return any earlier state.
         if step.asked_ns > first_answer_ns && !step.stale {
             return false;
         }
@@ -34,7 +34,7 @@ fn is_linearizable(left: &[Step], all: &mut Vec<Option<u64>>) -> bool {
     })
 }
 
-/// What a few clients may have done, and then perhaps something that is not so.
+/// A valid history of a few clients, sometimes corrupted afterwards.
 fn random_history(rng: &mut Rng, is_list: bool) -> Vec<Step> {
     let count = 2 + rng.below(5);
     let mut moments: Vec<(u64, u64)> = (1..=count).map(|n| (2 + rng.below(12), n)).collect();
@@ -44,7 +44,7 @@ fn random_history(rng: &mut Rng, is_list: bool) -> Vec<Step> {
     for (at_ns, number) in moments {
         let grows = rng.below(2) == 0;
         let known = !grows || rng.below(3) > 0;
-        // One that is never answered may be done or not.
+        // An unanswered write may or may not take effect.
         if grows && (known || rng.below(2) == 0) {
             all.push(number);
         }

@@ -23,13 +23,13 @@ enum Damaged {
 }
 
 const CHECKPOINTS_NS_MAX: u64 = 60_000_000_000;
-/// Clients write for so long.
+/// How long clients write.
 const LOG_NS: u64 = 2_000_000_000;
 const SEEDS_MAX: u64 = 40;
 const START_NS_MAX: u64 = 10_000_000_000;
 
-/// Three nodes that checkpoint often, and keep of their logs all or nothing that two checkpoints
-/// make up for.
+/// Three nodes that checkpoint often. Unless `keeps_logs`, they delete the log that two checkpoints
+/// cover.
 fn cluster(seed: u64, keeps_logs: bool) -> Result<World, String> {
     let only = Some(Trouble::PartitionsEnd);
     let plan = Plan { nodes: 3, shards: 1, cores: 1, operations: 1_000, only, ..plan(seed) };
@@ -52,7 +52,7 @@ fn disk(world: &mut World, machine: usize) -> &mut Disk {
     }
 }
 
-/// Clients write until the node has two checkpoints, and its log lacks what they have if it is to.
+/// Clients write until the node has two checkpoints and, if required, has truncated its log.
 fn run_until_checkpoints(
     world: &mut World,
     machine: usize,
@@ -74,8 +74,7 @@ fn run_until_checkpoints(
     Ok(())
 }
 
-/// Damages a node's checkpoints and starts it. Returns what came of it, when all nodes were equal
-/// and all histories right.
+/// Corrupts a node's checkpoints and starts it. Returns the outcome if the final checks pass.
 fn damage(seed: u64, damaged: Damaged, keeps_logs: bool) -> Result<Outcome, String> {
     let mut world = cluster(seed, keeps_logs)?;
     let machine = (seed % 3) as usize;
@@ -97,7 +96,7 @@ fn damage(seed: u64, damaged: Damaged, keeps_logs: bool) -> Result<Outcome, Stri
     start_damaged(world, machine)
 }
 
-/// Starts it while clients go on, and goes on to the verdict.
+/// Starts the corrupt node under load, and finishes the run.
 fn start_damaged(mut world: World, machine: usize) -> Result<Outcome, String> {
     world.machines[machine].is_rotten = true;
     world.left = 200;
@@ -116,13 +115,13 @@ fn a_damaged_checkpoint_of_a_node_costs_nothing() {
         for seed in 0..12 {
             let outcome = damage(seed, Damaged::Newest, keeps_logs);
             let outcome = outcome.unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-            // All start again in the end, when a newer one need not be there yet.
+            // The final restart may fall back again, if no newer checkpoint exists yet.
             assert!(matches!((outcome.fallbacks, outcome.rot_refused), (1..=2, 0)), "seed {seed}");
         }
     }
 }
 
-/// Everything is in its log still.
+/// The log still has every entry.
 #[test]
 fn a_node_without_a_sound_checkpoint_starts_from_its_log() {
     for seed in 0..12 {
@@ -132,8 +131,7 @@ fn a_node_without_a_sound_checkpoint_starts_from_its_log() {
     }
 }
 
-/// What its checkpoints had is nowhere else on its disk: it does not start, and another takes its
-/// place.
+/// Only the corrupt checkpoints had the data, so the node is replaced.
 #[test]
 fn a_node_that_has_lost_entries_does_not_start() {
     for seed in 0..12 {
@@ -161,7 +159,7 @@ fn damage_log(seed: u64) -> Result<Outcome, String> {
     start_damaged(world, machine)
 }
 
-/// It is refused, as what was acknowledged is damaged, and another takes its place.
+/// Acknowledged entries are corrupt, so the node is replaced.
 #[test]
 fn a_node_with_a_damaged_log_does_not_start() {
     for seed in 0..12 {
@@ -170,8 +168,7 @@ fn a_node_with_a_damaged_log_does_not_start() {
     }
 }
 
-/// The first seed that ends with a node that has what the others have not, while a rule is switched
-/// off, and does not otherwise.
+/// The first seed whose replicas diverge with `fault` planted, and only then.
 fn differs(fault: Fault, run: impl Fn(u64) -> Result<Outcome, String>) -> Option<u64> {
     let _plain = exempt("authentication finds the damage without any checksum");
     let differs = |seed: &u64| {

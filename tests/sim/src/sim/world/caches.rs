@@ -37,7 +37,7 @@ impl World {
             return Err(format!("a cache was refused: {}", bytes.escape_ascii()));
         }
         if has_waited && cache.wants_step(true) {
-            // It slows down where the others wait for seconds.
+            // Slow down in runs where other clients wait for seconds.
             let think_ns = self.rng.below(1_000_000 + self.now_ns / 50);
             self.schedule(self.now_ns + think_ns, Event::Step(client));
         }

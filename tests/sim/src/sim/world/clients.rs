@@ -11,13 +11,12 @@ use crate::sim::node::Waiting;
 use crate::sim::streams::StreamOperation;
 use crate::sim::workload::{COUNTERS, Operation};
 
-/// Writes are taken again so soon after there is space.
+/// Writes must resume this soon after space is freed.
 const SERVICE_NS: u64 = 5_000_000_000;
-/// So many connections of a client may be there at once.
+/// Concurrent connections per client.
 const CONNECTIONS_MAX: u32 = 100;
-/// What a client that is gone had asked has run by then.
+/// A vanished client's requests have run within this time.
 const GONE_NS: u64 = 10_000_000_000;
-/// Pipelines are no longer than this.
 const PIPELINE_MAX: u64 = 6;
 
 impl World {
@@ -29,7 +28,7 @@ impl World {
         let count = (1 + self.rng.below(PIPELINE_MAX) as usize).min(self.left);
         self.left -= count;
         let mut operations = Vec::new();
-        // Who comes back after a crash looks at once whether its copy has outlived the source.
+        // After a crash, check at once whether a copy has outlived its source.
         let state = &self.clients[client];
         let back = state.connected.is_none() && state.generation > 0;
         if back && self.rng.below(2) == 0 {
@@ -42,7 +41,7 @@ impl World {
                 true => Operation::Stream(StreamOperation::random(&mut self.rng, self.last_value)),
                 false => Operation::random(&mut self.rng, self.last_value, may_evict),
             };
-            // What waits for a pause is not run for a client that leaves.
+            // Commands held by CLIENT PAUSE are dropped if their client leaves.
             operations.push(match self.leaving && operation.pauses() {
                 true => Operation::Watch,
                 false => operation,
@@ -87,7 +86,7 @@ impl World {
         let state = &mut self.clients[client];
         state.generation += 1;
         state.ended = false;
-        // The one before may still be there.
+        // The previous connection may still be open.
         let index = client as u32 + count * (state.generation % CONNECTIONS_MAX);
         let conn = ConnId { index, generation: state.generation };
         state.connected = Some((core, conn));
@@ -95,7 +94,7 @@ impl World {
         (core, conn)
     }
 
-    /// Something of a client reaches its core, after what it sent before.
+    /// Delivers a client's input to its core, in order.
     pub(super) fn send(&mut self, client: usize, core: u16, delay_ns: u64, input: Waiting) {
         let state = &mut self.clients[client];
         let at_ns = (self.now_ns + delay_ns).max(state.sent_until_ns + 1);
@@ -161,7 +160,7 @@ impl World {
         }
         let mut lost = self.clients[client].disconnect();
         if ended && !self.stopping && !lost.is_empty() {
-            // It was to wait for an element where its client said no more: it got none.
+            // A half-close cancels a blocked command, which gets no element.
             let waited = lost.remove(0);
             if !waited.operation.blocks() {
                 return Err(format!("client {client} said no more: {waited:?} was not answered"));
@@ -173,7 +172,7 @@ impl World {
         Ok(())
     }
 
-    /// A client says no more behind what it has asked, and reads on or is gone.
+    /// The client half-closes after its requests, then keeps reading or vanishes.
     fn leave(&mut self, client: usize) {
         let Some((core, conn)) = self.clients[client].connected else { return };
         self.send(client, core, 1_000, Waiting::Ended(conn));
@@ -185,14 +184,12 @@ impl World {
         }
     }
 
-    /// A client that was gone is there again.
     pub(super) fn come_back(&mut self, client: usize) {
         let lost = self.clients[client].disconnect();
         self.checker.on_lost(client, &lost, self.now_ns);
         self.schedule(self.now_ns + 1_000, Event::Step(client));
     }
 
-    /// Whose connection it is.
     pub(super) fn client_of(&self, conn: ConnId) -> usize {
         conn.index as usize % self.clients.len()
     }
