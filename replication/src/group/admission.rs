@@ -1,9 +1,9 @@
-//! Validation of other nodes' messages to a group. The `raft` crate ends the process over a message
-//! that contradicts what it has; no peer, whatever state it is of, may do that to this node.
+//! Validates peers' messages. The `raft` crate panics on a message that contradicts its state, and
+//! no peer may be able to crash this node.
 //!
-//! A leader says with each heartbeat up to where a node has confirmed its log, in a field of the
-//! message that the crate leaves empty there. Who has less has lost its directory's newest state:
-//! it must neither vote nor be counted any more (`docs/adr/0024`).
+//! Each heartbeat carries the follower's acknowledged index, in a field that the crate leaves
+//! unused. A follower with a shorter log has lost durable state: it must neither vote nor count
+//! towards a quorum (`docs/adr/0024`).
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -11,22 +11,22 @@ use super::{Group, GroupError, NodeId, Role};
 use crate::fault::{Fault, is_planted};
 use crate::ids::Index;
 
-/// This replica lacks what it had confirmed.
+/// This replica has lost entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     pub confirmed: Index,
     pub has: Index,
-    /// To whom it was confirmed.
+    /// The leader that received the acknowledgement.
     pub leader: NodeId,
 }
 
 impl Group {
-    /// What this replica has lost, if it is known to. From then on it hears nothing.
+    /// The detected loss, if any. The replica then ignores all messages.
     pub fn loss(&self) -> Option<Loss> {
         self.loss
     }
 
-    /// What goes out says what its receiver has confirmed.
+    /// Stamps an outgoing heartbeat with its receiver's acknowledged index.
     pub(super) fn note_confirmed(&self, message: &mut Message) {
         let raft = &self.raft.raft;
         let is_own = self.role() == Role::Leader && message.term == raft.term;
@@ -35,8 +35,7 @@ impl Group {
         }
     }
 
-    /// Whether the crate is to take this: an error says why not, `false` that nothing is to be said
-    /// about it.
+    /// Whether to pass a message to the crate. `false` drops it silently; an error gives a reason.
     pub(super) fn admit(&mut self, message: &Message) -> Result<bool, GroupError> {
         let raft = &self.raft.raft;
         if self.loss.is_some() {
@@ -45,7 +44,7 @@ impl Group {
         if message.term == 0 || message.from == raft.id || message.to != raft.id {
             return Err(GroupError("invalid sender or recipient".into()));
         }
-        // It is behind: whatever it says is only answered with this node's term.
+        // A message from an older term is at most answered with this node's term.
         if message.term < raft.term {
             return Ok(true);
         }
@@ -65,7 +64,7 @@ impl Group {
         };
         match why {
             None => Ok(true),
-            // Once a term is enough: it would come with each heartbeat.
+            // Report once per term and sender, not at every heartbeat.
             Some(_) if self.contradicted == (message.term, message.from) => Ok(false),
             Some(why) => {
                 self.contradicted = (message.term, message.from);
@@ -78,7 +77,7 @@ impl Group {
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
         let confirmed = message.index.max(message.commit);
-        // Before it confirmed anything in that term it had the term on stable storage.
+        // A follower persists a term before it acknowledges entries in that term.
         let forgot_term = message.index > 0 && message.term > raft.term;
         if confirmed <= last && !forgot_term || is_planted(Fault::LossUnnoticed) {
             return true;
@@ -127,7 +126,7 @@ impl Group {
     }
 }
 
-/// The crate insists on members that can be.
+/// The crate panics on an invalid membership.
 fn contradiction_of_members(message: &Message) -> Option<String> {
     let state = message.get_snapshot().get_metadata().get_conf_state();
     let voters = || state.voters.iter().chain(&state.voters_outgoing);

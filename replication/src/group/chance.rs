@@ -1,4 +1,4 @@
-//! Chance of our own, so that a seed gives the same run.
+//! A seeded random generator, so that runs are reproducible.
 
 /// A source of election timeouts: SplitMix64 (Steele, Lea, Flood 2014).
 pub(super) struct Chance(pub(super) u64);

@@ -1,6 +1,5 @@
-//! Changes of members: how they are proposed, and what comes of them once they are committed. The
-//! crate's entry for them has room for bytes of its host: that is the roster, as it is from then
-//! on.
+//! Proposes and applies membership changes. The `context` of each Raft configuration change carries
+//! the new roster.
 
 use protobuf::Message as _;
 use raft::ProgressState;
@@ -14,7 +13,7 @@ use super::{Group, Members, NodeId, Refusal, Role};
 use crate::ids::Index;
 
 impl Group {
-    /// Makes the members these: one step if a single one changes, else over a joint majority.
+    /// Proposes this membership: directly if one node changes, otherwise by joint consensus.
     pub fn change_members(
         &mut self,
         voters: &[NodeId],
@@ -23,9 +22,8 @@ impl Group {
         self.propose_change(changes(&self.members, voters, learners), Vec::new())
     }
 
-    /// Takes one step towards these members: a node more or less, or one that votes from then on.
-    /// With the step, or alone if there is none to take, the roster becomes this one. At most one
-    /// change is under way at a time ([`Group::can_change`]).
+    /// Proposes one step towards this membership: adding, removing or promoting a node. Also sets
+    /// the roster, even if no step is left. Only one change may be pending ([`Group::can_change`]).
     pub fn step_to(
         &mut self,
         voters: &[NodeId],
@@ -33,7 +31,7 @@ impl Group {
         roster: &Roster,
     ) -> Result<Index, Refusal> {
         let mut steps = changes(&self.members, voters, learners);
-        // To make a voter of one that is changes nothing, but is a change.
+        // Adding an existing voter is a no-op that can carry the roster.
         let own = self.members.voters.first().ok_or(Refusal::Busy)?;
         steps.push(single(ConfChangeType::AddNode, own));
         steps.truncate(1);
@@ -42,8 +40,8 @@ impl Group {
         self.propose_change(steps, said)
     }
 
-    /// Whether a change would be taken: the crate makes an entry of nothing of one that comes while
-    /// another is under way.
+    /// Whether a change would be accepted. While one is pending, the crate turns another into an
+    /// empty entry.
     pub fn can_change(&self) -> bool {
         self.accepts()
             && self.raft.raft.commit_to_current_term()
@@ -66,11 +64,11 @@ impl Group {
         self.append(entry)
     }
 
-    /// A change is committed.
+    /// Applies a committed change.
     pub(super) fn apply_change(&mut self, mut change: ConfChangeV2) {
         let all = change.changes.len();
         change.mut_changes().retain(|step| !self.lost.contains(&NodeId(step.node_id)));
-        // Without any steps it would be the end of a change over a joint majority.
+        // The crate would read an emptied change as leaving joint consensus.
         let any = all == 0 || !change.changes.is_empty();
         // A version is never lowered, whatever was proposed.
         let version = self.version();
@@ -87,7 +85,7 @@ impl Group {
         self.step_down_if_removed();
     }
 
-    /// A leader that is no voter any more leads no longer: the crate would go on, and fail.
+    /// Steps down a leader that is no longer a voter. The crate would keep it leading, and fail.
     fn step_down_if_removed(&mut self) {
         let own = NodeId(self.raft.raft.id);
         let votes =
@@ -98,7 +96,7 @@ impl Group {
         }
     }
 
-    /// Leads no more, and whoever can may be elected; this node too.
+    /// Steps down. Any voter may be elected next, including this node.
     pub fn resign(&mut self) {
         if self.role() == Role::Leader {
             let term = self.raft.raft.term;
@@ -107,8 +105,8 @@ impl Group {
         }
     }
 
-    /// Whether this node leaves it to the others to stand for election, if any of them does. It
-    /// votes in any case, and does stand when a leader tells it to.
+    /// A reluctant node campaigns only if no other node does. It still votes, and still accepts a
+    /// leadership transfer.
     pub fn set_reluctant(&mut self, reluctant: bool) {
         if std::mem::replace(&mut self.reluctant, reluctant) != reluctant {
             self.draw_election_timeout();
@@ -116,7 +114,7 @@ impl Group {
         }
     }
 
-    /// At most the ticks that it was started with.
+    /// Sets the extra election delay. `ticks` must not exceed the initial value.
     pub fn set_patience(&mut self, ticks: usize) {
         if std::mem::replace(&mut self.config.patience_ticks, ticks) != ticks {
             self.draw_election_timeout();
@@ -124,7 +122,7 @@ impl Group {
         }
     }
 
-    /// How many entries a member lacks, by what this leader has heard of it lately.
+    /// How many entries a member lacks. `None` unless this node leads and the member is active.
     pub fn lag_of_member(&self, node: NodeId) -> Option<u64> {
         if self.role() != Role::Leader {
             return None;
@@ -137,11 +135,10 @@ impl Group {
         progress.recent_active.then(|| last.saturating_sub(progress.matched))
     }
 
-    /// The last entry that a majority has for certain, by what this leader has heard. After a
-    /// change it may be another majority than the one that has committed everything so far: what
-    /// that one lacks cannot come in a checkpoint, which has to be committed itself. While a change
-    /// is under way all may be needed who can be given what they lack, whether they are heard at
-    /// the moment or not, and those of whom this leader has not heard yet what they have.
+    /// The index after which entries must be kept for a majority. After a membership change, the
+    /// new majority may lack committed entries, and cannot get them by a checkpoint, which itself
+    /// must be committed. While a change is pending, this also covers every member that can catch
+    /// up from entries, active or not, and members whose progress is unknown.
     pub(super) fn needed_by_majority(&self) -> u64 {
         if self.role() != Role::Leader {
             return u64::MAX;
@@ -159,14 +156,14 @@ impl Group {
         matched.filter(|matched| *matched == 0 || *matched >= behind).fold(majority, u64::min)
     }
 
-    /// Whether a member gets entries as they come, and lacks few.
+    /// Whether a member is replicating, and lags by at most `entries_max`.
     pub fn is_close(&self, node: NodeId, entries_max: u64) -> bool {
         self.has_what_lacks(node) && self.lag_of_member(node).is_some_and(|lag| lag <= entries_max)
     }
 
-    /// Whether a member gets entries as they come, and this leader has all that it lacks in memory:
-    /// what the log has may go. One that lacks nothing is not sent anything, and so does not show
-    /// that it would take it: it has to be heard.
+    /// Whether a member is replicating, and all entries that it lacks are in memory (those on disk
+    /// may be released). An up-to-date member is sent nothing and may stay in probe state, so
+    /// recent activity suffices for it.
     fn has_what_lacks(&self, node: NodeId) -> bool {
         let (behind, last) = (self.memory_behind().0, self.last().0);
         let progress = self.raft.raft.prs().get(node.0);
@@ -177,7 +174,7 @@ impl Group {
         })
     }
 
-    /// What a learner confirms is another voter's word too: a planted fault.
+    /// Planted bug: counts a learner's acknowledgement for a voter too.
     pub(super) fn count_for_voter(&mut self, message: &Message) {
         let confirms = matches!(
             message.get_msg_type(),
@@ -187,12 +184,12 @@ impl Group {
         let other = self.members.voters.iter().find(|voter| voter.0 != own);
         if confirms && self.members.learners.contains(&NodeId(message.from)) {
             let from = other.map_or(message.from, |voter| voter.0);
-            // What comes of it is seen by those who look for it.
+            // Tests detect the effect.
             let _ = self.raft.step(Message { from, ..message.clone() });
         }
     }
 
-    /// Whether a majority of these would commit what comes without a checkpoint.
+    /// Whether a majority of `voters` could commit new entries without a checkpoint.
     pub fn would_commit(&self, voters: &[NodeId]) -> bool {
         let ready = |node: &&NodeId| node.0 == self.raft.raft.id || self.has_what_lacks(**node);
         voters.iter().filter(ready).count() * 2 > voters.len()
@@ -206,7 +203,7 @@ fn single(kind: ConfChangeType, node: &NodeId) -> ConfChangeSingle {
     change
 }
 
-/// What turns one set of members into another.
+/// The steps from one membership to another.
 pub(super) fn changes(
     now: &Members,
     voters: &[NodeId],

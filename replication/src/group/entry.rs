@@ -25,8 +25,7 @@ pub enum EntryKind {
     Members,
 }
 
-/// What a node has promised: it votes once a term. Must be on stable storage before any message
-/// that rests on it leaves.
+/// A node's term and vote. Must be durable before any message that depends on it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
     pub term: Term,
@@ -34,7 +33,7 @@ pub struct Vote {
 }
 
 impl Vote {
-    /// Whether it may stand where `other` does: it promises all that the other does.
+    /// Whether this vote is at least as recent as `other`, and so may replace it.
     pub fn covers(&self, other: &Vote) -> bool {
         self.term > other.term || self.term == other.term && self.voted_for >= other.voted_for
     }
@@ -46,20 +45,19 @@ impl Default for Vote {
     }
 }
 
-/// Who votes and who only follows. During a change of voters the majority of both sets decides.
+/// A group's voters and learners. Joint consensus needs a majority of both voter sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
-    /// The voters before the change under way; empty if there is none.
+    /// The old voters during joint consensus; otherwise empty.
     pub voters_outgoing: Vec<NodeId>,
     /// Outgoing voters that will be learners.
     pub learners_next: Vec<NodeId>,
     pub auto_leave: bool,
     /// This replica is no member and has dropped its data (`super::vacancy`). Never sent.
     pub is_vacant: bool,
-    /// Where they are. Without nodes where the cluster has never been told, as those that older
-    /// programs made.
+    /// The nodes' addresses. Empty if never recorded, as in clusters created by older binaries.
     pub roster: Roster,
 }
 
@@ -68,8 +66,8 @@ impl Members {
         Members { voters: voters.into_iter().collect(), ..Members::default() }
     }
 
-    /// Each list with the number of its nodes (u8) before it, flags (u8; 1: the change ends by
-    /// itself, 2: vacant), and the roster if it has nodes.
+    /// Each list with the number of its nodes (u8) before it, flags (u8; 1: auto-leave, 2: vacant),
+    /// and the roster if it has nodes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for list in [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next] {
             out.push(u8::try_from(list.len()).expect("a group has few members"));
@@ -110,8 +108,8 @@ impl Members {
         })
     }
 
-    /// Without nodes that do not count any more. If none is left that votes, the one that went on
-    /// without them does: it came later than this, and its number is the least that is not lost.
+    /// Removes the nodes excluded by a forced quorum. If no voter remains, the survivor joined
+    /// after this membership, and becomes the voter: it has the lowest ID not in `lost`.
     pub fn without(mut self, lost: &[NodeId]) -> Members {
         let sets = [&mut self.voters, &mut self.learners, &mut self.voters_outgoing];
         for set in sets.into_iter().chain([&mut self.learners_next]) {
@@ -128,7 +126,7 @@ impl Members {
         self
     }
 
-    /// Whether the same nodes vote and learn, and no change is under way.
+    /// Whether voters, learners and roster equal `goal`'s, outside joint consensus.
     pub fn is_as(&self, goal: &Members) -> bool {
         let same = |some: &[NodeId], others: &[NodeId]| {
             some.len() == others.len() && some.iter().all(|node| others.contains(node))
@@ -144,13 +142,13 @@ impl Members {
     }
 }
 
-/// What a state is as of one entry: the entry, its term, and the group then.
+/// Snapshot metadata: a log index, its term, and the membership at that index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Base {
     pub index: u64,
     pub term: u64,
     pub members: Members,
-    /// See [`crate::release::Release::note_ended`]. Nodes do not tell each other: the state does.
+    /// See [`crate::release::Release::note_ended`]. Sent in the checkpoint, not in Raft messages.
     pub ended: Option<Index>,
 }
 
@@ -195,7 +193,7 @@ impl Base {
         Base { members: self.members.without(lost), ..self }
     }
 
-    /// What a leader says of a checkpoint: the roster is beside what the crate knows of.
+    /// Decodes a snapshot message, whose data field carries the roster.
     pub(super) fn of_message(snapshot: &Snapshot) -> Base {
         let metadata = snapshot.get_metadata();
         let mut members = Members::from(metadata.get_conf_state().clone());

@@ -1,6 +1,5 @@
-//! Entries that a member lacks and that are not in memory any more: the host reads them from the
-//! core's log, some at a time, and the group sends them. Where the log has no place for them
-//! any more, the member gets a checkpoint.
+//! Catch-up from disk. The host reads entries that are no longer in memory from the core's log, in
+//! batches, and the group sends them. If the log has dropped them, the member gets a checkpoint.
 
 use raft::ProgressState;
 use raft::eraftpb;
@@ -8,13 +7,13 @@ use raft::eraftpb;
 use super::{Entry, Group, NodeId, Role};
 use crate::ids::Index;
 
-/// Messages that one reading may become: a piece of the log is not much longer than a message.
+/// Messages per log read. One read is not much longer than a message.
 const MESSAGES_PER_READ_MAX: usize = 8;
 
-/// How a member gets what it lacks.
+/// The source from which a member catches up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CatchUpWay {
-    /// It lacks nothing that is committed, or what it lacks is under way.
+    /// The member has all committed entries, or they are in flight.
     #[default]
     None,
     Memory,
@@ -23,8 +22,7 @@ pub enum CatchUpWay {
 }
 
 impl Group {
-    /// Members whose next entries are to be read from the log, since this was asked last; each with
-    /// the first of them.
+    /// Takes the pending log reads: each member with the first index that it needs.
     pub fn wanting_entries(&mut self) -> Vec<(NodeId, Index)> {
         let wanted = self.raft.mut_store().take_wanted();
         if self.role() != Role::Leader {
@@ -47,8 +45,8 @@ impl Group {
         wanting.map(|(node, next)| (node, Index(next))).collect()
     }
 
-    /// Entries for a member were read from the log, in order and without a gap; each is the one of
-    /// its index, by [`Group::term_of`]. They go out as far as the member may have more.
+    /// Sends entries read from the log, as far as flow control allows. They must be consecutive,
+    /// and their terms must match [`Group::term_of`].
     pub fn on_entries_read(&mut self, to: NodeId, entries: &[Entry]) {
         let last = entries.last().map_or(0, |entry| entry.index.0);
         if self.role() != Role::Leader || self.raft.raft.prs().get(to.0).is_none() {
@@ -66,20 +64,20 @@ impl Group {
                 break;
             }
         }
-        // What follows is asked for now, while this is on its way.
+        // Request the next read while these entries are in flight.
         if self.next_of(to) > last {
             self.raft.raft.send_append(to.0);
         }
         self.settle();
     }
 
-    /// The log on disk does not have entries up to this one any more, or they cannot be read: who
-    /// lacks them gets a checkpoint.
+    /// Marks entries up to `through` as missing or unreadable on disk. Members that lack them get a
+    /// checkpoint.
     pub fn lose(&mut self, through: Index) {
         self.raft.mut_store().lose(through.0);
     }
 
-    /// A member is to be given what it lacks in another way than was tried.
+    /// Retries a member's catch-up after one source has failed.
     pub fn try_again(&mut self, to: NodeId) {
         if self.role() == Role::Leader && self.raft.raft.prs().get(to.0).is_some() {
             self.raft.raft.send_append(to.0);
@@ -92,13 +90,13 @@ impl Group {
         Index(self.raft.store().behind())
     }
 
-    /// Whether what a member lacks next is on disk only.
+    /// Whether a member's next entry is on disk only.
     pub fn reads_for(&self, member: NodeId) -> bool {
         self.role() == Role::Leader && self.catch_up_way(member) == CatchUpWay::Log
     }
 
-    /// The least index that a member has, or will have by the checkpoint on its way to it, of those
-    /// that the log can bring up to date: it must go on behind it.
+    /// The index after which the log must be kept: the lowest among members that can catch up from
+    /// it, counting checkpoints in flight.
     pub fn needed_by_members(&self) -> Index {
         if self.role() != Role::Leader {
             return Index(u64::MAX);

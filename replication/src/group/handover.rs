@@ -1,7 +1,7 @@
-//! The lead of a group goes to another node because its leader wants that, or comes back.
+//! Leadership transfer, and recovery from a failed transfer.
 //!
-//! The crate's word to stand for election at once makes voters ignore what they have promised the
-//! leader of now. From the moment when it may be said there is no lease in this term.
+//! After `MsgTimeoutNow`, voters ignore their lease promises. So the leader gives up its lease for
+//! the rest of the term before that message can be sent.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -9,15 +9,14 @@ use super::{Group, NodeId, Role};
 use crate::fault::{Fault, is_planted};
 
 impl Group {
-    /// How many entries another voter lacks, by what this leader has heard of it; nothing if it is
-    /// no voter, or has not been heard of lately.
+    /// How many entries a voter lacks; `None` for a non-voter or an inactive node.
     pub fn lag_of(&self, node: NodeId) -> Option<u64> {
         self.members.voters.contains(&node).then(|| self.lag_of_member(node))?
     }
 
-    /// Hands leadership to another voter, which stands for election once it has every entry. Even
-    /// if that fails there is no lease until the term ends: the word to stand may arrive any time.
-    /// So a leader that nobody has followed within an election timeout takes the lead back.
+    /// Transfers leadership to a voter, which campaigns once it has every entry. Even on failure
+    /// this term has no lease, since `MsgTimeoutNow` may arrive at any time. So without a successor
+    /// within an election timeout, the leader calls `take_back`.
     pub fn hand_over(&mut self, to: NodeId) {
         if self.role() != Role::Leader || to.0 == self.raft.raft.id {
             return;
@@ -29,11 +28,10 @@ impl Group {
         self.settle();
     }
 
-    /// A hand-over did not come about, as it seems: this leader stands for election itself,
-    /// whatever the others have promised it. In the new term the word that the other one was given
-    /// counts no more: whoever follows it gets no majority beside this node's. Not before its own
-    /// log is on stable storage, on which the crate insists where the own vote is a majority: a
-    /// later tick tries again.
+    /// After a failed transfer, the leader campaigns itself, overriding lease promises. The new
+    /// term makes the old `MsgTimeoutNow` harmless: its target cannot also win a majority. Does
+    /// nothing until the local log is durable, which the crate requires of a sole voter; a later
+    /// tick retries.
     pub fn take_back(&mut self) {
         let log = &self.raft.raft.raft_log;
         let is_stable = log.persisted == log.last_index();
@@ -45,13 +43,13 @@ impl Group {
         let mut word = Message::default();
         word.set_msg_type(MessageType::MsgTimeoutNow);
         (word.from, word.to, word.term) = (id, id, term);
-        // It is refused only while members change; then there is an election in its time.
+        // Refused only during a membership change; a normal election then follows.
         let _ = self.raft.raft.step(word);
         self.settle();
     }
 
-    /// The crate drops the word to stand while a committed change of members is not applied. A
-    /// drain is such a change, and its commit comes with that word.
+    /// Saves a `MsgTimeoutNow` that the crate drops while a committed membership change is
+    /// unapplied. A drain is such a change, and its commit arrives with that message.
     pub(super) fn keep_early_word(&mut self, word: Message) {
         let raft = &self.raft.raft;
         let is_dropped = self.role() == Role::Follower && word.term == raft.term;
@@ -60,7 +58,7 @@ impl Group {
         }
     }
 
-    /// It is as if the network had taken longer.
+    /// Replays the saved `MsgTimeoutNow`, as if the network had delayed it.
     pub(super) fn obey_early_word(&mut self) {
         let log = &self.raft.raft.raft_log;
         let is_applied = log.applied >= log.committed && self.installing.is_none();
@@ -70,14 +68,14 @@ impl Group {
         }
     }
 
-    /// Asks for a lease now, not at the next tick. Returns whether that is new.
+    /// Requests a lease now, not at the next tick. Returns whether a round began.
     pub fn seek_lease(&mut self, now_ns: u64) -> bool {
         let asked = self.renew_lease(now_ns);
         self.settle();
         asked
     }
 
-    /// Whether this node leads and is not handing that over: what it proposes is appended.
+    /// Whether proposals are accepted: this node leads, and no transfer is pending.
     pub fn accepts(&self) -> bool {
         self.role() == Role::Leader && self.raft.raft.lead_transferee.is_none()
     }

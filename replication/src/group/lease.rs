@@ -2,17 +2,17 @@
 //! monotonic clock.
 //!
 //! A round asks every member to confirm, and notes the time *before* it asks. Once a majority has
-//! confirmed, each of them has heard of this leader after that time, and votes for nobody before
-//! its election timeout has passed since. Clocks may run apart by [`DRIFT_PER_MILLE`]; a tick that
-//! was under way when the message came counts as none.
+//! confirmed, each of them has received this leader's message after that time, and grants no vote
+//! for an election timeout. Clocks may drift by [`DRIFT_PER_MILLE`]; the tick in progress at
+//! arrival does not count.
 //!
 //! While rounds begin on time and are confirmed quickly, they ask for a short lease. Followers that
 //! lose their link with the leader then vote sooner (`docs/adr/0051`).
 
-/// By so many thousandths may the clocks of two nodes differ in speed.
+/// The tolerated difference between two nodes' clock rates.
 pub const DRIFT_PER_MILLE: u64 = 50;
 
-/// Rounds for a full lease behind one that was late or slow: some five seconds by default.
+/// Full-lease rounds after a late or slow round: about five seconds by default.
 const FULL_ROUNDS: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,20 +39,20 @@ pub struct Round {
 
 #[derive(Debug, Default)]
 pub struct Lease {
-    /// The round under way, and its beginning.
+    /// The round in flight, and its start time.
     asked: Option<(Round, u64)>,
     last_round: u64,
-    /// It holds before this time.
+    /// The lease expires at this time.
     until_ns: u64,
-    /// It is to be extended from this time on.
+    /// Renewal is due at this time.
     renewal_ns: u64,
     full_rounds_left: u32,
-    /// Leadership is being handed over: there is none, and none will be.
+    /// A leadership transfer has begun: no lease for the rest of the term.
     given_up: bool,
 }
 
 impl Lease {
-    /// Begins a round, if none is under way that was asked less than `retry_ns` ago.
+    /// Begins a round, unless one has been in flight for less than `retry_ns`.
     pub fn begin_round(&mut self, now_ns: u64, retry_ns: u64) -> Option<Round> {
         let waits = self.asked.is_some_and(|(_, since_ns)| now_ns < since_ns + retry_ns);
         if waits || self.given_up {
@@ -85,22 +85,21 @@ impl Lease {
         now_ns < self.until_ns
     }
 
-    /// For how long it need not be extended.
+    /// Time until renewal is due.
     pub fn fresh_ns(&self, now_ns: u64) -> u64 {
         self.renewal_ns.saturating_sub(now_ns)
     }
 
-    /// Whether a round is under way, which may have to be asked again.
+    /// Whether a round is in flight, and so may need a retry.
     pub fn is_asking(&self) -> bool {
         self.asked.is_some()
     }
 
-    /// The time that it ends at, if it is not extended before.
     pub fn until_ns(&self) -> u64 {
         self.until_ns
     }
 
-    /// Before leadership is handed over, whose successor need not wait for the timeout.
+    /// Call before a leadership transfer, since the successor does not wait for the timeout.
     pub fn give_up(&mut self) {
         (self.until_ns, self.renewal_ns) = (0, 0);
         self.given_up = true;
@@ -111,7 +110,7 @@ impl Lease {
         self.given_up
     }
 
-    /// A new term or role has begun. Rounds of before count no more.
+    /// Call on a new term or role. Earlier rounds no longer count.
     pub fn reset(&mut self) {
         *self = Lease { last_round: self.last_round, ..Lease::default() };
     }
@@ -159,7 +158,7 @@ mod tests {
             round.length
         };
         assert_eq!([ask(0, true), ask(300, false)], [Length::Short; 2]);
-        // The first is asked again, the second is late.
+        // First a retried round, then a late one.
         for after_ns in [100, 600] {
             assert_eq!(ask(after_ns, true), Length::Full);
             (1..FULL_ROUNDS).for_each(|_| assert_eq!(ask(300, true), Length::Full));

@@ -9,7 +9,7 @@ use crate::ids::{Index, Term};
 const LONE_TERM: Term = Term(1);
 
 impl GroupStart {
-    /// The group behind a lone server's last entry, which is decided.
+    /// A group that starts after a standalone server's last entry, which is decided.
     pub fn behind_lone(last: Index, members: Members) -> GroupStart {
         // Before the first entry every node has term 0.
         let term = if last == Index(0) { 0 } else { LONE_TERM.0 };
@@ -22,7 +22,7 @@ impl GroupStart {
         }
     }
 
-    /// Forgets the applied entries that a start has found of the time before the group.
+    /// Drops the recovered, applied entries that predate the group.
     pub fn forget_lone(&mut self) {
         let count =
             self.entries.partition_point(|e| e.term == LONE_TERM && e.index <= self.applied);

@@ -1,24 +1,24 @@
-//! The Raft group of a shard on one node: which entries there are, which are committed, who leads.
-//! The one place that knows the `raft` crate; everything else sees the types of [`entry`].
+//! The Raft group of a shard on one node: its log, commit index and leader. Only this module uses
+//! the `raft` crate; all other code sees the types of [`entry`].
 //!
-//! Sans-IO: the host gives ticks, times and messages, and carries out what [`Group::poll`] says:
-//! write entries and votes to the core's log, send messages, apply what is committed. Writes may be
-//! under way while more is polled; a message that rests on a write waits for it here.
+//! Sans-IO: the host (the calling core) supplies ticks, times and messages, and performs the work
+//! from [`Group::poll`]: log entries and votes, send messages, apply committed entries. Polling may
+//! continue during writes; a message that depends on a write is held here.
 //!
-//! A leader's own write and its messages go out side by side, and its write counts as one of the
-//! majority: what the others have written may be committed before it is on the own disk.
+//! A leader writes and replicates in parallel, so followers may commit an entry before it is on the
+//! leader's disk.
 //!
 //! - [`entry`]: entries, votes, members.
-//! - [`lease`]: until when a leader may answer reads alone. `promise`: why nobody else leads then.
-//! - [`payload`]: what an entry's bytes say, and how it stands in the core's log.
-//! - [`restart`]: what a node's logs have of its groups. `lone`: those that a lone server began.
-//! - `ticks`: what happens as time passes. `handover`: the lead goes to another node.
-//! - `chance`: election timeouts. `changes`: of members. [`roster`]: who they are.
-//! - `admission`: what others may say. `vacancy`: a replica that is no member drops its data.
-//! - `storage`: what the crate reads of the log. [`fetch`]: what of it is read from the disk first;
-//!   [`terms`]: what is known of that. `outgoing`: what goes out of what the crate says.
-//! - `telling`: how the others hear what is committed.
-//! - [`work`]: what a group is started with, and what it asks for. `view`: how it stands.
+//! - [`lease`]: the leader lease for local reads. `promise`: the followers' side of it.
+//! - [`payload`]: entry encoding, and conversion to log records.
+//! - [`restart`]: recovery from the logs. `lone`: groups that continue a standalone server.
+//! - `ticks`: timers. `handover`: leadership transfer.
+//! - `chance`: random timeouts. `changes`: membership changes. [`roster`]: node metadata.
+//! - `admission`: message validation. `vacancy`: a removed replica drops its data.
+//! - `storage`: the crate's view of the log. [`fetch`]: reading entries from disk; [`terms`]: their
+//!   terms. `outgoing`: encoding and filtering of messages.
+//! - `telling`: propagation of the commit index.
+//! - [`work`]: a group's inputs and outputs. `view`: read-only state.
 
 mod admission;
 mod chance;
@@ -68,13 +68,13 @@ use crate::version::Version;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// What a read confirmation has in front: of a full lease, of [`Group::read`], of a short lease.
+/// First byte of a ReadIndex context: full lease, [`Group::read`], or short lease.
 const LEASE_ROUND: u8 = 1;
 const HOST_READ: u8 = 2;
 const SHORT_LEASE_ROUND: u8 = 3;
 
-/// Election timeouts beyond those of others in which a node that is not to lead waits for them. It
-/// may be the only one with all that is committed.
+/// Extra election timeouts before a reluctant node campaigns. It must do so eventually, since it
+/// may be the only node with all committed entries.
 const RELUCTANT_TIMEOUTS: usize = 6;
 
 /// Heartbeats that a follower answers ahead of one write: some seconds. A disk that takes longer
@@ -89,7 +89,6 @@ pub struct Group {
     lease: Lease,
     /// Messages that wait for a write, by its number.
     waiting: VecDeque<(u64, Vec<Message>)>,
-    /// Messages to go out.
     outbox: Vec<Message>,
     /// Writes that are not durable yet.
     unwritten: VecDeque<u64>,
@@ -97,8 +96,8 @@ pub struct Group {
     vote_write: u64,
     /// Heartbeats that were answered since a write ended.
     early_answers: usize,
-    /// Number and index of a checkpoint that is being installed. Until it is, the crate's view of
-    /// what is applied has a hole, and this replica neither hears nor moves.
+    /// Write number and index of a checkpoint being installed. The crate's applied state has a gap
+    /// meanwhile, so the replica ignores messages and ticks.
     installing: Option<(u64, u64)>,
     promise: Promise,
     chance: Chance,
@@ -107,23 +106,22 @@ pub struct Group {
     round_ticks: usize,
     /// Ticks for which an election is hurried, since the link with the leader has ended.
     hurried_ticks: usize,
-    /// Ticks of the leader's silence that were excused since it was heard.
+    /// Ticks of silence excused since the leader's last message.
     excuses: usize,
-    /// The patience that it was started with.
+    /// The initial `patience_ticks`.
     patience_ticks_max: usize,
-    /// A leader's word to stand for election, which came before a change of members was applied.
+    /// A `MsgTimeoutNow` that arrived before a membership change was applied.
     early_word: Option<Box<Message>>,
-    /// It stands for election only where no other does.
+    /// This node campaigns only if no other does.
     reluctant: bool,
-    /// Up to which index all others were last told what is committed.
+    /// The commit index last broadcast.
     told: u64,
-    /// Nodes that do not count any more.
+    /// Nodes excluded by a forced quorum.
     lost: Vec<NodeId>,
-    /// The highest version that anything here says, committed or not.
+    /// The highest cluster version in this replica's state, committed or not.
     said_version: Version,
-    /// What it has lost of what it had confirmed.
     loss: Option<Loss>,
-    /// The term and node of whom it was said last that it contradicts what is here.
+    /// Term and sender of the last contradictory message reported.
     contradicted: (u64, u64),
     seen: (Term, Role),
 }
@@ -186,7 +184,7 @@ impl Group {
         Ok(group)
     }
 
-    /// Stands for election at once. The crate asks only at its own elections whether it may.
+    /// Campaigns at once. The crate checks eligibility only for elections that it starts itself.
     pub fn campaign(&mut self) -> Result<(), GroupError> {
         if !self.raft.raft.promotable() {
             return Err(GroupError("this node is not a voter".into()));
@@ -202,7 +200,7 @@ impl Group {
         Ok(result?)
     }
 
-    /// Appends bytes to the log if this node leads; they get this index.
+    /// Appends an entry if this node leads, and returns its index.
     pub fn propose(&mut self, payload: Bytes) -> Result<Index, Refusal> {
         if is_taken(Point::ProposalRefused) {
             return Err(Refusal::Busy);
@@ -229,10 +227,10 @@ impl Group {
         }
     }
 
-    /// Asks for the index that a read must have applied to see everything acknowledged before now;
-    /// [`Work::reads`] gives it under `ticket`. Nothing comes if there is no majority, or this node
-    /// does not lead. Others' are not taken: one that came twice would be asked under the same name
-    /// again, and late answers to the first would confirm what was asked between.
+    /// Starts a ReadIndex request; [`Work::reads`] returns the index under `ticket`. There is no
+    /// result without a majority, or on a follower. Forwarded requests are not accepted: a
+    /// duplicate would reuse its context, and late replies to the original would confirm the reads
+    /// in between.
     pub fn read(&mut self, ticket: u64) {
         if self.role() == Role::Leader {
             self.raft.read_index(context(HOST_READ, ticket));
@@ -240,8 +238,8 @@ impl Group {
         }
     }
 
-    /// A message came from another node. `is_here` says whether the host has the checkpoint of an
-    /// index: without it, it is not installed. What a node said to have may have gone with a crash.
+    /// Handles a peer's message. A checkpoint is installed only if `is_here` finds it for that
+    /// index: a crash may have lost a file that was reported as received.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -250,7 +248,7 @@ impl Group {
         self.take_message(Message::parse_from_bytes(bytes), is_here)
     }
 
-    /// As [`Group::receive`]. The entries stay where they are.
+    /// Like [`Group::receive`], without copying the entries.
     pub fn receive_shared(
         &mut self,
         bytes: &Bytes,
@@ -290,13 +288,13 @@ impl Group {
         }
         self.settle();
         match result {
-            // From one that is no member any more, or not yet.
+            // The sender is not a current member.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// What is to be done now, if anything is.
+    /// The host's next work, if any.
     pub fn poll(&mut self) -> Option<Work> {
         if self.early_word.is_some() {
             self.obey_early_word();
@@ -401,13 +399,13 @@ impl Group {
         self.lease.on_confirmed(Round { number, length }, self.lease_timeout_ns(length));
     }
 
-    /// What [`Work`] of this number, and every one before, had to write is on stable storage.
+    /// Reports that the writes of all [`Work`] up to `number` are durable.
     pub fn on_durable(&mut self, number: u64) {
         self.early_answers = 0;
         while self.unwritten.front().is_some_and(|own| *own <= number) {
             self.unwritten.pop_front();
         }
-        // What had nothing to write but came behind is durable with it.
+        // Later work without writes becomes durable too.
         let until = self.unwritten.front().map_or(u64::MAX, |next| next - 1);
         let mut durable = number;
         while let Some((own, _)) = self.waiting.front()
@@ -427,14 +425,14 @@ impl Group {
         self.settle();
     }
 
-    /// This node leads, has committed an entry of its term, and no other can lead at this time:
-    /// its own committed entries are all that anybody can have seen.
+    /// This node leads, has committed an entry of its term, and no other can lead at this time: no
+    /// client can have seen more than its committed entries.
     pub fn holds_lease(&self, now_ns: u64) -> bool {
         let held = self.lease.holds(now_ns) || is_planted(Fault::LeaseForEver);
         held && self.role() == Role::Leader && self.raft.raft.commit_to_current_term()
     }
 
-    /// When the lease ends, as far as is known now; zero where there is none.
+    /// The lease's current expiry, or 0 without a lease.
     pub fn leased_until_ns(&self) -> u64 {
         match self.role() == Role::Leader && self.raft.raft.commit_to_current_term() {
             true if is_planted(Fault::LeaseForEver) => u64::MAX,
@@ -443,7 +441,7 @@ impl Group {
         }
     }
 
-    /// What must be so after each call: a new term or role ends a lease, and chance is ours.
+    /// Runs after each call into the crate: a new term or role resets the lease and the timeout.
     fn settle(&mut self) {
         let now = (self.term(), self.role());
         if now != self.seen {
@@ -451,7 +449,7 @@ impl Group {
             self.lease.reset();
             self.draw_election_timeout();
         }
-        // The crate draws its own in places; none of those counts.
+        // Override the crate's own random timeout, for determinism.
         self.raft.raft.set_randomized_election_timeout(self.election_timeout);
     }
 
@@ -460,16 +458,15 @@ impl Group {
         self.set_election_timeout(buggify::limit(Point::ElectionSoon, drawn, 0));
     }
 
-    /// `more_ticks`: beyond the least, and fewer than those of an election timeout.
+    /// `more_ticks` is the jitter, below one election timeout.
     fn set_election_timeout(&mut self, more_ticks: usize) {
         let ticks = self.config.election_ticks;
         let reluctance = if self.reluctant { RELUCTANT_TIMEOUTS * ticks } else { 0 };
         self.election_timeout = self.config.patience_ticks + reluctance + ticks + more_ticks;
     }
 
-    /// Leaves the oldest entries to the log on disk until no more than so many bytes are left, but
-    /// none behind `applied` or that is not there yet, and none that a majority may yet have to be
-    /// given.
+    /// Evicts the oldest entries from memory, down to `bytes_max`. Keeps entries after `applied`,
+    /// entries not yet durable, and entries that a majority may still need.
     pub fn forget_beyond(&mut self, bytes_max: usize, applied: Index) {
         let bytes_max = buggify::limit(Point::EntriesForgotten, bytes_max, 0);
         if self.raft.store().bytes() > bytes_max {
@@ -480,19 +477,19 @@ impl Group {
         }
     }
 
-    /// Forgets entries up to here, on disk too; they must be applied. Who lacks them gets a
-    /// checkpoint.
+    /// Compacts applied entries up to `index`, including those on disk. Members that lack them get
+    /// a checkpoint.
     pub fn forget(&mut self, index: Index) {
         let applied = self.raft.raft.raft_log.applied;
         self.raft.mut_store().forget(index.0.min(applied));
     }
 
-    /// A checkpoint that may be sent to who is too far behind, or new: it must know of them.
+    /// Offers a checkpoint for lagging or new members. Its membership must include the receiver.
     pub fn offer(&mut self, checkpoint: Base) {
         self.raft.mut_store().offer(checkpoint);
     }
 
-    /// A checkpoint that was offered is of no use.
+    /// Withdraws an offered checkpoint.
     pub fn withdraw(&mut self, index: Index) {
         self.raft.mut_store().withdraw(index);
     }
@@ -502,7 +499,7 @@ impl Group {
         self.raft.mut_store().take_wanting().into_iter()
     }
 
-    /// The checkpoint that an [`Envelope`] told of has arrived there, or will not.
+    /// Reports whether the checkpoint transfer requested by an [`Envelope`] succeeded.
     pub fn on_checkpoint_sent(&mut self, to: NodeId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raft.report_snapshot(to.0, status);
@@ -531,9 +528,9 @@ fn settings_of(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Conf
     }
 }
 
-/// What is committed in a log for sure. A change of members is proposed only once the one before is
-/// applied, so all but the last in a log are committed. To begin with less would be to stand for
-/// election among members of long ago, who may not be a majority of today's.
+/// A lower bound of the commit index. A membership change is proposed only after the previous one
+/// is applied, so all but the last in a log are committed. With a lower index, the node could
+/// campaign in an old membership whose majority does not overlap the current one.
 fn committed_at_least(start: &GroupStart) -> u64 {
     let open = start.entries.iter().rev().filter(|entry| entry.index > start.applied);
     let mut changes = open.filter(|entry| entry.kind == EntryKind::Members);

@@ -46,7 +46,7 @@ fn encode_up_to_data(message: &mut Message) -> Option<(Vec<u8>, Bytes)> {
     Some((bytes, data))
 }
 
-/// With room for the byte that the host adds, which else would move all entries once more.
+/// Reserves the byte that the host appends, to avoid a reallocation.
 fn encode(message: &Message) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(message.compute_size() as usize + 1);
     let mut stream = CodedOutputStream::vec(&mut bytes);
@@ -55,11 +55,11 @@ fn encode(message: &Message) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Leaves out what a later message of the same round says as well: that more is committed.
+/// Drops commit-only appends that a later message in the batch supersedes.
 ///
-/// The crate can join such messages itself (`batch_append`), and must not: it puts entries into an
-/// earlier message without entries whatever index that one has. A follower that had asked for
-/// entries again would take them for those behind that index, and confirm more than it has.
+/// The crate's `batch_append` must stay off: it merges entries into an earlier empty append
+/// regardless of that message's index. A follower that had requested a resend would place them
+/// after that index, and acknowledge more than it has.
 pub fn without_superseded(messages: Vec<Message>) -> Vec<Message> {
     if messages.len() < 2 {
         return on_rare_ways(messages);
@@ -80,8 +80,8 @@ pub fn without_superseded(messages: Vec<Message>) -> Vec<Message> {
     on_rare_ways(kept.map(|(message, _)| message).collect())
 }
 
-/// Messages are lost, come twice or in another order, where that is asked for. One with a
-/// checkpoint is awaited until it is told to have arrived or not.
+/// Buggify: drops, duplicates or reorders messages. Snapshot messages are never dropped or
+/// duplicated, since the leader waits for their outcome.
 fn on_rare_ways(mut messages: Vec<Message>) -> Vec<Message> {
     let is_checkpoint = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
     messages.retain(|message| is_checkpoint(message) || !is_taken(Point::MessageLost));

@@ -34,13 +34,12 @@ use crate::release::resolve::{Content, Placed};
 use crate::version::Version;
 
 const HEAD_BYTES: usize = 12;
-/// Of a short one: the kind, and two varints at their longest.
+/// The kind, and two maximal varints.
 const SHORT_HEAD_BYTES_MAX: usize = 1 + 3 + 10;
 /// Added to the kind where the head is short.
 const SHORT: u8 = 64;
 
-/// The bytes of an entry with these effects that is to get this index, of a shard that is decided
-/// so far and whose group has this version.
+/// Encodes an entry for `index`, with the shard's `decided` index, in the format of `version`.
 pub fn encode_entry(
     transaction: Option<&Transaction>,
     (index, decided): (Index, Index),
@@ -99,7 +98,7 @@ pub fn encode_void(from: Index) -> Bytes {
     bytes.into()
 }
 
-/// The bytes of an entry that says no more than what is decided.
+/// Encodes a marker, which carries only the decided index.
 pub fn encode_marker(decided: Index) -> Bytes {
     let mut bytes = Vec::with_capacity(HEAD_BYTES);
     put_head(RecordKind::Marker, 0, decided, &mut bytes);
@@ -121,7 +120,7 @@ fn put_varint(mut number: u64, bytes: &mut Vec<u8>) {
     bytes.push(number as u8);
 }
 
-/// As few bytes as the number needs, and no more than fit.
+/// Rejects non-minimal and overflowing encodings.
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0u64;
     for shift in (0..64).step_by(7) {
@@ -137,8 +136,8 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// A group's entry as it stands in the core's log, of a shard that this node knows to be decided so
-/// far, or its leader has. `None` if its bytes are malformed.
+/// Converts an entry to a log record, with the higher of its own decided index and `known`. `None`
+/// if malformed.
 pub fn to_record<'a>(entry: &'a Entry, shard: ShardId, known: Index) -> Option<GroupEntryRef<'a>> {
     let Entry { index, term, .. } = *entry;
     let Parts { kind, participants, decided, payload } = split(entry)?;
@@ -146,7 +145,7 @@ pub fn to_record<'a>(entry: &'a Entry, shard: ShardId, known: Index) -> Option<G
     Some(GroupEntryRef { shard, term, index, decided, kind, participants, payload })
 }
 
-/// What an entry's bytes say.
+/// A parsed entry.
 struct Parts<'a> {
     kind: RecordKind,
     participants: u16,
@@ -186,18 +185,18 @@ fn split_long(bytes: &[u8]) -> Option<Parts<'_>> {
     (zero == 0).then_some(Parts { kind, participants, decided, payload })
 }
 
-/// What an entry says: effects, a void, a change of members. `None` if its bytes are malformed.
+/// Decodes an entry's content. `None` if malformed.
 pub fn content(entry: &Entry, shard: ShardId) -> Option<Content<&[u8]>> {
     let record = to_record(entry, shard, Index(0))?;
     Content::decode(record.kind, record.participants, (shard, entry.index), record.payload).ok()
 }
 
-/// Up to which entry the shard's were decided when this one was made; 0 where it does not say.
+/// The shard's decided index when the entry was created; 0 if not recorded.
 pub fn decided(entry: &Entry) -> Index {
     split(entry).map_or(Index(0), |parts| parts.decided)
 }
 
-/// The version that an entry needs of whoever takes it.
+/// The version that a receiver of this entry must support.
 pub fn needed_version(entry: &Entry) -> Version {
     match entry.payload.first() {
         _ if entry.kind == EntryKind::Members => said_version(entry),
@@ -206,8 +205,7 @@ pub fn needed_version(entry: &Entry) -> Version {
     }
 }
 
-/// The version that an entry says is that of the cluster from then on; the first one where it says
-/// none.
+/// The cluster version that an entry sets; 1 if it sets none.
 pub fn said_version(entry: &Entry) -> Version {
     match entry.kind {
         EntryKind::Members => version_of_change(&entry.payload),
@@ -215,14 +213,14 @@ pub fn said_version(entry: &Entry) -> Version {
     }
 }
 
-/// The same of the bytes of a change of members.
+/// The cluster version in an encoded membership change.
 pub fn version_of_change(bytes: &[u8]) -> Version {
     let change = ConfChangeV2::parse_from_bytes(bytes).ok();
     let roster = change.and_then(|change| Roster::decode(&change.context));
     roster.map_or(Version(1), |roster| roster.version)
 }
 
-/// A group's entry from what its record said. `None` for what is none.
+/// Converts a log record to a Raft entry. `None` if the record is not an entry.
 pub fn from_record<P: Deref<Target = [u8]>>(record: &Placed<P>) -> Option<Entry> {
     let Placed { index, term, decided, .. } = *record;
     let (kind, payload) = match &record.content {
@@ -300,7 +298,7 @@ mod tests {
             let entry = Entry { index: Index(9), term: Term(2), kind: EntryKind::Data, payload };
             assert_eq!(content(&entry, ShardId(5)), None, "{entry:?}");
         }
-        // It names another entry than the one in which it lies.
+        // The transaction's participant index differs from the entry's.
         let (index, term) = (Index(10), Term(2));
         let entry = Entry { index, term, kind: EntryKind::Data, payload: tx };
         assert_eq!(content(&entry, ShardId(5)), None);

@@ -1,14 +1,13 @@
-//! A follower's side of the lease: whoever has followed a leader gives its vote to nobody until an
-//! election timeout has passed since it heard of that leader last.
+//! A follower's side of the lease: it grants no vote for an election timeout after the leader's
+//! last message.
 //!
-//! The crate has such a rule too, but forgets it with the next term it hears of, and a term may
-//! come without an election: in a candidate's answer to a question of before. The leader that was
-//! confirmed meanwhile does not hear of that and holds its lease. So the promise is kept here,
-//! whatever comes. A node that starts does not remember what it has promised, and so has promised
-//! everything a moment ago.
+//! The crate has the same rule, but drops it on seeing a higher term. That can happen without an
+//! election, through a candidate's reply to an old request, while the leader still holds its lease.
+//! So the promise is enforced here, regardless of term. Promises are not persisted, so a starting
+//! node assumes that it has just made one.
 //!
-//! Only a part of the promise backs a lease. The rest keeps a leader that is slow, and ends with
-//! the link to it.
+//! Only part of the promise backs a lease. The rest protects a slow leader, and ends when the link
+//! to it closes.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -18,40 +17,38 @@ use crate::fault::{Fault, is_planted};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
-    /// Ticks in which nobody gets this node's vote, its own included.
+    /// Ticks for which this node votes for no node, not even itself.
     ticks_left: usize,
-    /// Those of them on which a lease may rest.
+    /// The part of `ticks_left` that may back a lease.
     leased_ticks: usize,
     election_ticks: usize,
 }
 
 impl Promise {
-    /// Of a node that has just started. `alone`: there is nobody whom it may have promised
-    /// anything.
+    /// The promise assumed at startup. A node that is `alone` cannot have made one.
     pub fn unknown(election_ticks: usize, alone: bool) -> Promise {
         let forgets = alone || is_planted(Fault::VoteAtOnce);
         let ticks_left = if forgets { 0 } else { election_ticks };
         Promise { ticks_left, leased_ticks: ticks_left, election_ticks }
     }
 
-    /// A tick has passed: the first one may have been under way when the promise was made, for
-    /// which a lease is a tick shorter.
+    /// The first tick after a promise may be partial, so a lease is one tick shorter.
     pub fn tick(&mut self) {
         self.pass(1);
     }
 
-    /// As many times [`Promise::tick`].
+    /// Applies several ticks at once.
     pub fn pass(&mut self, ticks: usize) {
         self.ticks_left = self.ticks_left.saturating_sub(ticks);
         self.leased_ticks = self.leased_ticks.saturating_sub(ticks);
     }
 
-    /// Ticks before the one that ends it.
+    /// Ticks that can pass without ending the promise.
     pub fn counting_ticks(self) -> usize {
         self.ticks_left.saturating_sub(1)
     }
 
-    /// A leader was followed, who may count the answer towards such a lease.
+    /// Renews the promise on a leader's message, whose reply may confirm `lease`.
     pub fn renew(&mut self, lease: Option<Length>) {
         if !is_planted(Fault::PromiseForgotten) {
             self.ticks_left = self.election_ticks;
@@ -71,9 +68,8 @@ impl Promise {
         self.ticks_left > 0
     }
 
-    /// Whether it forbids an answer to this. It does not at the word of a leader that hands over:
-    /// that one has given its lease up before, for the whole of its term, and an older one had
-    /// ended when it was elected.
+    /// Whether this vote request must be ignored. A leadership transfer is exempt: that leader has
+    /// given up its lease for the term, and older leases expired before its election.
     pub fn forbids(self, message: &Message) -> bool {
         let kind = message.get_msg_type();
         self.holds()
@@ -82,7 +78,7 @@ impl Promise {
     }
 }
 
-/// Whether who takes this message follows its sender.
+/// Whether only a leader sends this type of message.
 pub fn is_of_leader(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
@@ -90,8 +86,8 @@ pub fn is_of_leader(message: &Message) -> bool {
     )
 }
 
-/// The longest lease that the answer to this may confirm. The answer to any question confirms the
-/// earlier ones too, and older programs know full leases only.
+/// The longest lease that a reply to `message` may confirm. A reply also confirms earlier requests,
+/// and older binaries know only full leases.
 pub fn asked_lease(message: &Message) -> Option<Length> {
     let kind = message.context.first()?;
     let is_short = *kind == SHORT_LEASE_ROUND || is_planted(Fault::FullLeaseCutShort);

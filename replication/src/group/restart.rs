@@ -1,9 +1,9 @@
-//! Recovery of a node's groups from its logs, with those of all cores at hand: what is decided
-//! takes effect, what is not is the group's to settle with its other replicas.
+//! Recovers a node's groups from the logs of all cores. Decided entries are applied; the rest are
+//! left for Raft to resolve.
 //!
-//! Entries are handed in as they are read, in the order in which they were written, and handed out
-//! as soon as their fate is known, so that little of a log is in memory at a time. An entry whose
-//! index is there already replaces it and all behind it: it is of a later leader.
+//! Entries stream through in write order, and leave once decided, so little of a log is in memory.
+//! An entry with an existing index comes from a later leader, and replaces that entry and all after
+//! it.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -15,20 +15,20 @@ use crate::ids::{Index, ShardId, Term};
 use crate::release::resolve::{Content, Placed};
 use crate::version::{NotApplied, Version, Versions};
 
-/// Bytes of decided entries with which a group starts, so that what a replica lacks that was away
-/// while this node was, or before, need not be read: as many as a leader keeps while it runs.
+/// Bytes of decided entries kept in memory, so that lagging followers need no disk reads after a
+/// restart. Equal to a running leader's limit.
 pub const KEPT_BYTES: usize = 64 << 20;
 
-/// Why the logs cannot be taken.
+/// An inconsistency that prevents recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contradiction {
     /// An entry is missing.
     Gap { shard: ShardId, expected: Index, found: Index },
     /// A record would replace an entry that was decided, or follows one of a later term.
     Replaces { shard: ShardId, index: Index, term: Term },
-    /// The state is that of a checkpoint that another node sent, which is not here.
+    /// The log refers to an installed checkpoint that is missing.
     LacksBase { shard: ShardId, index: Index },
-    /// The cluster has a version that this program does not apply.
+    /// This binary does not support the cluster's version.
     Version { shard: ShardId, index: Index, error: NotApplied },
 }
 
@@ -67,22 +67,22 @@ impl std::fmt::Display for Contradiction {
 impl std::error::Error for Contradiction {}
 
 struct Replica<P> {
-    /// A checkpoint's.
+    /// The position of the shard's checkpoint.
     base: Base,
     /// Everything up to here took effect, or was voided.
     settled: (Index, Term),
     decided: Index,
-    /// Entries behind it.
+    /// Entries after `settled`.
     held: VecDeque<Placed<P>>,
-    /// The last ones up to it, for replicas that lack them; the entry before those; their bytes.
+    /// The latest settled entries, for lagging followers; the entry before them; their size.
     kept: VecDeque<Entry>,
     kept_behind: (Index, Term),
     kept_bytes: usize,
-    /// Members as of indexes at or behind the base, ascending.
+    /// Members as of indexes at or after the base, ascending.
     members: Vec<(Index, Members)>,
     /// See [`crate::release::Release::note_ended`].
     ended: Option<Index>,
-    /// Members are of no account.
+    /// Only the data is being rebuilt, so membership is ignored.
     for_memory: bool,
 }
 
@@ -93,7 +93,7 @@ pub struct Restart<P> {
 }
 
 impl<P: Deref<Target = [u8]>> Restart<P> {
-    /// `bases`: what each shard's checkpoint is as of. `applied`: what this program can take.
+    /// `bases`: each shard's checkpoint position. `applied`: the versions this binary supports.
     pub fn new(bases: Vec<Base>, applied: Versions) -> Restart<P> {
         let replica = |base: Base| {
             let (settled, ended) = ((Index(base.index), Term(base.term)), base.ended);
@@ -113,7 +113,7 @@ impl<P: Deref<Target = [u8]>> Restart<P> {
         Restart { replicas: bases.into_iter().map(replica).collect(), applied }
     }
 
-    /// The next record of its shard. What takes effect now is given to `apply`.
+    /// Consumes a shard's next record, and passes newly decided entries to `apply`.
     pub fn take<E: From<Contradiction>>(
         &mut self,
         placed: Placed<P>,
@@ -134,18 +134,16 @@ impl<P: Deref<Target = [u8]>> Restart<P> {
                 (replica.kept_behind, replica.kept_bytes) = (replica.settled, 0);
             }
             Content::Members { members, .. } => replica.note_members(index, members),
-            // A checkpoint has it. What stood behind it until then was replaced with it.
+            // The checkpoint covers this entry, which replaced all held entries.
             _ if index.0 <= replica.base.index => replica.held.clear(),
-            // Terms never fall along a log: it was replaced before the checkpoint's last entry
-            // came.
+            // Terms never decrease, so this entry was replaced before the checkpoint.
             _ if placed.term.0 < replica.base.term => {}
             _ => replica.hold(placed)?,
         }
         replica.settle(shard, apply)
     }
 
-    /// Everything of a shard up to here is decided, whatever the log says. Returns up to where it
-    /// has taken effect then.
+    /// Treats a shard as decided up to `through`, regardless of the log. Returns the applied index.
     pub fn decide<E: From<Contradiction>>(
         &mut self,
         shard: ShardId,
@@ -159,18 +157,18 @@ impl<P: Deref<Target = [u8]>> Restart<P> {
         Ok(replica.settled.0)
     }
 
-    /// See [`crate::release::Release::note_ended`]: as of what has taken effect.
+    /// See [`crate::release::Release::note_ended`]: as of the applied index.
     pub fn ended(&self, shard: ShardId) -> Option<Index> {
         self.replicas[usize::from(shard.0)].ended
     }
 
-    /// Every log is read to its end: how each group goes on. Its vote is not among this.
+    /// Call after all logs are read. Returns each group's initial state, except its vote.
     pub fn finish(self) -> Vec<GroupStart> {
         self.replicas.into_iter().map(Replica::finish).collect()
     }
 }
 
-/// The version that a record says is that of the cluster from then on, committed or not.
+/// The cluster version that a record sets, committed or not.
 fn said_version<P: Deref<Target = [u8]>>(content: &Content<P>) -> Version {
     match content {
         Content::Members { members, .. } => members.roster.version,
@@ -182,8 +180,7 @@ fn said_version<P: Deref<Target = [u8]>>(content: &Content<P>) -> Version {
 impl<P: Deref<Target = [u8]>> Replica<P> {
     fn hold(&mut self, placed: Placed<P>) -> Result<(), Contradiction> {
         let (shard, index, term) = (placed.shard, placed.index, placed.term);
-        // Of whatever term: a leader may bring entries of an older term than those that one in
-        // between had left here.
+        // Regardless of term: a leader may overwrite an interim leader's entries with older ones.
         while self.held.back().is_some_and(|last| last.index >= index) {
             self.held.pop_back();
         }
@@ -200,7 +197,7 @@ impl<P: Deref<Target = [u8]>> Replica<P> {
         Ok(())
     }
 
-    /// Gives out what is decided.
+    /// Applies the decided entries.
     fn settle<E>(
         &mut self,
         shard: ShardId,
@@ -217,8 +214,8 @@ impl<P: Deref<Target = [u8]>> Replica<P> {
             })
             .collect();
         while let Some(front) = self.held.front().filter(|front| front.index <= decided) {
-            // A leader may have called it decided before this node had heard that it is, and what
-            // the members are since then: it is the group's to take again.
+            // A change may be marked decided before this node logged the resulting membership. The
+            // group must then apply it again.
             let is_change = matches!(front.content, Content::Change { .. });
             let noted = self.members.iter().any(|(as_of, _)| *as_of >= front.index);
             if is_change && !noted && !self.for_memory {
@@ -307,7 +304,7 @@ mod tests {
         record(index, 1, 0, Content::Members { members, installed })
     }
 
-    /// What took effect, by index and term, and how the group goes on.
+    /// The applied entries (index and term), and the group's initial state.
     type Ended = (Vec<(u64, u64)>, GroupStart);
 
     fn restart(base: u64, records: Vec<Placed<Vec<u8>>>) -> Result<Ended, Contradiction> {
@@ -348,7 +345,7 @@ mod tests {
         let (applied, start) = restart(0, records).unwrap();
         assert_eq!(applied, [(1, 1), (2, 2)]);
         assert_eq!(start.entries.len(), 3);
-        // The third leader had not heard of the second one's.
+        // The third leader never received the second leader's entry.
         let older = vec![entry(1, 1, 0), entry(2, 2, 0), entry(2, 1, 0), entry(3, 3, 0)];
         let (_, start) = restart(0, older).unwrap();
         let terms: Vec<_> = start.entries.iter().map(|entry| entry.term.0).collect();
@@ -357,7 +354,7 @@ mod tests {
         assert!(matches!(decided, Err(Contradiction::Replaces { .. })));
         let backwards = restart(0, vec![entry(1, 2, 0), entry(2, 1, 0)]);
         assert!(matches!(backwards, Err(Contradiction::Replaces { .. })));
-        // The file that had it may be a checkpoint: that its log is whole does not help then.
+        // The missing file may be a checkpoint, so the error must say so.
         let gap = restart(0, vec![entry(2, 1, 0)]).err().unwrap();
         assert!(matches!(gap, Contradiction::Gap { .. }), "{gap}");
         assert!(gap.to_string().contains("entry 1 is in none and in no valid checkpoint"), "{gap}");
@@ -380,8 +377,8 @@ mod tests {
         assert_eq!((start.applied, start.entries.len()), (Index(3), 2));
     }
 
-    /// What the second leader had left at 2 and 3 went when the third one brought the first
-    /// one's 2, as of which the checkpoint is.
+    /// Leader 3 restores leader 1's entry 2, which removes leader 2's entries 2 and 3. The
+    /// checkpoint is at the restored entry.
     #[test]
     fn what_stood_behind_an_entry_of_the_checkpoint_went_with_what_it_replaced() {
         let records = vec![entry(1, 1, 0), entry(2, 2, 1), entry(3, 2, 1), entry(2, 1, 1)];
@@ -404,7 +401,8 @@ mod tests {
         assert_eq!((applied.as_slice(), start.entries.len()), (&[(1, 1)][..], 4));
     }
 
-    /// The first entry of a term that has not served, or what is voided; a marker ends that.
+    /// `ended` is the first voided entry, or the first of a term that never served. A marker clears
+    /// it.
     #[test]
     fn a_start_knows_where_a_shard_has_ended() {
         let none = || Content::Entry { transaction: None, payload: Vec::new() };
@@ -431,7 +429,7 @@ mod tests {
         records.extend([entry(3, 1, 2), members(3, 8, false)]);
         let (_, start) = restart(1, records).unwrap();
         assert_eq!(voters(&start), [NodeId(7)]);
-        // One that was replaced had never taken effect, but its successor has.
+        // The replaced change never took effect, but its replacement did.
         let mut records = front();
         records.extend([members(2, 6, false), entry(3, 1, 2)]);
         assert_eq!(voters(&restart(1, records).unwrap().1), [NodeId(6)]);

@@ -1,7 +1,6 @@
-//! The roster of a cluster's nodes: their addresses and data directories, and what each is to do.
-//! Goes with the members of every group, in the entries that change them and in what is kept of
-//! them, so that whoever has the members knows where they are (`docs/adr/0014`). The cluster's
-//! version is among it (`docs/adr/0018`).
+//! The roster: each node's address, data directory and duty, and the cluster version
+//! (`docs/adr/0018`). It is replicated and stored with every group's membership, so a node that
+//! knows the members can also reach them (`docs/adr/0014`).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -10,25 +9,25 @@ use crate::link::channel::Fingerprint;
 use crate::link::hello::DirectoryId;
 use crate::version::Version;
 
-/// What a node does beside having replicas.
+/// A node's eligibility for leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Duty {
-    /// It may lead.
+    /// May lead.
     #[default]
     Full,
-    /// It hands over what it leads, and stands for election only where no other does.
+    /// Transfers its leaderships, and campaigns only if no other node does.
     Drained,
-    /// The same, and it is to be removed.
+    /// Drained, and about to be removed.
     Leaving,
 }
 
-/// A node as the others know it.
+/// A node's entry in the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Known {
     pub node: NodeId,
-    /// Of its port for other nodes.
+    /// The peer address.
     pub address: SocketAddr,
-    /// Zeros where it is not known.
+    /// Zeros if unknown.
     pub directory: DirectoryId,
     pub duty: Duty,
     /// The pin of its key (`docs/adr/0048`). None before [`Version::CLOSED`].
@@ -39,9 +38,9 @@ pub struct Known {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     pub nodes: Vec<Known>,
-    /// The highest number that any node has had: none is given twice.
+    /// The highest node ID ever assigned. IDs are never reused.
     pub last_node: u64,
-    /// What may be emitted where this roster holds.
+    /// The cluster version, which limits the formats that may be written.
     pub version: Version,
     pub layout: Layout,
 }
@@ -53,11 +52,11 @@ pub enum Leaders {
     Together,
     /// Together until all transactions are settled.
     Spreading,
-    /// Each shard has a leader of its own. No open transaction stands before this in any log.
+    /// Each shard has a leader of its own. No open transaction precedes this change in any log.
     Spread,
 }
 
-/// The way to a larger number of shards (`docs/adr/0059`).
+/// The progress of a split into more shards (`docs/adr/0059`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Split {
     #[default]
@@ -123,12 +122,12 @@ impl Roster {
         self.nodes.iter_mut().find(|known| known.node == node)
     }
 
-    /// Whether the node had been one of these, and is no more.
+    /// Whether `node` is a former member.
     pub fn has_removed(&self, node: NodeId) -> bool {
         !self.nodes.is_empty() && node.0 <= self.last_node && self.get(node).is_none()
     }
 
-    /// Gives a node the next number.
+    /// Adds a node under the next ID.
     pub fn add(&mut self, address: SocketAddr, directory: DirectoryId) -> NodeId {
         self.last_node += 1;
         let node = NodeId(self.last_node);
@@ -241,7 +240,6 @@ pub fn decode_address(rest: &mut &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_le_bytes(take(rest)?)))
 }
 
-/// The next bytes of what is left.
 pub fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     let (first, behind) = rest.split_first_chunk()?;
     *rest = behind;

@@ -1,11 +1,11 @@
-//! A group's log as the `raft` crate reads it: the entries that are in memory, those that only the
-//! core's log on disk has, and where all of them begin.
+//! The `raft` crate's view of a group's log: entries in memory, older entries only on disk, and the
+//! base before them.
 //!
-//! What is on disk is read beside the core: until then the crate hears that it is to come later
-//! (`fetch`). Of those entries the terms are in memory.
+//! Disk reads are asynchronous (`fetch`); meanwhile the crate sees the entries as temporarily
+//! unavailable. Their terms are always in memory.
 //!
-//! Invariant: the entries' indexes follow each other; `on_disk` has those from `base.index + 1` up
-//! to `behind`, `entries` those from `behind + 1` on.
+//! Invariant: indexes are consecutive; `on_disk` covers `base.index + 1` to `behind`, and `entries`
+//! starts at `behind + 1`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,23 +24,23 @@ pub(super) struct EntryStore {
     /// The entry before those in memory.
     behind: u64,
     entries: VecDeque<Entry>,
-    /// What they take.
+    /// Memory used by `entries`.
     bytes: usize,
-    /// What was read from the disk last for each node, in order and without a gap.
+    /// By node: the consecutive entries last read from disk.
     fetched: BTreeMap<NodeId, Vec<Entry>>,
-    /// First indexes of what the crate asked for and only the disk has. It asks through `&self`.
+    /// Start indexes of pending disk reads. The crate requests them through `&self`.
     wanted: RefCell<BTreeSet<u64>>,
-    /// What the crate asks for at the start.
+    /// Read by the crate only at startup.
     hard_state: HardState,
-    /// A checkpoint that may be sent to who is too far behind.
+    /// The checkpoint available to lagging members.
     offered: Option<Base>,
-    /// Nodes that need one.
+    /// Nodes that need a checkpoint.
     wanting: RefCell<BTreeSet<NodeId>>,
 }
 
 impl EntryStore {
-    /// `base`: the entry before those in memory. `on_disk`: the terms of what the log has up to it,
-    /// if anything.
+    /// `base`: the entry before those in memory. `on_disk`: the terms of any logged entries up to
+    /// it.
     pub(super) fn new(
         mut base: Base,
         mut on_disk: TermRuns,
@@ -49,7 +49,7 @@ impl EntryStore {
         offered: Option<Base>,
     ) -> EntryStore {
         let behind = base.index;
-        // The first one is what all others follow: its term must be known, and it is not given.
+        // The first entry becomes the base: its term is needed, but it is never sent.
         let usable = on_disk.last() == Some(Index(behind))
             && on_disk.get(Index(behind)) == Some(Term(base.term));
         match on_disk.first().filter(|_| usable) {
@@ -74,7 +74,7 @@ impl EntryStore {
         }
     }
 
-    /// Adds entries; one whose index is there already replaces it and all behind it.
+    /// An entry with an existing index replaces that entry and all later ones.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.behind, "entry {} is on disk, and decided", first.index);
@@ -95,14 +95,13 @@ impl EntryStore {
         self.behind
     }
 
-    /// Forgets entries up to this one: they are nowhere any more.
+    /// Drops entries up to `index`, both in memory and on disk.
     pub(super) fn forget(&mut self, index: u64) {
         self.forget_beyond(0, index);
         self.lose(index);
     }
 
-    /// Leaves the oldest to the disk, but none behind `index`, until no more than so many bytes are
-    /// left.
+    /// Evicts the oldest entries from memory, down to `bytes_max`, but none after `index`.
     pub(super) fn forget_beyond(&mut self, bytes_max: usize, index: u64) {
         while self.bytes > bytes_max
             && let Some(first) = self.entries.front().filter(|first| first.index <= index)
@@ -114,7 +113,7 @@ impl EntryStore {
         }
     }
 
-    /// The disk does not have entries up to this one either.
+    /// Marks evicted entries up to `index` as unavailable on disk too.
     pub(super) fn lose(&mut self, index: u64) {
         let index = index.min(self.behind);
         if index > self.base.index {
@@ -125,7 +124,7 @@ impl EntryStore {
         }
     }
 
-    /// Everything up to here came as a checkpoint.
+    /// Replaces the log with an installed checkpoint.
     pub(super) fn reset(&mut self, base: Base) {
         self.offered = Some(base.clone());
         self.behind = base.index;
@@ -136,12 +135,12 @@ impl EntryStore {
         self.bytes = 0;
     }
 
-    /// What the crate asked for of the disk, since this was asked last: first indexes.
+    /// Takes the start indexes of the pending disk reads.
     pub(super) fn take_wanted(&mut self) -> BTreeSet<u64> {
         std::mem::take(self.wanted.get_mut())
     }
 
-    /// Entries for a node were read; they take the place of those before.
+    /// Stores entries read for a node, replacing its previous batch.
     pub(super) fn give(&mut self, to: NodeId, entries: Vec<Entry>) {
         assert!(
             entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index),
@@ -150,7 +149,7 @@ impl EntryStore {
         self.fetched.insert(to, entries);
     }
 
-    /// Lets go of what was read for nodes that do not need it any more.
+    /// Drops the fetched entries of nodes that no longer need them.
     pub(super) fn keep_fetched(&mut self, needs: impl Fn(NodeId) -> bool) {
         self.fetched.retain(|node, _| needs(*node));
     }
@@ -182,7 +181,7 @@ impl EntryStore {
             let from = low.checked_sub(piece.first()?.index)? as usize;
             piece.get(from..).filter(|rest| !rest.is_empty())
         });
-        // What is in memory too may be replaced yet.
+        // Entries still in memory may yet be overwritten, so ignore their disk copies.
         let until = high.min(self.behind + 1);
         let rest = found.next()?.iter().take_while(|entry| entry.index < until);
         Some(limited(rest, bytes_max))
@@ -225,7 +224,7 @@ impl Storage for EntryStore {
             let range = (low - self.behind - 1) as usize..(high - self.behind - 1) as usize;
             return Ok(limited(self.entries.range(range), bytes_max));
         }
-        // All that the crate has to have at once is what was not handed out yet, which is here.
+        // The crate reads synchronously only unapplied entries, which are in memory.
         assert!(context.can_async(), "entry {low} is wanted at once, and is on disk only");
         self.fetched(low, high, bytes_max).ok_or_else(|| {
             self.wanted.borrow_mut().insert(low);
@@ -255,8 +254,8 @@ impl Storage for EntryStore {
         Ok(self.last())
     }
 
-    /// The crate wants to bring `to` up to date with a checkpoint: without one that reaches
-    /// `request_index`, and knows of it as a member, it asks again later.
+    /// The checkpoint must reach `request_index` and include `to` as a member. Otherwise the crate
+    /// retries later.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let offered = self.offered.as_ref().filter(|base| base.index >= request_index);
         let fits =

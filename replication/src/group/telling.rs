@@ -1,20 +1,20 @@
-//! Notices of the commit index. Followers get it with the next entries that go to them, or with the
-//! next heartbeat. Where none come soon the host has it told by messages of its own.
+//! Propagates the commit index. It normally rides on the next append or heartbeat; if none is due
+//! soon, the host requests a broadcast.
 //!
-//! The crate would send such messages with each commit (`skip_bcast_commit`). Under writes the next
-//! entries are a moment away, and each message costs both sides a turn, and an answer two.
+//! The crate's broadcast at every commit is off (`skip_bcast_commit`). Under load the next append
+//! is imminent, and each extra message and its reply cost both sides a turn.
 
 use super::{Group, Role};
 
 impl Group {
-    /// Whether others have not been told all that is committed.
+    /// Whether the commit index has advanced since the last broadcast.
     pub fn has_untold(&self) -> bool {
         self.role() == Role::Leader
             && self.told < self.committed().0
             && self.raft.raft.prs().iter().len() > 1
     }
 
-    /// Tells them now.
+    /// Broadcasts the commit index, if it has advanced.
     pub fn tell_committed(&mut self) {
         if self.has_untold() {
             self.raft.raft.bcast_append();
@@ -23,8 +23,8 @@ impl Group {
         }
     }
 
-    /// What goes to all says what is committed. Who is not sent it, because it has not answered or
-    /// has much to take, hears it with what it is sent then.
+    /// Every broadcast carries the commit index. A follower skipped by flow control gets it with
+    /// its next message.
     pub(super) fn note_told(&mut self) {
         self.told = self.committed().0;
     }

@@ -1,5 +1,5 @@
-//! The terms of entries that follow each other, as runs: a term holds from one entry on until the
-//! next run begins. There are few of them, so those of a log that is not in memory are.
+//! Run-length encoded terms of consecutive entries. Runs are few, so they stay in memory even when
+//! the entries do not.
 
 use std::collections::VecDeque;
 
@@ -7,18 +7,17 @@ use crate::fault::{Fault, is_planted};
 use crate::ids::{Index, Term};
 
 /// Invariant: the runs' first indexes ascend, neighbours differ in their terms, and `last` is at or
-/// behind the last run's first.
+/// after the last run's first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TermRuns {
     /// The first entry of each run.
     runs: VecDeque<(Index, Term)>,
-    /// The last entry of all; of no account without runs.
+    /// The last index; meaningless without runs.
     last: Index,
 }
 
 impl TermRuns {
-    /// An entry is there: it replaces one of its index and all behind that. One that does not
-    /// follow the last one begins anew.
+    /// Records an entry, replacing any at or after its index. A gap clears all earlier runs.
     pub fn note(&mut self, index: Index, term: Term) {
         let follows = self.first().is_some_and(|first| index > first && index.0 <= self.last.0 + 1);
         if !follows {
@@ -74,7 +73,7 @@ impl TermRuns {
         }
     }
 
-    /// Forgets the entries behind this one.
+    /// Forgets the entries after this one.
     pub fn cut_behind(&mut self, index: Index) {
         while self.runs.back().is_some_and(|(first, _)| *first > index) {
             self.runs.pop_back();

@@ -17,8 +17,8 @@ fn run(seed: u64) -> Result<World, String> {
     Ok(world)
 }
 
-/// One of three hears the leader, and is asked for its vote by the third, who does not and yet
-/// lacks nothing; it starts again and again.
+/// One follower restarts repeatedly. The other is up to date but cut off from the leader, and
+/// requests its vote.
 fn run_restarts(seed: u64) -> Result<World, String> {
     let mut world = World::working(seed)?;
     let leader = *world.leaders.values().last().unwrap();
@@ -36,7 +36,7 @@ fn run_restarts(seed: u64) -> Result<World, String> {
     Ok(world)
 }
 
-/// Leadership is handed over by a leader that hears nothing from then on.
+/// A leader starts a transfer, and then receives no messages.
 fn run_hand_overs(seed: u64) -> Result<World, String> {
     let mut world = World::working(seed)?;
     world.calm = false;
@@ -57,7 +57,7 @@ fn run_hand_overs(seed: u64) -> Result<World, String> {
     Ok(world)
 }
 
-/// The leader is not heard for about as long as the others have patience, again and again.
+/// The leader repeatedly falls silent for about an election timeout.
 fn run_standstills(seed: u64) -> Result<World, String> {
     let mut world = World::working(seed)?;
     world.calm = false;
@@ -75,7 +75,7 @@ fn run_standstills(seed: u64) -> Result<World, String> {
     Ok(world)
 }
 
-/// Little is in memory: what somebody lacks who was away comes from the disk, or as a checkpoint.
+/// Few entries stay in memory, so followers catch up from disk or a checkpoint.
 fn run_forgetful(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed);
     world.memory_bytes = 1 << (7 + seed % 6);
@@ -84,7 +84,7 @@ fn run_forgetful(seed: u64) -> Result<World, String> {
     Ok(world)
 }
 
-/// Much comes between two rounds, so that messages of several kinds leave together.
+/// Polls are rare, so batches mix several kinds of messages.
 fn run_long_turns(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed);
     world.long_turns = true;
@@ -95,7 +95,7 @@ fn run_long_turns(seed: u64) -> Result<World, String> {
 
 type Scenario = fn(u64) -> Result<World, String>;
 
-/// The first seed with a violation; where the crate stops at one, that counts too.
+/// The first seed with a violation or a panic.
 fn violation(scenario: Scenario) -> Option<u64> {
     (0..2_000).find(|seed| !matches!(std::panic::catch_unwind(|| scenario(*seed)), Ok(Ok(_))))
 }
@@ -114,7 +114,7 @@ fn nothing_acknowledged_is_lost_and_no_read_is_stale() {
     assert!(reads > 1_000, "{reads} reads were confirmed");
 }
 
-/// The crate's own joining of messages fails here (`outgoing`).
+/// The crate's `batch_append` fails this test (see `outgoing`).
 #[test]
 fn what_leaves_together_is_right_one_by_one() {
     let mut acknowledged = 0;
@@ -200,7 +200,7 @@ fn planted_faults_are_found() {
         };
         plant(Some(fault));
         let found = match fault {
-            // Chance does not find it: three messages have to cross.
+            // Random runs miss this bug: three messages have to cross.
             Fault::PromiseForgotten => promise::leads_beside_a_lease().then_some(0),
             Fault::FullLeaseCutShort => promise::lose_links(Length::Full).is_none().then_some(0),
             _ => violation(scenario),
@@ -230,7 +230,7 @@ fn a_single_node_commits_what_is_durable() {
     assert_eq!(group.committed(), index);
 }
 
-/// It has nobody to ask for a lease, and learners have to hear of it all the same.
+/// A sole voter needs no lease rounds, but must still send heartbeats to learners.
 #[test]
 fn who_votes_alone_is_heard_by_learners() {
     let voters = Members::of_voters([NodeId(1)]);
@@ -253,7 +253,7 @@ fn who_votes_alone_is_heard_by_learners() {
     assert_eq!(heartbeats, 10);
 }
 
-/// Others would vote for it: its own word is all that keeps it from leading.
+/// Peers would vote for a non-voter, so only its own check keeps it from leading.
 #[test]
 fn who_has_no_vote_stands_for_no_election() {
     let own = NodeId(4);
@@ -268,8 +268,8 @@ fn who_has_no_vote_stands_for_no_election() {
     assert_eq!((group.role(), group.term()), (Role::Follower, term));
 }
 
-/// What a group whose writes are durable at once has to say to another node: messages with entries,
-/// and all.
+/// Drains a group with instant writes. Returns the number of messages to `to` that have entries,
+/// and all messages to it.
 fn said(group: &mut Group, to: NodeId) -> (usize, Vec<Bytes>) {
     let (mut with_entries, mut all) = (0, Vec::new());
     while let Some(work) = group.poll() {
@@ -283,7 +283,7 @@ fn said(group: &mut Group, to: NodeId) -> (usize, Vec<Bytes>) {
     (with_entries, all)
 }
 
-/// A node that confirms nothing is sent so many messages, and the rest as it confirms them.
+/// The in-flight limit holds until the follower acknowledges.
 #[test]
 fn so_many_messages_are_under_way_to_a_node() {
     let mut world = World::working(1).unwrap();

@@ -1,9 +1,8 @@
-//! Timers of a group: elections, heartbeats, and the renewal of a lease, which is asked for by
-//! messages that are heartbeats too.
+//! A group's timers: elections, heartbeats, and lease renewal, whose requests double as heartbeats.
 //!
-//! Most ticks only count. With many groups it costs more to look at each than all else that they
-//! do, so a host may keep count of such ticks itself ([`Group::counting_ticks`]) and say later, but
-//! before anything else happens to the group, how many there were ([`Group::pass`]).
+//! Most ticks only advance counters, and with many groups they dominate the cost. So the host may
+//! skip such ticks ([`Group::counting_ticks`]) and report them in bulk ([`Group::pass`]), before
+//! any other call on the group.
 
 use raft::StateRole;
 
@@ -11,18 +10,18 @@ use super::lease::Length;
 use super::{Group, LEASE_ROUND, NodeId, Role, SHORT_LEASE_ROUND, context};
 use crate::buggify::{Point, is_taken};
 
-/// Ticks that an answer to a question for a lease is awaited before it is asked again.
+/// Timeout before a lease round is retried.
 const LEASE_RETRY_TICKS: u64 = 2;
 
-/// Ticks after which a follower of a dead leader asks again whether it would be elected.
+/// Pre-vote retry interval after the link to the leader has closed.
 const PREVOTE_RETRY_TICKS: usize = 2;
 
 /// Election timeouts for which a leader's silence is excused at most: a gigabyte at 1 Gbit/s.
 const EXCUSED_TIMEOUTS: usize = 30;
 
 impl Group {
-    /// A tick of the host's clock has passed. Time in which the host did not run is none: ticks
-    /// that it missed are not made up for, or a message would count as older than it is.
+    /// Advances one tick. The host must not replay ticks missed during a pause, or a message would
+    /// seem older than it is.
     pub fn tick(&mut self, now_ns: u64) {
         if self.installing.is_some() {
             return;
@@ -47,12 +46,12 @@ impl Group {
             && self.raft.raft.election_elapsed.is_multiple_of(PREVOTE_RETRY_TICKS)
             && self.raft.raft.election_elapsed > 0
         {
-            // The others' promises end at other times. Asking again disturbs nobody.
+            // Peers' promises expire at different times, and a repeated pre-vote is harmless.
             let _ = self.campaign();
         }
         let handed_over = self.raft.raft.lead_transferee.is_some();
         if self.role() == Role::Leader && self.lease.is_given_up() && !handed_over {
-            // Nobody took the lead, and without a lease it is of no use.
+            // The transfer failed, and a leader without a lease cannot serve.
             self.take_back();
         }
         self.round_ticks += 1;
@@ -66,8 +65,8 @@ impl Group {
         self.settle();
     }
 
-    /// This follower has no link with its leader: it waits only until that one's lease has ended.
-    /// All followers of a killed leader notice at once, so they stand in the order of their ids.
+    /// This follower has no link with its leader: it waits only until the lease has expired. All
+    /// followers of a killed leader notice at once, so they campaign in the order of their ids.
     pub fn on_leader_unlinked(&mut self) {
         let Some(leader) = self.leader().filter(|_| self.role() == Role::Follower) else { return };
         self.raft.raft.election_elapsed += self.promise.shorten();
@@ -79,8 +78,8 @@ impl Group {
         self.settle();
     }
 
-    /// Before a tick: the leader's node is sending something long, so its heartbeats are late. That
-    /// may be for another group, so the excuse runs out.
+    /// Call before a tick while a long message from the leader's node delays its heartbeats. That
+    /// message may be for another group, so the grace period is limited.
     pub fn excuse_leader(&mut self) {
         if self.excuses < EXCUSED_TIMEOUTS * self.config.election_ticks {
             self.excuses += self.raft.raft.election_elapsed.max(1);
@@ -89,16 +88,16 @@ impl Group {
         }
     }
 
-    /// Before a tick of a leader: these nodes are taking something long, and count as heard. No
-    /// lease rests on that.
+    /// Call before a leader's tick: nodes receiving a long message count as active for the quorum
+    /// check, but not for the lease.
     pub fn excuse_voters(&mut self, mut is_excused: impl FnMut(NodeId) -> bool) {
         for (node, progress) in self.raft.raft.mut_prs().iter_mut() {
             progress.recent_active |= is_excused(NodeId(*node));
         }
     }
 
-    /// Whether nobody leads, or nothing was heard of who does for so long that others would vote
-    /// for this node, and it may for itself.
+    /// Whether this follower may campaign: its promise has expired, and the leader is unknown or
+    /// has been silent for an election timeout.
     pub fn lacks_leader(&self) -> bool {
         self.role() == Role::Follower
             && !self.promise.holds()
@@ -106,7 +105,7 @@ impl Group {
                 || self.raft.raft.election_elapsed >= self.config.election_ticks)
     }
 
-    /// How many ticks from now on do nothing but count.
+    /// How many upcoming ticks only advance counters.
     pub fn counting_ticks(&self, now_ns: u64) -> usize {
         let (config, raft) = (&self.config, &self.raft.raft);
         if self.installing.is_some() {
@@ -115,7 +114,7 @@ impl Group {
         match self.role() {
             Role::Candidate => 0,
             Role::Follower if raft.leader_id == 0 => 0,
-            // Before it ends nobody stands for election.
+            // A follower does not campaign before its promise expires.
             Role::Follower => {
                 let until_election = before(config.election_ticks, raft.election_elapsed);
                 self.promise.counting_ticks().min(until_election)
@@ -131,7 +130,7 @@ impl Group {
         }
     }
 
-    /// So many ticks have passed that did nothing but count.
+    /// Applies ticks skipped under `counting_ticks`.
     pub fn pass(&mut self, ticks: usize) {
         self.promise.pass(ticks);
         self.raft.raft.election_elapsed += ticks;
@@ -139,14 +138,14 @@ impl Group {
         self.hurried_ticks = self.hurried_ticks.saturating_sub(ticks);
     }
 
-    /// Nobody votes within so long: a tick that was under way counts as none.
+    /// How long followers withhold votes, not counting the partial first tick.
     pub(super) fn lease_timeout_ns(&self, length: Length) -> u64 {
         (length.ticks(self.config.election_ticks) as u64 - 1) * self.config.tick_ns
     }
 
-    /// Whether a round of asking for it has begun.
+    /// Returns whether a lease round began.
     pub(super) fn renew_lease(&mut self, now_ns: u64) -> bool {
-        // Before an entry of its own term is committed a leader does not know what is.
+        // A leader knows the commit index only after committing an entry of its own term.
         if self.role() != Role::Leader
             || !self.raft.raft.commit_to_current_term()
             || is_taken(Point::LeaseAskedLate)
@@ -163,7 +162,7 @@ impl Group {
         true
     }
 
-    /// Whether there is nobody to ask for a lease. Learners hear of this node by heartbeats then.
+    /// Whether this node is the sole voter. Learners then need plain heartbeats.
     fn votes_alone(&self) -> bool {
         matches!(self.members.voters[..], [voter] if voter.0 == self.raft.raft.id)
     }

@@ -1,6 +1,6 @@
 //! A replica whose node is no member of the group drops its data (`docs/adr/0056`).
 //!
-//! It keeps its vote and a position in the log, at or behind all that it has confirmed. So it gives
+//! It keeps its vote and a position in the log, at or after all that it has confirmed. So it gives
 //! no vote that it would have refused before, to a node that still counts on it.
 //!
 //! Invariant: a vacant replica takes no entry until a checkpoint has come.
@@ -14,7 +14,7 @@ impl Group {
         self.members.is_vacant
     }
 
-    /// Whether a committed entry is at or behind the end of this log, and nothing is under way.
+    /// Whether the given committed entry is at or after this log's end, and no work is pending.
     pub fn may_vacate(&self, (term, index): (Term, Index)) -> bool {
         let log = &self.raft.raft.raft_log;
         let is_at_rest =
@@ -43,7 +43,7 @@ impl Group {
         self.set_reluctant(reluctant);
     }
 
-    /// As a leader: no earlier checkpoint is of use to the vacant replicas that have asked for one.
+    /// On a leader: the lowest checkpoint index that satisfies all vacant replicas' requests.
     pub fn checkpoint_index_min(&self) -> Index {
         let asked = self.raft.raft.prs().iter().map(|(_, it)| it.pending_request_snapshot);
         Index(asked.max().unwrap_or(0))

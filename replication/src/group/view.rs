@@ -38,18 +38,18 @@ impl Group {
         Index(self.raft.raft.raft_log.last_index())
     }
 
-    /// The first entry in memory or on disk: who lacks one before needs a checkpoint.
+    /// The first entry in memory or on disk. Earlier entries need a checkpoint.
     pub fn first(&self) -> Index {
         Index(self.raft.raft.raft_log.first_index())
     }
 
-    /// The term of an entry, if it is in memory or on disk, or the last one that is neither.
+    /// The term of an entry from `first() - 1` on.
     pub fn term_of(&self, index: Index) -> Option<Term> {
         self.raft.raft.raft_log.term(index.0).ok().map(Term)
     }
 
-    /// Bytes appended that are not committed, as far as this leader's own proposals go. Of one that
-    /// leads no more, none: the crate goes on showing what it had.
+    /// Bytes of this leader's uncommitted proposals. 0 on other nodes, where the crate's count is
+    /// stale.
     pub fn uncommitted_bytes(&self) -> usize {
         match self.role() {
             Role::Leader => self.raft.raft.uncommitted_size(),
@@ -57,18 +57,18 @@ impl Group {
         }
     }
 
-    /// What the entries in memory take, whether others may yet lack them or not.
+    /// Memory used by entries, whether or not followers still need them.
     pub fn kept_bytes(&self) -> usize {
         self.raft.store().bytes()
     }
 
-    /// What may be emitted in the next entry.
+    /// The cluster version, which limits the next entry's format.
     pub fn version(&self) -> Version {
         self.members.roster.version
     }
 
-    /// The highest version that anything here says, committed or not: who does not apply it must
-    /// not be sent any of it.
+    /// The highest cluster version in this replica's state, committed or not. A peer that does not
+    /// support it must be sent none of that state.
     pub fn said_version(&self) -> Version {
         self.said_version
     }
@@ -77,12 +77,12 @@ impl Group {
         &self.members
     }
 
-    /// What the entries in memory take.
+    /// Memory used by entries.
     pub fn bytes(&self) -> usize {
         self.raft.store().bytes()
     }
 
-    /// What was handed out as committed behind this entry, again.
+    /// The entries in memory after `index` that were already handed out as committed.
     pub fn committed_behind(&self, index: Index) -> Vec<Entry> {
         let handed_out = self.raft.raft.raft_log.applied;
         let entries = self.raft.store().entries().iter();
@@ -98,7 +98,7 @@ impl Group {
             && self.installing.is_none()
     }
 
-    /// How far each member has come by what this leader has heard.
+    /// Each member's match index, as known to this leader.
     pub fn progress(&self) -> impl Iterator<Item = (NodeId, Index)> {
         self.raft.raft.prs().iter().map(|(id, progress)| (NodeId(*id), Index(progress.matched)))
     }

@@ -1,4 +1,4 @@
-//! Payloads from their fragments.
+//! Reassembles payloads from their fragments.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,13 +8,12 @@ use super::recovery::Entry;
 use crate::ids::Incarnation;
 use crate::release::resolve::Content;
 
-/// Takes the records of a log in order; each entry is handed on once its last fragment has come.
+/// Consumes records in log order, and emits each entry at its last fragment.
 pub struct Assembler {
     payload_bytes_max: usize,
     /// Payloads whose last fragment has not come yet, by shard.
     partial: HashMap<u16, (Incarnation, Vec<u8>)>,
-    /// The log's first segments are gone: a payload's first part may be too, as long as no entry
-    /// of its shard has begun.
+    /// The log's first segments were released, so a shard's first payload may lack its start.
     begins_late: bool,
     begun: HashSet<u16>,
 }
@@ -40,7 +39,7 @@ impl Assembler {
         self.begins_late
     }
 
-    /// The next record. An error is `visit`'s, or says that the fragments do not fit together.
+    /// Consumes the next record. Fails if `visit` does, or if the fragments are inconsistent.
     pub fn take(
         &mut self,
         header: &RecordHeader,
@@ -81,7 +80,7 @@ impl Assembler {
     }
 }
 
-/// What a record, or the last one of several, and its whole payload say.
+/// Decodes an entry from its last record's header and its whole payload.
 fn entry_of<'a>(header: &RecordHeader, payload: &'a [u8]) -> Result<Entry<'a>, String> {
     let RecordHeader { kind, incarnation, shard, term, index, decided, participants, .. } = *header;
     let content = Content::decode(kind, participants, (shard, index), payload)?;

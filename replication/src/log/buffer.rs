@@ -1,4 +1,4 @@
-//! A buffer that a disk takes as it is: aligned to blocks and a multiple of them long.
+//! A buffer for direct I/O: block-aligned, and a whole number of blocks long.
 
 use super::limits::BLOCK_BYTES;
 

@@ -17,7 +17,7 @@ pub struct EntryRef<'a> {
     pub payload: &'a [u8],
 }
 
-/// One entry of a group, as `group::payload` takes it apart.
+/// A Raft entry, as parsed by `group::payload`.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupEntryRef<'a> {
     pub shard: ShardId,
@@ -25,14 +25,14 @@ pub struct GroupEntryRef<'a> {
     pub index: Index,
     /// Up to here the shard's entries are committed and decided.
     pub decided: Index,
-    /// Entry, void or change.
+    /// Entry, void, marker or change.
     pub kind: RecordKind,
     pub participants: u16,
-    /// With the transaction, if it is part of one.
+    /// Includes the encoded transaction, if any.
     pub payload: &'a [u8],
 }
 
-/// What a record says beside its payload and its place in the log.
+/// The header fields of a record that do not depend on its position in the log.
 #[derive(Clone, Copy)]
 pub(super) struct Subject {
     pub kind: RecordKind,
@@ -44,7 +44,7 @@ pub(super) struct Subject {
 }
 
 impl Subject {
-    /// Of a record that concerns no shard.
+    /// For a record that concerns no shard.
     pub(super) fn of_log(kind: RecordKind) -> Subject {
         let (shard, term) = (ShardId(0), Term(0));
         let (index, decided) = (Index(0), Index(0));

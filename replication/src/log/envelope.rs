@@ -6,10 +6,10 @@ use super::record::RecordHeader;
 use super::segment::LogIdentity;
 use crate::cipher::{Cipher, CipherError, Keyring, LABEL_BYTES, Label, TAG_BYTES};
 
-/// An encrypted payload is so much longer.
+/// Bytes that encryption adds to a payload.
 pub const ENVELOPE_BYTES: usize = LABEL_BYTES + TAG_BYTES;
 
-/// Encrypted under one derived key: far below the 360 GB that TLS 1.3 allows AES-GCM.
+/// Limit per derived key: far below the 360 GB that TLS 1.3 allows AES-GCM.
 const CIPHER_BYTES_MAX: u64 = 1 << 30;
 
 /// Writes the records of one log, encrypted if the keyring is on.
@@ -35,7 +35,6 @@ impl Encryptor {
         }
     }
 
-    /// The bytes that it adds to a payload.
     #[inline]
     pub fn envelope_bytes(&self) -> usize {
         if self.cipher.is_some() { ENVELOPE_BYTES } else { 0 }
@@ -87,11 +86,11 @@ impl Encryptor {
     }
 }
 
-/// Gives the plain payloads of one log's records.
+/// Decrypts the payloads of one log.
 pub struct Decryptor {
     identity: LogIdentity,
     keyring: Keyring,
-    /// That of the last record. The next one nearly always has the same.
+    /// Cached from the last record, since the next nearly always uses the same.
     cipher: Option<Cipher>,
     plain: Vec<u8>,
 }

@@ -1,10 +1,8 @@
-//! Each shard's entries in one core's log, as a start finds them: their terms, as far back as the
-//! log has all of them.
+//! Recovers the terms of each shard's contiguous entries in one core's log.
 //!
-//! A shard may have been at home on another core meanwhile, whose log then has what replaced some
-//! of these. Every start says a shard's vote again in the log of the core that is its home, no
-//! other core's log has any record of it, and every start has a number of its own: where the
-//! numbers of a shard's records have a gap, nothing before counts.
+//! A shard may have lived on another core in between, whose log may have replaced some of these
+//! entries. Each start has a new incarnation number, and rewrites a shard's vote only in its home
+//! core's log. So a gap in a shard's incarnations invalidates all its earlier records here.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +13,7 @@ use crate::ids::{Incarnation, Index, ShardId, Term};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct OfShard {
     terms: TermRuns,
-    /// Of the last record.
+    /// The incarnation of the shard's last record.
     incarnation: Incarnation,
 }
 
@@ -43,8 +41,8 @@ impl Kept {
         }
     }
 
-    /// The terms of a shard's entries up to one that is decided, for the start that follows: empty
-    /// if the log has not all of them, or none.
+    /// A shard's terms up to a decided entry, for incarnation `start`. Empty unless this log has
+    /// that entry and was the shard's home in the previous incarnation.
     pub fn terms_until(
         &self,
         shard: ShardId,
@@ -103,7 +101,7 @@ mod tests {
         let kept = entries(1, &[(4, 1), (5, 1), (6, 1), (5, 2), (6, 3)]);
         assert_eq!(known(&kept, (5, 2), 2), [(4, 1), (5, 2)]);
         assert_eq!(known(&kept, (6, 3), 2), [(4, 1), (5, 2), (6, 3)]);
-        // Another log has had that one.
+        // These entries were written to another log.
         assert_eq!(known(&kept, (5, 3), 2), []);
         assert_eq!(known(&kept, (7, 3), 2), []);
         assert_eq!(known(&Kept::default(), (5, 2), 2), []);
@@ -112,10 +110,10 @@ mod tests {
     #[test]
     fn what_is_before_a_start_elsewhere_does_not_count() {
         let mut kept = entries(1, &[(4, 1), (5, 1)]);
-        // The shard stays: its vote is said again.
+        // The shard stays on this core, so its vote is rewritten.
         note(&mut kept, RecordKind::Vote, 2, (0, 1));
         assert_eq!(known(&kept, (5, 1), 3), [(4, 1), (5, 1)]);
-        // It was elsewhere in the start after that, or will have been.
+        // Incarnation 3 had the shard on another core.
         assert_eq!(known(&kept, (5, 1), 4), []);
         note(&mut kept, RecordKind::Vote, 4, (0, 1));
         note(&mut kept, RecordKind::Entry, 4, (6, 2));

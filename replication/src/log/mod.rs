@@ -1,16 +1,16 @@
 //! The log of one core: records in preallocated segments, group commit, recovery. No I/O of its
 //! own: [`LogWriter`] says what to write, [`recover`] reads through [`SegmentSource`].
 //!
-//! - `FORMAT.md`: the bytes. [`record`], [`segment`]: encode and decode them.
-//!   [`envelope`]: their encryption.
+//! - `FORMAT.md`: the bytes. [`record`], [`segment`]: encode and decode them. [`envelope`]: their
+//!   encryption.
 //! - [`writer`]: what to write, and what is durable; [`buffer`]: the buffers it fills; `entries`:
-//!   what is appended.
+//!   its input.
 //! - [`recovery`]: the records of a log, and where it ends. [`assembler`]: payloads from their
-//!   fragments. [`walk`]: what lies in a segment, whether it belongs to the log or not.
-//! - [`uses`]: which entries a segment holds, and whether it is needed. [`runs`]: where they lie.
-//! - [`reader`]: entries of one shard, for a replica elsewhere. [`kept`]: what a start finds of
-//!   them.
-//! - `window`: the part of a segment that both have in memory.
+//!   fragments. [`walk`]: all records of a segment, even stale ones.
+//! - [`uses`]: which entries a segment holds, and whether it is needed. [`runs`]: an index of
+//!   entries.
+//! - [`reader`]: entries of one shard, for a follower. [`kept`]: their terms at startup.
+//! - `window`: the read buffer of `recovery` and `walk`.
 
 pub mod assembler;
 pub mod buffer;

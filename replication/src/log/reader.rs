@@ -1,8 +1,8 @@
-//! Reads a shard's entries from the log of a core while that is written, for a replica elsewhere
-//! that lacks them. No I/O of its own: it says which bytes it wants and is given them.
+//! Reads a shard's entries from a live log, for a lagging follower. Sans-IO: the caller supplies
+//! the bytes that the reader requests.
 //!
-//! Every record has to continue the chain, or nothing more is given; and of the shard's entries
-//! only the one of each index that the group has there now, which its term tells.
+//! Reading stops at a record that breaks the checksum chain. Overwritten entries are skipped: an
+//! entry's term must match the group's current term for that index.
 
 use super::envelope::Decryptor;
 use super::limits::BLOCK_BYTES;
@@ -16,7 +16,7 @@ use crate::group::payload::from_record;
 use crate::ids::{Index, Lsn, ShardId, Term};
 use crate::release::resolve::{Content, Placed};
 
-/// Why a log cannot be read for others. The replica gets a checkpoint instead.
+/// Why the log cannot be read. The follower gets a checkpoint instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreadable {
     pub file: String,
@@ -47,16 +47,16 @@ pub struct LogReader {
     segment: u64,
     /// Where the next record may be: `buffer` begins there.
     at: u64,
-    /// Bytes that were read and say nothing yet: part of a record.
+    /// Unparsed bytes of an incomplete record.
     buffer: Vec<u8>,
-    /// What the next record has to be, and the checksum that it has to name.
+    /// The LSN and previous checksum that the next record must have.
     lsn: Lsn,
     previous_crc: Option<u32>,
     partial: Option<Partial>,
 }
 
 impl LogReader {
-    /// Begins with an entry that is found from `place` on.
+    /// Searches for entry `next` from `place` on.
     pub fn new(
         identity: LogIdentity,
         keyring: &Keyring,
@@ -86,12 +86,12 @@ impl LogReader {
         self.next
     }
 
-    /// Segment and offset of the bytes that it wants.
+    /// Segment and offset of the next bytes to read.
     pub fn wants(&self) -> (u64, u64) {
         (self.segment, self.at + self.buffer.len() as u64)
     }
 
-    /// This segment ends here, and the log goes on in another.
+    /// Moves to `segment` at the end of the current one.
     pub fn enter(&mut self, segment: u64) -> Result<(), Unreadable> {
         let (_, read) = self.wants();
         if self.at.next_multiple_of(BLOCK_BYTES as u64) != read {
@@ -102,9 +102,8 @@ impl LogReader {
         Ok(())
     }
 
-    /// Takes the bytes that it wanted, whole blocks, of a segment whose records go on until `end`
-    /// at least; returns entries that follow each other. `term_of`: the term of an entry as the
-    /// group has it.
+    /// Consumes the requested bytes, in whole blocks, and returns consecutive entries. The segment
+    /// has records at least up to `end`. `term_of` gives the group's term for an index.
     pub fn take(
         &mut self,
         bytes: &[u8],
@@ -123,7 +122,7 @@ impl LogReader {
                     self.at += (HEADER_BYTES + payload.len()) as u64;
                 }
                 Err(NoRecord::NeedsBytes(needed)) if self.at + needed as u64 <= end => break,
-                // Behind a write's last record there are zeros up to the next block.
+                // After a write's last record there are zeros up to the next block.
                 _ => {
                     let block = self.at.next_multiple_of(BLOCK_BYTES as u64);
                     if block == self.at {

@@ -20,24 +20,24 @@ pub enum RecordKind {
     Entry = 1,
     /// An orderly stop: everything before is durable.
     Seal = 2,
-    /// Entries of one shard that a start has cut.
+    /// Cancels a suffix of one shard's entries.
     Void = 3,
-    /// Segments before one are not needed any more.
+    /// Segments before a given number are no longer needed.
     Release = 4,
-    /// What this node has promised in a shard's group.
+    /// This node's term and vote in a shard's Raft group.
     Vote = 5,
     /// An entry that changes the members of a shard's group.
     Change = 6,
-    /// What the members of a shard's group are as of an index.
+    /// A group's membership as of an index.
     Members = 7,
-    /// The same, and the shard's state is a checkpoint as of there that another node sent.
+    /// Like `Members`, and marks the installation of a peer's checkpoint at that index.
     Base = 8,
-    /// An entry of a group without effects: its leader serves, and says what is decided.
+    /// An entry without effects: the leader is serving, and records the decided index.
     Marker = 9,
 }
 
 impl RecordKind {
-    /// Whether it says something of a shard at an index.
+    /// Whether the record refers to a shard and index.
     pub fn has_index(self) -> bool {
         match self {
             RecordKind::Entry | RecordKind::Void | RecordKind::Change => true,
@@ -46,7 +46,7 @@ impl RecordKind {
         }
     }
 
-    /// Whether it is an entry of its shard.
+    /// Whether the record occupies an index in its shard's log.
     pub fn is_entry(self) -> bool {
         matches!(
             self,
@@ -91,31 +91,30 @@ pub struct RecordHeader {
     pub term: Term,
     pub index: Index,
     pub shard: ShardId,
-    /// How many shards take part in the entry's transaction, which stands before its effects; 0:
-    /// none does.
+    /// Number of shards in the entry's transaction, which is encoded before the effects; 0 if none.
     pub participants: u16,
     /// Highest index of the shard known to be decided when this record was built.
     pub decided: Index,
     pub is_encrypted: bool,
-    /// As stored.
+    /// Includes any encryption overhead.
     pub payload_len: u32,
     /// Checksum of the record before.
     pub previous_crc: u32,
 }
 
-/// Why there is no record at a place.
+/// Why no record could be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoRecord {
     /// No magic, a bad checksum, an impossible field, or the end of the bytes.
     Invalid,
-    /// A header that needs this many bytes in all to be judged.
+    /// This many bytes in total are needed to validate the record.
     NeedsBytes(usize),
     UnknownVersion(u8),
 }
 
 impl RecordHeader {
-    /// Appends header and payload, given in two parts; there is room for all. Returns the record's
-    /// checksum, which begins with `start`
+    /// Appends header and payload, given in two parts; `out` must have room. Returns the record's
+    /// checksum, seeded with `start`
     /// ([`LogIdentity::checksum_start`](super::LogIdentity::checksum_start)).
     pub fn write(&self, payload: [&[u8]; 2], start: u32, out: &mut BlockBuffer) -> u32 {
         let payload_bytes = payload[0].len() + payload[1].len();
@@ -152,7 +151,7 @@ impl RecordHeader {
         header
     }
 
-    /// The number that whatever begins here says to have, be it whole or not.
+    /// The LSN in the header at the start of `bytes`, without verifying the checksum.
     pub fn claimed_lsn(bytes: &[u8]) -> Option<Lsn> {
         let header = bytes.first_chunk::<HEADER_BYTES>()?;
         (header[..4] == MAGIC[..]).then(|| Lsn(u64::from_le_bytes(field(header, 8))))

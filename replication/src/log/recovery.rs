@@ -30,45 +30,45 @@ pub trait SegmentSource {
     fn read(&mut self, segment: u64, offset: u64, out: &mut [u8]) -> Result<(), Self::Error>;
 }
 
-/// Where the log goes on.
+/// The recovered state of a log, from which the writer continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tail {
     /// 0: there is no segment yet.
     pub segment: u64,
-    /// The last one that is there, which may have been made ahead of its time.
+    /// The highest existing segment, which may be preallocated and unused.
     pub newest: u64,
     /// Where the next write goes; 0 when there is no segment.
     pub offset: u64,
     /// Where the last record ends, within the blocks of its write.
     pub last_end: u64,
-    /// Size with which that segment was made; writes must not go beyond it.
+    /// The size of `segment`; writes must not exceed it.
     pub segment_bytes: u64,
     pub last_lsn: Lsn,
     pub last_crc: u32,
     /// The last record is the seal of an orderly stop.
     pub sealed: bool,
-    /// Highest one found anywhere, in an abandoned tail too.
+    /// The highest incarnation found, even in an abandoned tail.
     pub incarnation: Incarnation,
     /// Records beyond the end that are cut: none of them was acknowledged.
     pub cut_records: u64,
-    /// Where, in the last segment, the record that would come next begins and is not whole: a write
-    /// that a crash has torn, or the last record of all, damaged. Which of them cannot be known.
+    /// Offset of an incomplete next record in the last segment. It is a torn write or a corrupt
+    /// final record; the two are indistinguishable.
     pub torn_at: Option<u64>,
-    /// The segments up to that one, ascending.
+    /// The segments up to `segment`, ascending.
     pub uses: Vec<SegmentUse>,
-    /// Segments that the log let go and that are still there: to be removed.
+    /// Released segments that have yet to be removed.
     pub leftovers: Vec<u64>,
-    /// Up to here each shard's entries may be in no log any more: checkpoints must have them.
+    /// By shard: the last index in released segments, which checkpoints must cover.
     pub released: Vec<(ShardId, Index)>,
-    /// The vote of each group that the log has one of.
+    /// Each group's latest vote in this log.
     pub votes: BTreeMap<ShardId, Vote>,
-    /// Where entries lie, and what they are.
+    /// The entries' positions, and their terms.
     pub runs: Runs,
     pub kept: Kept,
 }
 
 impl Tail {
-    /// The last record that says more than that the log ends.
+    /// The last record, not counting a final seal.
     pub fn last_content(&self) -> Lsn {
         Lsn(self.last_lsn.0.saturating_sub(u64::from(self.sealed)))
     }
@@ -86,7 +86,6 @@ pub struct Entry<'a> {
     pub content: Content<&'a [u8]>,
 }
 
-/// Why a log cannot be taken.
 #[derive(Debug)]
 pub enum RecoveryError {
     Read {
@@ -103,7 +102,7 @@ pub enum RecoveryError {
     DamagedHeader {
         file: String,
     },
-    /// Segments are made whole: the end of this one is gone, or its header is another's.
+    /// The size differs from the header's: the file is truncated, or has the wrong header.
     WrongSize {
         file: String,
         size: u64,
@@ -120,13 +119,13 @@ pub enum RecoveryError {
         file: String,
         version: u32,
     },
-    /// A record is whole by its checksum, and cannot be decrypted.
+    /// A record has a valid checksum, but cannot be decrypted.
     Cipher {
         file: String,
         offset: u64,
         error: CipherError,
     },
-    /// The visitor would not take an entry.
+    /// The visitor rejected an entry.
     Refused {
         file: String,
         offset: u64,
@@ -190,16 +189,16 @@ impl std::fmt::Display for RecoveryError {
 
 impl std::error::Error for RecoveryError {}
 
-/// What stands beyond the place where the chain of records ends.
+/// Summarizes the records found after the end of the checksum chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Beyond {
-    /// Whole records with a number at or past the end's.
+    /// Valid records with an LSN above the chain's last.
     pub records: u64,
-    /// Highest durable number that any of them names.
+    /// The highest durable LSN in those records.
     pub durable: Lsn,
     /// Segment and offset of the first of them.
     pub first: Option<(u64, u64)>,
-    /// One of them says that the last record of the chain was durable, but means another record.
+    /// The next record marks the chain's last LSN durable, but names another checksum for it.
     pub contradicts: bool,
     pub incarnation: Incarnation,
 }
@@ -211,7 +210,7 @@ pub enum Verdict {
     Corrupt,
 }
 
-/// The decision table: what the end of the chain means. `next` is the number that would come next.
+/// Classifies the end of the chain. `next` is the first missing LSN.
 pub fn decide(next: Lsn, beyond: Beyond) -> Verdict {
     match beyond.records {
         0 => Verdict::CleanEnd,
@@ -259,8 +258,7 @@ pub fn recover<S: SegmentSource>(
     }
 }
 
-/// Reads a log that is being written, as far as its chain of records is there; `visit` as for
-/// [`recover`]. Where it ends says nothing.
+/// Like [`recover`] for a live log: reads to the end of the chain, without judging that end.
 pub fn read_chain<S: SegmentSource>(
     source: &mut S,
     identity: LogIdentity,
@@ -272,9 +270,9 @@ pub fn read_chain<S: SegmentSource>(
     Ok(scan.tail)
 }
 
-/// Checks the headers. A last segment that was only being made counts as absent. Those before a
-/// gap, whose numbers come first, are none of the log: what it says of the segments that it needs
-/// tells whether they were let go and could not be removed, or others are lost.
+/// Checks the headers, ignoring a half-created last segment. Returns first the segments before a
+/// gap, which are not part of the log. Release records later show whether they are leftovers of a
+/// failed removal, or segments were lost.
 fn usable_segments<S: SegmentSource>(
     source: &mut S,
     identity: LogIdentity,
@@ -356,7 +354,7 @@ struct Scan<'s, S> {
     ends: Vec<u64>,
     /// Segment and offset of the last record.
     last: (u64, u64),
-    /// The segment from which on all are needed, as the log says.
+    /// The first segment still needed, according to release records.
     first_needed: u64,
     assembler: Assembler,
 }
@@ -435,17 +433,17 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 self.tail.segment_bytes = size;
                 self.tail.offset = offset.next_multiple_of(BLOCK_BYTES as u64);
             }
-            // One without a record is passed over: what came first was too large for it.
+            // A segment may be empty, if the next batch was too large for it.
             self.ends.push(offset);
             self.tail.uses.push(found);
         }
-        // What is behind the last record was made ahead of its time, and is made again.
+        // Segments after the last record were preallocated, and will be prepared again.
         let end = self.tail.segment;
         self.tail.uses.retain(|found| found.number <= end);
         Ok(())
     }
 
-    /// Notes where a record stands, for those who read the log while it goes on.
+    /// Indexes a record for readers of the live log.
     fn note_place(&mut self, segment: u64, header: &RecordHeader, (start, end): (u64, u64)) {
         self.tail.kept.note(header);
         let begins = header.fragment.first && header.kind.is_entry();
@@ -455,8 +453,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         self.tail.runs.note(place, end, if begins { &least[..] } else { &[] });
     }
 
-    /// The next record of the chain: at `offset`, as within a write records follow each other, or
-    /// where the next write begins. Moves `offset` there.
+    /// Finds the chain's next record at `offset` (same write) or at the next block boundary (next
+    /// write). Moves `offset` there.
     fn advance(
         &mut self,
         window: &mut Window,
@@ -478,8 +476,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         offset: u64,
     ) -> Result<Option<(RecordHeader, u64, u32)>, RecoveryError> {
         let Some((header, crc)) = window.record(self.source, offset)? else { return Ok(None) };
-        // Where the first segments are gone, the chain begins with whatever is first: that no entry
-        // is missing is for the checkpoints to show.
+        // If earlier segments were released, any first record starts the chain. Missing entries are
+        // detected against the checkpoints.
         let begins = self.tail.last_lsn.0 == 0 && self.assembler.is_late() && self.ends.is_empty();
         let chained = begins
             || header.lsn.0 == self.tail.last_lsn.0 + 1
@@ -490,8 +488,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         Ok(chained.then_some((header, end, crc)))
     }
 
-    /// Where a part of the record with this number stands behind the last one, in the same write or
-    /// at the next one's place.
+    /// The offset of an incomplete record `next`, directly after the last record or at the start of
+    /// the next write.
     fn torn_at(&mut self, next: Lsn) -> Result<Option<u64>, RecoveryError> {
         for offset in [self.tail.last_end, self.tail.offset] {
             let mut header = [0; HEADER_BYTES];
@@ -507,8 +505,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         Ok(None)
     }
 
-    /// Looks for whole records behind the end of the chain, and behind where it left a segment
-    /// for the next: it may have left too early, for a record that strayed there.
+    /// Searches for valid records after the chain's end in every segment: a misdirected write may
+    /// have led the chain into the next segment too early.
     fn look_beyond(&mut self) -> Result<Beyond, RecoveryError> {
         let mut beyond = Beyond::default();
         let (last, last_crc) = (self.tail.last_lsn, self.tail.last_crc);
@@ -530,15 +528,15 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         Ok(beyond)
     }
 
-    /// Where the record stands that comes next and is none, if it alone is damaged: `first` is the
-    /// one behind it. What an operator is to restore is told by it.
+    /// Locates the corrupt record for the operator, assuming that there is only one. `first` is the
+    /// position of the next valid record.
     fn damaged_at(&mut self, first: (u64, u64)) -> Result<(u64, u64), RecoveryError> {
         let block = BLOCK_BYTES as u64;
-        // It begins the next segment, unless the one behind it does.
+        // The corrupt record starts the next segment, unless `first` does.
         if first.0 > self.tail.segment && first != (self.tail.segment + 1, block) {
             return Ok((self.tail.segment + 1, block));
         }
-        // Within a write records follow each other; behind it there are zeros.
+        // Records within a write are adjacent, and zeros follow the last.
         let (segment, ended) = (self.tail.segment, self.tail.last_end);
         let mut rest = vec![0; (self.tail.offset - ended) as usize];
         self.source.read(segment, ended, &mut rest).map_err(|e| read_error(segment, &e))?;

@@ -1,12 +1,12 @@
-//! A sparse index of a log: stretches of it, each with the least index of every shard that has an
-//! entry in it. So an entry is found without reading from the beginning, and little is in memory.
+//! A sparse index of a log. Each stretch (byte range) records the lowest index of every shard in
+//! it, so an entry is found without a full scan and with little memory.
 
 use std::collections::VecDeque;
 
 use super::limits::BLOCK_BYTES;
 use crate::ids::{Index, Lsn, ShardId};
 
-/// Length of a stretch: what is read in vain, at most, before an entry that is looked for.
+/// Length of a stretch, which bounds the wasted reading per lookup.
 pub const STRETCH_BYTES: u64 = 1 << 20;
 
 /// A place at which a record begins, at a block's boundary.
@@ -14,22 +14,21 @@ pub const STRETCH_BYTES: u64 = 1 << 20;
 pub struct Place {
     pub segment: u64,
     pub offset: u64,
-    /// The record's number.
     pub lsn: Lsn,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Stretch {
     place: Place,
-    /// In the same segment.
+    /// End offset, in the same segment.
     end: u64,
-    /// Bytes of all stretches before it, those that are gone too.
+    /// Total bytes of all earlier stretches, including released ones.
     before_bytes: u64,
-    /// Least index of each shard of which an entry begins in it.
+    /// By shard: the lowest index that starts in this stretch.
     leasts: Vec<(ShardId, Index)>,
 }
 
-/// Stretches in the order of the log, without what was let go.
+/// The stretches of unreleased segments, in log order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Runs {
     stretches: VecDeque<Stretch>,
@@ -45,8 +44,8 @@ pub fn note_least(leasts: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Ind
 }
 
 impl Runs {
-    /// The log goes on at `place`, up to `end` in the same segment, with these entries. A stretch
-    /// begins at a block's boundary, as a write does.
+    /// Indexes a write from `place` to `end` in one segment. Like writes, stretches start at block
+    /// boundaries.
     pub fn note(&mut self, place: Place, end: u64, leasts: &[(ShardId, Index)]) {
         assert!(end > place.offset, "a write has bytes");
         let fits = |last: &&mut Stretch| {
@@ -78,9 +77,9 @@ impl Runs {
         }
     }
 
-    /// Where to read from to find an entry, as it is now: if several have its index, the last one
-    /// stands behind this place. What replaces an entry stands behind it, so no stretch behind the
-    /// last one that has one of this index, or of one before, has anything but later ones.
+    /// Where to start reading for the latest version of an entry: the last stretch with this index
+    /// or a lower one. Replacements come later in the log, and all later stretches have only higher
+    /// indexes.
     pub fn place_of(&self, shard: ShardId, index: Index) -> Option<Place> {
         let reaches = |stretch: &&Stretch| {
             stretch.leasts.iter().any(|(known, least)| *known == shard && *least <= index)
@@ -88,7 +87,7 @@ impl Runs {
         self.stretches.iter().rev().find(reaches).map(|stretch| stretch.place)
     }
 
-    /// The first entry of a shard from which on all are in the last `bytes_max` bytes.
+    /// A shard's lowest index within the last `bytes_max` bytes.
     pub fn reach(&self, shard: ShardId, bytes_max: u64) -> Option<Index> {
         let last_ones = self.stretches.iter().rev();
         let within = last_ones.take_while(|stretch| self.bytes - stretch.before_bytes <= bytes_max);
@@ -96,7 +95,7 @@ impl Runs {
         of_shard.filter(|(known, _)| *known == shard).map(|(_, least)| *least).min()
     }
 
-    /// The first segment at or behind this one that has records.
+    /// The first segment at or after this one that has records.
     pub fn segment_from(&self, segment: u64) -> Option<u64> {
         let place = self.stretches.partition_point(|stretch| stretch.place.segment < segment);
         self.stretches.get(place).map(|stretch| stretch.place.segment)

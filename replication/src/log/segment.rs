@@ -17,9 +17,8 @@ pub struct LogIdentity {
 }
 
 impl LogIdentity {
-    /// The checksum with which those of the log's records begin. Clients do not know the cluster
-    /// id, so nothing that they have written can pass for a record where a write was torn, nor
-    /// can a record of another log.
+    /// The seed of all record checksums. Clients do not know the cluster ID, so their data cannot
+    /// pass for a record after a torn write. Nor can a record of another log.
     pub fn checksum_start(&self) -> u32 {
         let start = crc32c::crc32c(&self.cluster.to_le_bytes());
         let start = crc32c::crc32c_append(start, &self.node.to_le_bytes());
@@ -34,7 +33,6 @@ pub struct SegmentHeader {
     pub size_bytes: u64,
 }
 
-/// Why a header block is none of ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
     /// All zeros: the segment was being made when the process ended.

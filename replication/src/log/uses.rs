@@ -1,5 +1,4 @@
-//! The entries that a segment holds, to know when it is needed no more: once a checkpoint of every
-//! shard with entries in it has them.
+//! Tracks the entries in each segment. A segment is obsolete once checkpoints cover all of them.
 
 use super::segment::field;
 use crate::ids::{Index, ShardId};
@@ -32,7 +31,7 @@ pub fn note(lasts: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
 }
 
 /// The payload of a release: the first segment that is still needed, and the last index of each
-/// shard that was in one before.
+/// shard in earlier segments.
 pub fn encode_release(first: u64, released: &[(ShardId, Index)]) -> Vec<u8> {
     let mut payload = first.to_le_bytes().to_vec();
     for (shard, last) in released {

@@ -1,5 +1,5 @@
-//! The records of a segment as they lie there, of the log's chain or not: for the search behind
-//! the end of a log, and for tools that print one.
+//! Visits all valid records of a segment, in the checksum chain or not. Used to search past the end
+//! of a log, and by dump tools.
 
 use super::limits::BLOCK_BYTES;
 use super::record::{HEADER_BYTES, RecordHeader};
@@ -7,18 +7,18 @@ use super::recovery::{RecoveryError, SegmentSource};
 use super::segment::LogIdentity;
 use super::window::Window;
 
-/// A whole record of a segment, and where it stands.
+/// A valid record and its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored<'a> {
     pub offset: u64,
     pub header: RecordHeader,
-    /// As stored.
+    /// Not decrypted.
     pub payload: &'a [u8],
     pub crc: u32,
 }
 
-/// Visits the whole records of a segment, given by its number and size, from `offset` on: at each
-/// block boundary, and behind each record found.
+/// Visits the valid records of a segment, given by its number and size, from `offset` on: at each
+/// block boundary, and after each record found.
 pub fn walk_segment<S: SegmentSource>(
     source: &mut S,
     identity: &LogIdentity,

@@ -1,11 +1,10 @@
-//! A moving part of one segment in memory, and the records in it.
+//! A sliding read buffer over one segment.
 
 use super::limits::{BLOCK_BYTES, READ_BYTES};
 use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
 use super::recovery::{RecoveryError, SegmentSource, read_error};
 use super::segment::{LogIdentity, file_name};
 
-/// A moving part of one segment in memory.
 pub(super) struct Window {
     segment: u64,
     size: u64,

@@ -2,11 +2,11 @@
 //! of its own.
 //!
 //! Each turn appends its entries and then polls for operations. A buffer waits while the allowed
-//! number of writes is under way, and takes more entries meanwhile: group commit.
+//! number of writes is in flight, and takes more entries meanwhile: group commit.
 //!
 //! - `batches`: records enter buffers.
-//! - `lacking`: a disk without space. `letting_go`: of segments. `reading`: what of them may be
-//!   read meanwhile. `operation`: what is asked of the caller. `planned`: long entries.
+//! - `lacking`: a disk without space. `letting_go`: releasing segments. `reading`: reads of the
+//!   live log. `operation`: I/O requests. `planned`: long entries.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -45,24 +45,24 @@ struct InFlight {
     id: u64,
     segment: u64,
     offset: u64,
-    /// Of records.
+    /// Record bytes, without padding.
     bytes: usize,
     last_lsn: Lsn,
     done: bool,
-    /// There was no space for it, and it was not done since.
+    /// The write failed for lack of space, and has not succeeded since.
     lacked: bool,
 }
 
-/// One of each shard.
+/// One index per shard.
 type Indexes = Vec<(ShardId, Index)>;
 
 struct Batch {
     buffer: BlockBuffer,
     first_lsn: Lsn,
     last_lsn: Lsn,
-    /// Last index of each shard in it.
+    /// By shard: the highest index in this batch.
     lasts: Indexes,
-    /// Least index of each shard of which an entry begins in it.
+    /// By shard: the lowest index that starts in this batch.
     leasts: Indexes,
 }
 
@@ -71,9 +71,9 @@ enum NextSegment {
     NotAsked,
     Asked,
     Ready,
-    /// Not to be asked for until told.
+    /// Preparation lacked a resource, and waits for `retry`.
     Lacking,
-    /// The same, unless deletions need it.
+    /// Deferred to save space, until `retry` or until deletions need the segment.
     Held,
 }
 
@@ -95,27 +95,27 @@ pub struct LogWriter {
     lacking: Lacking,
     /// Segments with records that may still be needed, ascending; the last one is being written.
     uses: VecDeque<SegmentUse>,
-    /// Where entries lie in those.
+    /// Index of the entries in those segments.
     runs: Runs,
     /// The first segment that is being read.
     held: Option<u64>,
-    /// Segments that are not: number and size, ascending; and the record that says so, before
-    /// which they stay.
+    /// Released segments (number and size, ascending), and the release record that must be durable
+    /// before they are removed or recycled.
     unneeded: VecDeque<(u64, u64)>,
     unneeded_since: Lsn,
-    /// Last index of each shard that went with a segment.
+    /// By shard: the last index in released segments.
     released: Vec<(ShardId, Index)>,
-    /// What each group's vote is: said again before a segment goes that may have it.
+    /// Each group's vote, rewritten before segments are released.
     votes: BTreeMap<ShardId, Vote>,
-    /// One of them is being removed.
+    /// A segment removal is in flight.
     removing: bool,
     /// Batches that wait, oldest first; the last one still takes entries.
     waiting: VecDeque<Batch>,
-    /// Records behind those.
+    /// Records queued after `waiting`, not yet in a buffer.
     planned: VecDeque<Planned>,
-    /// Of both.
+    /// Bytes in `waiting` and `planned`.
     waiting_bytes: usize,
-    /// Those of them that are of the long entry in front of all planned records.
+    /// Bytes of the long entry at the front of `planned`, exempt from backpressure.
     excused_bytes: usize,
     in_flight: VecDeque<InFlight>,
     writes_in_flight_max: usize,
@@ -124,7 +124,7 @@ pub struct LogWriter {
     written_bytes: u64,
     payload_bytes: u64,
     spare: Vec<BlockBuffer>,
-    /// Where an entry's transaction is encoded.
+    /// Scratch buffer for encoding a transaction.
     named: Vec<u8>,
     spare_lasts: Vec<(Indexes, Indexes)>,
     failed: Option<LogFailed>,
@@ -132,7 +132,7 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// Continues behind what recovery found. `incarnation` is above every one in the directory.
+    /// Continues after the recovered `tail`. `incarnation` must exceed all in the directory.
     pub fn new(
         identity: LogIdentity,
         keyring: &Keyring,
@@ -181,25 +181,23 @@ impl LogWriter {
         }
     }
 
-    /// Lets another number of writes be under way at once than the one measured for most disks.
     pub fn set_writes_in_flight_max(&mut self, count: usize) {
         assert!(count > 0);
         self.writes_in_flight_max = count;
     }
 
-    /// Other shards are at home in other logs, which say their votes again: this one does not any
-    /// more.
+    /// Stops rewriting the votes of shards whose home is now another core.
     pub fn keep_votes_of(&mut self, is_home: impl Fn(ShardId) -> bool) {
         self.votes.retain(|shard, _| is_home(*shard));
     }
 
-    /// Takes no longer payloads than this, which is less than recovery would.
+    /// Lowers the payload limit below that of recovery.
     pub fn set_payload_bytes_max(&mut self, bytes: usize) {
         assert!(bytes <= PAYLOAD_BYTES_MAX, "recovery must read what is written");
         self.payload_bytes_max = bytes;
     }
 
-    /// Highest number given to a record.
+    /// The highest LSN assigned.
     pub fn appended(&self) -> Lsn {
         self.appended
     }
@@ -209,18 +207,18 @@ impl LogWriter {
         self.durable
     }
 
-    /// Bytes appended but not handed out for writing. One long entry does not count: it holds up
-    /// no client that needs no log.
+    /// Bytes appended but not yet submitted. One long entry is exempt, so that it does not block
+    /// clients that need no log.
     pub fn queued_bytes(&self) -> usize {
         self.waiting_bytes - self.excused_bytes
     }
 
-    /// Writes that have ended, with all before them.
+    /// The number of writes completed without a gap.
     pub fn ended_writes(&self) -> u64 {
         self.last_write - self.in_flight.len() as u64
     }
 
-    /// Bytes handed out for writing so far, with headers and what fills up blocks.
+    /// Bytes submitted so far, including headers and padding.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
@@ -248,7 +246,7 @@ impl LogWriter {
         lsn
     }
 
-    /// Checks and counts an entry with `more` bytes behind its payload. Encodes its transaction.
+    /// Checks and counts an entry with `more` bytes after its payload. Encodes its transaction.
     #[inline]
     fn begin_entry(&mut self, entry: &EntryRef<'_>, more: usize, named: &mut Vec<u8>) -> Subject {
         if let Some(transaction) = entry.transaction {
@@ -260,7 +258,7 @@ impl LogWriter {
         entry.subject()
     }
 
-    /// Appends what this node promises in a shard's group.
+    /// Appends this node's term and vote in a shard's group.
     pub fn append_vote(&mut self, shard: ShardId, vote: Vote) -> Lsn {
         self.votes.insert(shard, vote);
         let (kind, term) = (RecordKind::Vote, vote.term);
@@ -269,14 +267,14 @@ impl LogWriter {
         self.append_record(subject, [&[], &voted_for.to_le_bytes()])
     }
 
-    /// Appends an entry of a group. One whose index is there already replaces it and all behind it.
+    /// Appends a Raft entry. An existing index replaces that entry and all later ones.
     pub fn append_group_entry(&mut self, entry: GroupEntryRef<'_>) -> Lsn {
         self.payload_bytes += entry.payload.len() as u64;
         self.append_record(entry.subject(), [&[], entry.payload])
     }
 
-    /// Appends what the members of a group are as of an index. `installed`: its state is a
-    /// checkpoint as of there; nothing that the log has of the shard before counts.
+    /// Appends a group's membership as of an index. If `installed`, a checkpoint at that index
+    /// supersedes all earlier records of the shard.
     pub fn append_members(
         &mut self,
         shard: ShardId,
@@ -291,8 +289,8 @@ impl LogWriter {
         self.append_record(subject, [&[], &payload])
     }
 
-    /// Appends a record that cuts a shard's entries from `from` on, for good. It takes the index
-    /// behind the last one used.
+    /// Appends a void, which permanently cancels a shard's entries from `from` on. `index` is the
+    /// next unused index.
     pub fn append_void(&mut self, shard: ShardId, term: Term, index: Index, from: Index) -> Lsn {
         assert!(from.0 > 0 && from < index);
         let decided = Index(from.0 - 1);
@@ -334,7 +332,7 @@ impl LogWriter {
         }
         let bytes = self.waiting.front()?.buffer.len();
         let worth = self.in_flight.back().is_none_or(|last| bytes >= last.bytes / NEXT_WRITE_PART);
-        // With planned records behind it, the first batch takes no more.
+        // While records are planned, the first batch cannot grow.
         let worth = worth || !self.planned.is_empty();
         let len = bytes.next_multiple_of(BLOCK_BYTES) as u64;
         let waits = !self.in_flight.is_empty() && is_taken(Point::LogWriteWaits);
@@ -390,7 +388,7 @@ impl LogWriter {
             return None;
         }
         let (number, size_bytes) = (self.segment + 1, self.segment_bytes);
-        // Only the oldest one: no segment may be missing before others.
+        // Recycle only the oldest segment, so that the numbers have no gap.
         let free = !self.removing && self.durable >= self.unneeded_since;
         let oldest = self.unneeded.front().filter(|(_, size)| *size == size_bytes);
         let recycle = oldest.map(|(number, _)| *number).filter(|_| free);
@@ -406,8 +404,8 @@ impl LogWriter {
         Some(LogOperation::PrepareSegment { number, header, size_bytes, recycle, within_bytes })
     }
 
-    /// Three quarters of what this segment takes for sure before a batch is too long for it. After
-    /// a lack there is no time to lose: writes may be refused until the segment is there.
+    /// Pacing for zero-filling: three quarters of the bytes that surely fit in this segment. 0 (no
+    /// pacing) after a shortage, since writes may be refused until the next segment is ready.
     fn zeros_within_bytes(&self) -> u64 {
         let left = self.current_bytes.saturating_sub(self.offset);
         match self.offset {
@@ -427,8 +425,8 @@ impl LogWriter {
         }
     }
 
-    /// A write ended. Returns up to where the log is durable now. Writes may end in any order;
-    /// they count in the order in which they were handed out.
+    /// Completes a write and returns the durable LSN. Writes may complete in any order, but become
+    /// durable in submission order.
     pub fn on_write_done(
         &mut self,
         id: u64,

@@ -8,13 +8,13 @@ use super::super::*;
 /// Entries that are read from a disk at once.
 const READ_ENTRIES: usize = 7;
 
-/// What a node has on stable storage, and what is on its way there.
+/// A node's durable state and pending writes.
 #[derive(Clone, Default)]
 pub struct Disk {
     pub base: Base,
     pub vote: Vote,
     pub entries: VecDeque<Entry>,
-    /// Up to the base, those that the log still has.
+    /// Entries up to the base that the log still has.
     pub old: VecDeque<Entry>,
     pub under_way: VecDeque<Write>,
 }
@@ -28,7 +28,7 @@ pub struct Write {
 }
 
 impl Disk {
-    /// The oldest write is there; returns its number.
+    /// Completes the oldest write, and returns its number.
     pub fn finish(&mut self) -> Option<u64> {
         let Write { number, vote, install, entries } = self.under_way.pop_front()?;
         self.vote = vote.unwrap_or(self.vote);

@@ -1,5 +1,4 @@
-//! A node comes back with an older disk, or says what cannot be: no other node ends for that, and
-//! the one with the old disk notices.
+//! Tests stale disks and impossible messages: no peer crashes, and the stale node detects its loss.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,7 +8,7 @@ use super::disk::Disk;
 use super::world::{TICK_NS, World};
 use super::*;
 
-/// A follower confirms more, and has the disk of before then. Returns what it says to have lost.
+/// Rolls a follower's disk back past acknowledged entries. Returns the loss that it reports.
 fn put_back(seed: u64) -> Result<Option<Loss>, String> {
     let mut world = World::working(seed)?;
     let leader = *world.leaders.values().last().unwrap();

@@ -1,5 +1,5 @@
 //! Tests of lease promises. A node that has confirmed a leader's lease gives its vote to nobody
-//! until the lease is over, whatever it hears meanwhile.
+//! until the lease is over, whatever it receives meanwhile.
 
 use super::super::*;
 use super::world::{CONFIG, TICK_NS};
@@ -9,7 +9,7 @@ struct Three {
     now_ns: u64,
 }
 
-/// Nodes, as their places among the three.
+/// Indexes into `groups`.
 const LEADER: usize = 0;
 const RIVAL: usize = 1;
 const VOTER: usize = 2;
@@ -24,7 +24,7 @@ impl Three {
             Group::new(NodeId(id), CONFIG, start, id).unwrap()
         };
         let mut three = Three { groups: (1..=3).map(group).collect(), now_ns: 1 };
-        // Past the silence after a start.
+        // Skip the startup promise.
         let kept = Promise::unknown(CONFIG.election_ticks, true);
         three.groups.iter_mut().for_each(|group| group.promise = kept);
         three.groups[LEADER].campaign().unwrap();
@@ -35,7 +35,7 @@ impl Three {
         three
     }
 
-    /// What a node says now; what it writes is durable at once.
+    /// Drains a node's messages, completing its writes at once.
     fn say(&mut self, node: usize) -> Vec<Envelope> {
         let mut said = Vec::new();
         while let Some(work) = self.groups[node].poll() {
@@ -79,7 +79,7 @@ fn followers_without_a_link_elect_as_soon_as_the_lease_has_ended() {
 }
 
 /// The followers confirm such a lease, and lose their links with the leader. Returns the ticks
-/// until the first of them leads; nothing if the lease holds then.
+/// until the first of them leads; `None` if the lease still holds then.
 pub fn lose_links(length: Length) -> Option<usize> {
     let mut three = Three::new();
     if length == Length::Full {
@@ -89,7 +89,7 @@ pub fn lose_links(length: Length) -> Option<usize> {
     while three.deliver_all() {}
     assert!(three.holds_lease());
     for ticks in 1..=2 * CONFIG.election_ticks {
-        // The first tick was under way.
+        // The first tick is partial.
         three.now_ns += if ticks == 1 { 0 } else { TICK_NS };
         for node in [RIVAL, VOTER] {
             three.groups[node].on_leader_unlinked();
@@ -106,9 +106,9 @@ pub fn lose_links(length: Length) -> Option<usize> {
     panic!("nobody leads");
 }
 
-/// The leader stood still for so long that both others stand for election. One is a candidate in
-/// the next term, and the other, which has asked it for its opinion, hears the leader again before
-/// it hears that it is late. Returns whether the candidate comes to lead while the lease holds.
+/// The leader pauses until both followers campaign. The rival reaches the next term. The voter
+/// sends it a pre-vote, and confirms the old leader before the rejection arrives. Returns whether
+/// the rival is elected during the lease.
 pub fn leads_beside_a_lease() -> bool {
     let mut three = Three::new();
     three.now_ns += 100 * TICK_NS;
@@ -129,7 +129,7 @@ pub fn leads_beside_a_lease() -> bool {
         three.tick(VOTER);
         asked = three.say(VOTER);
     }
-    // The leader is back, and hears that the voter follows it.
+    // The leader resumes, and the voter confirms it.
     assert!(!three.holds_lease());
     three.tick(LEADER);
     let word = three.say(LEADER);
@@ -138,7 +138,7 @@ pub fn leads_beside_a_lease() -> bool {
     three.deliver(&confirmed, LEADER);
     three.say(LEADER);
     assert!(three.holds_lease(), "a majority has confirmed it");
-    // Now the rival's words arrive, one of them late.
+    // Now the rival's messages arrive, one of them late.
     three.deliver(&asked, RIVAL);
     let answer = three.say(RIVAL);
     three.deliver(&answer, VOTER);

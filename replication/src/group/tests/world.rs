@@ -8,7 +8,7 @@ use super::disk::{Disk, Write};
 
 pub const TICK_NS: u64 = 10_000_000;
 pub const NODES: u64 = 5;
-/// Entries that a log keeps behind a checkpoint.
+/// Checkpointed entries that a log retains.
 const OLD_ENTRIES: usize = 60;
 
 pub const CONFIG: GroupConfig = GroupConfig {
@@ -25,13 +25,12 @@ pub struct Node {
     /// `None` while it is down.
     pub group: Option<Group>,
     pub disk: Disk,
-    /// What the state is as of.
     applied: Base,
-    /// Its clock runs so many thousandths as fast as true time, and shows so much more.
+    /// The clock's rate in thousandths of true time, and its offset.
     rate: u64,
     offset_ns: u64,
     starts: u64,
-    /// Ticks that only counted, of which its group has not heard.
+    /// Idle ticks not yet passed to the group.
     ticks_owed: usize,
 }
 
@@ -41,7 +40,7 @@ impl Node {
     }
 }
 
-/// What a tick that only counts does not touch.
+/// The state that an idle tick must not change.
 fn standing(group: &Group) -> (Role, Term, bool, bool, u64, usize) {
     (
         group.role(),
@@ -57,9 +56,9 @@ enum Event {
     Tick(u64, u64),
     Deliver(Envelope),
     Written(u64, u64),
-    /// From a node and a start of it: a checkpoint has arrived there, or not.
+    /// Sender, its boot count, receiver, and whether the checkpoint arrived.
     Sent(u64, u64, NodeId, bool),
-    /// At a node and a start of it: entries for another from one on were read.
+    /// A log read completes: node, boot count, receiver and first index.
     Read(u64, u64, NodeId, Index),
     Propose,
     Trouble,
@@ -71,14 +70,14 @@ pub struct World {
     events: BTreeMap<(u64, u64), Event>,
     last_event: u64,
     pub now_ns: u64,
-    /// From a node to another nothing arrives.
+    /// Partitioned `(from, to)` pairs.
     pub cut: BTreeSet<(u64, u64)>,
     pub calm: bool,
     /// Nobody proposes anything to this node.
     pub left_alone: Option<u64>,
     /// What is committed anywhere, by index.
     committed: BTreeMap<u64, (Term, Bytes)>,
-    /// Proposals under way: node, its start, term, index, payload.
+    /// Proposals in flight: node, its start, term, index, payload.
     proposed: Vec<(u64, u64, Term, Index, Bytes)>,
     pub acknowledged: u64,
     reads: BTreeMap<u64, u64>,
@@ -88,7 +87,7 @@ pub struct World {
     pub reads_done: u64,
     /// Bytes of entries that stay in memory; the rest is on disk.
     pub memory_bytes: usize,
-    /// A group is asked what is to be done seldom: much comes together in one round.
+    /// Groups are polled rarely, so work accumulates.
     pub long_turns: bool,
     /// Entries that came from a disk for another node.
     pub from_disk: u64,
@@ -104,7 +103,7 @@ impl World {
             let founding = Base { index: 1, term: 1, members: members.clone(), ended: None };
             let base = if id <= 3 { founding } else { Base::default() };
             let disk = Disk { base: base.clone(), ..Disk::default() };
-            // At most 48 thousandths between two of them.
+            // Clock rates differ by at most 4.8 %.
             let rate = 976 + chance.below(48);
             let offset_ns = chance.below(1 << 40);
             (
@@ -149,7 +148,7 @@ impl World {
         world
     }
 
-    /// Without troubles so far, and at work: something is acknowledged.
+    /// A fault-free world that has acknowledged a write.
     pub fn working(seed: u64) -> Result<World, String> {
         let mut world = World::new(seed);
         world.calm = true;
@@ -176,7 +175,7 @@ impl World {
         self.after(1, Event::Tick(id, start));
     }
 
-    /// Power goes: of the writes under way the first ones may be there.
+    /// Cuts power. A prefix of the writes in flight may survive.
     pub fn crash(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.group = None;
@@ -262,12 +261,12 @@ impl World {
             }
         }
         let wanted = group.wanting_checkpoint().count() > 0;
-        // Otherwise heartbeats tell it.
+        // Otherwise heartbeats carry the commit index.
         if self.chance.below(2) > 0 {
             group.tell_committed();
         }
         let next_ns = TICK_NS * 1000 / node.rate;
-        // Sometimes a process stands still.
+        // Sometimes a process pauses.
         let pause_ns = if !self.calm && self.chance.below(400) == 0 { 20 * TICK_NS } else { 0 };
         let pause_ns = self.chance.below(pause_ns + 1);
         self.after(next_ns + pause_ns, Event::Tick(id, start));
@@ -277,7 +276,7 @@ impl World {
         self.carry_out(id)
     }
 
-    /// Groups hear of the ticks that only counted before anything happens to them.
+    /// Passes the owed idle ticks to the groups, before any other event.
     pub fn pass_ticks(&mut self) {
         for node in self.nodes.values_mut() {
             let owed = std::mem::take(&mut node.ticks_owed);
@@ -313,7 +312,7 @@ impl World {
         }
     }
 
-    /// What is too much for memory stays on the disk, and is read there when it is wanted.
+    /// Evicts excess entries from memory; they are read from disk on demand.
     fn forget(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(group) = &mut node.group else { return };
@@ -411,7 +410,7 @@ impl World {
             0 | 1 if down => self.start(id),
             0 | 1 => {
                 self.crash(id);
-                // Soon enough for a lease to hold that it has helped to.
+                // Restart within a lease that the node helped to grant.
                 if self.chance.below(2) == 0 {
                     self.start(id);
                 }
@@ -426,7 +425,7 @@ impl World {
         (1..=NODES).try_for_each(|id| self.carry_out(id))
     }
 
-    /// Some cannot talk to the others, or here and there one does not hear another.
+    /// Partitions the nodes into two groups, or cuts random one-way links.
     fn part(&mut self) {
         let apart: Vec<u64> = (1..=NODES).filter(|_| self.chance.below(3) == 0).collect();
         let whole = self.chance.below(2) == 0;
@@ -448,7 +447,7 @@ impl World {
         }
         for node in self.nodes.values_mut() {
             if let Some(group) = &mut node.group {
-                // Refused where it does not lead.
+                // Refused by a non-leader.
                 let _ = group.change_members(voters, learners);
             }
         }
@@ -460,14 +459,14 @@ impl World {
         groups.for_each(|group| group.hand_over(NodeId(to)));
     }
 
-    /// Whoever leads stands for election at once, as after a hand-over that came to nothing.
+    /// The leader campaigns at once, as after a failed transfer.
     pub fn take_back(&mut self) {
         self.pass_ticks();
         let groups = self.nodes.values_mut().filter_map(|node| node.group.as_mut());
         groups.for_each(Group::take_back);
     }
 
-    /// A checkpoint of what is applied and on the own disk; the log before it goes.
+    /// Checkpoints the applied, durable entries, and compacts the log.
     fn compact(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(group) = &mut node.group else { return };
@@ -549,7 +548,7 @@ impl World {
         Ok(())
     }
 
-    /// Faults end: everybody runs and talks, and soon something new is acknowledged.
+    /// Ends all faults, and expects a new write to be acknowledged soon.
     pub fn heal(&mut self) -> Result<(), String> {
         self.calm = true;
         self.cut.clear();
@@ -579,7 +578,7 @@ impl World {
     }
 }
 
-/// The entries of a message stand behind the one that it names.
+/// A message's entries must directly follow its `index`.
 fn check_message(envelope: &Envelope) -> Result<(), String> {
     let message = Message::parse_from_bytes(&envelope.bytes).map_err(|e| e.to_string())?;
     let first = message.get_entries().first().map(|entry| entry.index);

@@ -1,4 +1,4 @@
-//! Tests of the log reader: it gives what was written last, whatever is in the way.
+//! Tests that the log reader returns the latest version of each entry.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,7 @@ impl Written {
         );
     }
 
-    /// All entries from one on, read in pieces of so many bytes.
+    /// Reads all entries from `from` on, in pieces of `piece_bytes`.
     fn read(&self, from: u64, piece_bytes: u64) -> Result<Vec<Entry>, Unreadable> {
         let place = self.log.place_of(SHARD, Index(from)).expect("the log has it");
         let mut reader = LogReader::new(IDENTITY, &Keyring::default(), SHARD, Index(from), place);
@@ -142,8 +142,7 @@ fn written() -> Written {
             written.add(OTHER, index + 1000, term, 500);
         }
         if round % 7 == 6 {
-            // A leader of a later term replaces the last ones, and has fewer at first; and so does
-            // the one after it, with what it had.
+            // Two successive leaders each overwrite the tail with fewer entries.
             for back in [3, 2] {
                 (index, term) = (index - back, term + 1);
                 written.add(SHARD, index, term, 10);
@@ -162,7 +161,7 @@ fn written() -> Written {
     written
 }
 
-/// What is read is not what was written.
+/// Describes a mismatch between the entries read and written.
 type Wrong = Option<String>;
 
 fn read_from_any_on() -> Wrong {
@@ -221,7 +220,7 @@ fn planted_faults_are_found() {
     }
 }
 
-/// A segment becomes another between two pieces of it.
+/// A segment is recycled between two reads.
 fn released_while_read() -> Wrong {
     let mut written = filled();
     written.log.hold(Some(1));
@@ -276,7 +275,7 @@ fn segments_stay_for_replicas_within_a_bound_and_while_they_are_read() {
     let (none, most) = (behind(Index(u64::MAX)), u64::MAX);
     let newest = left(&none, most, None);
     assert!(newest > 80, "{newest}: nobody needs any");
-    // The segment in which entry 31 is stays, and those behind it.
+    // The segment with entry 31 stays, as do later ones.
     assert!((20..=31).contains(&left(&behind(Index(30)), most, None)));
     assert_eq!(left(&behind(Index(0)), most, None), 1);
     assert_eq!(left(&behind(Index(0)), 0, None), newest);
@@ -284,7 +283,7 @@ fn segments_stay_for_replicas_within_a_bound_and_while_they_are_read() {
     assert!(some > 1 && some < newest, "{some}");
     let held = left(&none, most, Some(4));
     assert!(held > 1 && held < newest, "{held}: what is read stays");
-    // Nothing is kept that a start needs no less.
+    // Segments that recovery needs stay even with no retention for followers.
     let mut written = filled();
     let covered = |_| Index(0);
     written.log.release_segments(&covered, &KeptFor { needed_behind: &none, bytes_max: 0 });

@@ -33,7 +33,7 @@ impl SegmentSource for Disk {
     }
 }
 
-/// What becomes of a write that was under way when the power went.
+/// The fate of a write in flight at a power failure.
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     Lost,
@@ -59,7 +59,7 @@ fn read_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
     Ok((entries, tail))
 }
 
-/// A log in use: what was appended, what is under way, what was acknowledged.
+/// A live log with its appended, in-flight and acknowledged entries.
 struct Run {
     disk: Disk,
     writer: LogWriter,
@@ -150,14 +150,14 @@ impl Run {
         }
     }
 
-    /// Completes the write at `place` of those under way.
+    /// Completes `in_flight[place]`.
     fn complete(&mut self, place: usize) {
         let (id, segment, offset, buffer) = self.in_flight.remove(place);
         Run::land(&mut self.disk, segment, offset, buffer.bytes(), Damage::Kept);
         self.writer.on_write_done(id, buffer, Ok(())).unwrap();
     }
 
-    /// The power goes: each write under way meets its damage.
+    /// Cuts power, applying `damage` to the writes in flight.
     fn crash(mut self, damage: [Damage; 2]) -> (Disk, Entries, Entries) {
         let durable = self.writer.durable();
         for ((_, segment, offset, buffer), damage) in self.in_flight.drain(..).zip(damage) {
@@ -265,7 +265,7 @@ fn a_flipped_bit_in_a_sealed_log_is_refused_or_harmless() {
             damaged.segments.get_mut(&number).unwrap()[at] ^= 0x10;
             match read_all(&mut damaged) {
                 Ok((found, _)) => {
-                    // Padding, header rest, or the seal itself, behind which nothing stands.
+                    // Padding, unused header bytes, or the final seal.
                     assert_eq!(found, entries, "segment {number} byte {at}");
                 }
                 Err(
@@ -326,7 +326,7 @@ fn check_that_it_passes(errno: i32, lack: Lack) {
     assert_eq!(run.writer.durable(), Lsn(0));
 }
 
-/// Only the zeros of a segment: nothing rests on them.
+/// Only zero-filling fails, so no data is at risk.
 #[test]
 fn an_io_error_of_a_new_segment_passes_while_the_volume_is_short() {
     for is_short in [true, false] {
@@ -388,11 +388,11 @@ fn deletions_leave_a_checkpoint_its_place() {
     run.writer.spare_volume(true);
     run.writer.await_checkpoint(true);
     assert_eq!(delete(&mut run, 100), (3, Some(Lack::Space)));
-    // What is appended all the same is written.
+    // An entry that is appended anyway is still written.
     run.append(0, vec![1; 10]);
     run.settle();
     assert_eq!(run.disk.segments.len(), 4);
-    // Without a checkpoint to come the volume is theirs.
+    // With no checkpoint pending, deletions may use the free space.
     run.writer.await_checkpoint(false);
     assert_eq!(delete(&mut run, 20), (5, None));
 }
@@ -429,7 +429,7 @@ fn random_bytes_never_panic_or_hang() {
     }
 }
 
-/// The segment that a start goes on in has the size that it was made with.
+/// After a restart, the current segment keeps its original size.
 #[test]
 fn another_size_of_segments_is_for_new_ones() {
     let (mut disk, mut expected) = (Disk::default(), Entries::new());
@@ -501,8 +501,7 @@ fn transactions_and_voids_are_read_back() {
     }
 }
 
-/// Entries that a checkpoint has may go, and nothing else does: whatever is recycled, whatever was
-/// cut into parts, and through several crashes.
+/// Only checkpointed entries may disappear, across recycling, fragmentation and crashes.
 #[test]
 fn what_a_checkpoint_has_may_go_and_nothing_else() {
     let mut disk = Disk::default();
@@ -512,7 +511,7 @@ fn what_a_checkpoint_has_may_go_and_nothing_else() {
     let mut first_segment = Vec::new();
     for start in 0..6 {
         let mut found = Vec::new();
-        // One that could not be removed is none of the log.
+        // A released segment that could not be removed is ignored.
         let lacks_first = start > 0 && !disk.segments.contains_key(&1);
         if lacks_first {
             disk.segments.insert(1, first_segment.clone());
@@ -556,7 +555,7 @@ fn what_a_checkpoint_has_may_go_and_nothing_else() {
         (disk, indexes) = (run.disk, run.indexes);
     }
     assert!(removed > 20, "{removed}");
-    // But one that is needed may not be missing.
+    // A missing segment that is still needed is an error.
     let (_, tail) = read_all(&mut disk).expect("it is sound");
     disk.segments.remove(&(tail.segment - 1));
     assert!(matches!(read_all(&mut disk), Err(RecoveryError::Missing { .. })));

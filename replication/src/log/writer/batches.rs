@@ -1,4 +1,4 @@
-//! Records enter the buffers that wait for the disk. A payload that does not fit is cut.
+//! Copies records into write buffers. A payload that does not fit is fragmented.
 
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ impl LogWriter {
         loop {
             let needed = frame_bytes + front.len() + rest.len();
             let mut room = self.open_room(needed) - frame_bytes;
-            // Others are never so long that they have to be cut.
+            // Other kinds are never long enough to be fragmented.
             if subject.kind == RecordKind::Entry && is_taken(Point::LogFragments) {
                 room = room.min(1);
             }
@@ -41,7 +41,7 @@ impl LogWriter {
         }
     }
 
-    /// The open batch has room for it.
+    /// The open batch must have room for the record.
     #[inline]
     pub(super) fn write_record(
         &mut self,
@@ -76,7 +76,7 @@ impl LogWriter {
         }
     }
 
-    /// What a record takes beside its payload.
+    /// A record's overhead.
     pub(super) fn frame_bytes(&self) -> usize {
         HEADER_BYTES + self.encryptor.envelope_bytes()
     }
@@ -99,7 +99,7 @@ impl LogWriter {
         self.open_batch(Lsn(self.appended.0 + 1))
     }
 
-    /// Returns its room.
+    /// Returns the new batch's free bytes.
     pub(super) fn open_batch(&mut self, first_lsn: Lsn) -> usize {
         let buffer =
             self.spare.pop().unwrap_or_else(|| BlockBuffer::with_capacity(self.buffer_bytes()));

@@ -21,47 +21,47 @@ use crate::ids::{Index, ShardId};
 
 const EIO: i32 = 5;
 
-/// Segments that a log always may have: the one being written and the one before it stay
-/// (`letting_go`), and a third can be let go.
+/// Segments that a log may always have: the current and previous ones are never released
+/// (`letting_go`), so a third is needed for recycling.
 const SEGMENTS_MIN: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Lacking {
-    /// From a segment that could not be made for lack of something until one was.
+    /// Why the next segment is unavailable, until one is prepared.
     lack: Option<Lack>,
-    /// What the volume has left is for checkpoints.
+    /// The volume's free space is reserved for checkpoints.
     spares_volume: bool,
-    /// One of those is under way or next.
+    /// A checkpoint is running or about to start.
     awaits_checkpoint: bool,
-    /// The data is as much as the volume bears.
+    /// The data set has reached the volume's capacity.
     refuses_growth: bool,
-    /// The segment being written is not in its directory any more.
+    /// The current segment's file was unlinked.
     is_gone: bool,
-    /// The last segment was made of that all the same: for deletions alone.
+    /// The last segment was taken from the reserved space, for deletions only.
     is_reserve: bool,
-    /// Writes for which there was no space, to be done again as they were; how many may be now; and
-    /// all of them, with those that are.
+    /// Writes that found no space, to be retried unchanged. `retried` of them may be resubmitted
+    /// now; `unwritten_count` also counts retries in flight.
     unwritten: VecDeque<(u64, BlockBuffer)>,
     retried: usize,
     unwritten_count: usize,
 }
 
 impl Lacking {
-    /// Writes may wait for the segment that is asked for.
+    /// Whether writes may be blocked on the requested segment.
     pub(super) fn is_urgent(&self) -> bool {
         self.lack.is_some() && !is_planted(Fault::ZerosAwaitWrites)
     }
 
-    /// How a segment's preparation ended: what it lacked.
+    /// Records the result of preparing a segment. Returns the missing resource, if any.
     pub(super) fn note_segment(&mut self, result: Result<(), i32>) -> Option<Lack> {
-        // Btrfs calls it an I/O error where the zeros found no space. Nothing rests on them.
+        // Btrfs reports EIO when zero-filling runs out of space. No data depends on the zeros.
         let found_none = self.spares_volume && result == Err(EIO);
         let lack = Lack::of(result).or(found_none.then_some(Lack::Space));
         self.lack = lack.or(self.is_reserve.then_some(Lack::Space));
         lack
     }
 
-    /// How a write ended; whether it `lacked` space so far.
+    /// Records a write's result, and updates its `lacked` flag.
     pub(super) fn note_write(&mut self, lacked: &mut bool, result: Result<(), i32>) {
         let lacks = Lack::of(result) == Some(Lack::Space);
         let before = std::mem::replace(lacked, lacks);
@@ -69,16 +69,16 @@ impl Lacking {
         self.unwritten_count -= usize::from(before);
     }
 
-    /// There was no space for a write, as file systems need it that put every write to another
-    /// place: nothing behind it counts until it was done, and nothing more is written.
+    /// Queues a write that found no space, as can happen on copy-on-write file systems. Until it
+    /// succeeds, later writes do not count as durable, and no new write starts.
     pub(super) fn keep_unwritten(&mut self, id: u64, buffer: BlockBuffer) {
         self.unwritten.push_back((id, buffer));
     }
 }
 
 impl LogWriter {
-    /// What there is too little of to take anything that may grow: what is left of this segment is
-    /// kept for deletions and for what was appended already. Passes by itself as long as
+    /// The shortage, if any, for which commands that may add data are refused. The rest of the
+    /// segment is kept for deletions and queued entries. Clears automatically, provided that
     /// [`LogWriter::retry`] is called.
     #[inline]
     pub fn full_for(&self) -> Option<Lack> {
@@ -91,12 +91,12 @@ impl LogWriter {
         full.then_some(lack)
     }
 
-    /// What there is too little of to take deletions.
+    /// The shortage, if any, for which deletions are refused too.
     pub fn spent_for(&self) -> Option<Lack> {
         self.lack_with_less_than(16)
     }
 
-    /// What there is too little of even to take what leaves nothing behind.
+    /// The shortage, if any, for which even flushing a database is refused.
     pub fn exhausted_for(&self) -> Option<Lack> {
         self.lack_with_less_than(32)
     }
@@ -110,14 +110,14 @@ impl LogWriter {
         self.lack().filter(|_| spent)
     }
 
-    /// What the next segment could not be made for, or a write not be done.
+    /// The resource that the next segment or a write lacks.
     #[inline]
     pub fn lack(&self) -> Option<Lack> {
         let for_sure = self.is_stalled() || self.lacking.refuses_growth;
         if for_sure { Some(Lack::Space) } else { self.lacking.lack }
     }
 
-    /// Whether the segment being written was removed: what is appended would be lost.
+    /// Records whether the current segment was unlinked, so that appends would be lost.
     pub fn note_gone(&mut self, is_gone: bool) {
         self.lacking.is_gone = is_gone;
     }
@@ -126,7 +126,7 @@ impl LogWriter {
         self.lacking.is_gone
     }
 
-    /// Whether the data is as much as the volume bears: then it may only become less.
+    /// Set while the data set is at the volume's capacity, and may only shrink.
     pub fn refuse_growth(&mut self, refuses: bool) {
         self.lacking.refuses_growth = refuses;
     }
@@ -135,7 +135,7 @@ impl LogWriter {
         self.lacking.refuses_growth
     }
 
-    /// Asks again for what could not be had.
+    /// Retries the writes and the segment that lacked a resource.
     pub fn retry(&mut self) {
         self.lacking.retried = self.lacking.unwritten.len();
         if matches!(self.next_segment, NextSegment::Lacking | NextSegment::Held) {
@@ -143,7 +143,7 @@ impl LogWriter {
         }
     }
 
-    /// Whether what the volume has left is for checkpoints.
+    /// Sets whether the volume's free space is reserved for checkpoints.
     pub fn spare_volume(&mut self, spares: bool) {
         let before = std::mem::replace(&mut self.lacking.spares_volume, spares);
         if before && !spares {
@@ -152,7 +152,7 @@ impl LogWriter {
         }
     }
 
-    /// Whether deletions get no segment of a volume that is spared: a checkpoint makes room.
+    /// While set, deletions get no segment from the reserved space: a checkpoint will make room.
     pub fn await_checkpoint(&mut self, awaits: bool) {
         self.lacking.awaits_checkpoint = awaits;
     }
@@ -161,7 +161,7 @@ impl LogWriter {
         self.segment_bytes
     }
 
-    /// Segments made from now on are so large. One that is asked for already is not.
+    /// Sets the size of new segments. Ignored while the next segment is requested or ready.
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         assert!(bytes >= 2 * WRITE_BUFFER_BYTES as u64 && bytes.is_multiple_of(4096));
         if !matches!(self.next_segment, NextSegment::Asked | NextSegment::Ready) {
@@ -169,14 +169,14 @@ impl LogWriter {
         }
     }
 
-    /// The shards whose checkpoints would let the oldest segment go.
+    /// The shards that need a checkpoint before the oldest segment can be released.
     pub fn pinned_by(&self, covered: &dyn Fn(ShardId) -> Index) -> Vec<ShardId> {
         let oldest = self.uses.front().filter(|_| self.uses.len() >= SEGMENTS_MIN);
         let lasts = oldest.into_iter().flat_map(|segment| &segment.lasts);
         lasts.filter(|(shard, last)| covered(*shard) < *last).map(|(shard, _)| *shard).collect()
     }
 
-    /// Less than one of so many parts of this segment is left.
+    /// Whether less than `1 / parts` of the current segment is free.
     fn has_less_than(&self, parts: u64) -> bool {
         let left = self.current_bytes.saturating_sub(self.offset + self.waiting_bytes as u64);
         self.offset == 0 || left < self.current_bytes / parts
@@ -186,13 +186,13 @@ impl LogWriter {
         self.lacking.unwritten_count > 0
     }
 
-    /// Space lacks, and in a moment there is a segment to be used again: once this one has the
-    /// record that lets it go.
+    /// Whether to wait, in a shortage, for a segment that can be recycled once its release record
+    /// is durable.
     pub(super) fn awaits_release(&self) -> bool {
         self.lack().is_some() && !self.has_less_than(16)
     }
 
-    /// Whether the volume is to be spared another segment now; else it is asked for.
+    /// Returns true if the next segment is deferred to save space.
     pub(super) fn holds_segment(&mut self) -> bool {
         let spares = self.lacking.spares_volume && self.uses.len() >= SEGMENTS_MIN;
         if spares && !self.is_used_up() {
@@ -204,18 +204,18 @@ impl LogWriter {
         false
     }
 
-    /// One that was held back is needed now, for deletions.
+    /// Whether deletions now need the deferred segment.
     pub(super) fn needs_reserve(&self) -> bool {
         self.next_segment == NextSegment::Held && self.is_used_up()
     }
 
-    /// What was appended always gets its segment: a checkpoint waits until that is durable.
+    /// Queued entries always get a segment, since a checkpoint waits for them to be durable.
     fn is_used_up(&self) -> bool {
         let overflows = self.offset + self.waiting_bytes as u64 > self.current_bytes;
         self.offset == 0 || overflows || !self.lacking.awaits_checkpoint && self.has_less_than(8)
     }
 
-    /// Growth is taken again.
+    /// Lifts the restriction to deletions.
     pub(super) fn end_reserve(&mut self) {
         self.lacking.is_reserve = false;
         if matches!(self.next_segment, NextSegment::Ready | NextSegment::NotAsked) {
@@ -227,7 +227,7 @@ impl LogWriter {
         !self.lacking.unwritten.is_empty()
     }
 
-    /// A write that had no space before, if it is to be tried again now.
+    /// The next write to retry after a lack of space, if one is due.
     pub(super) fn poll_unwritten(&mut self) -> Option<LogOperation> {
         self.lacking.retried = self.lacking.retried.checked_sub(1)?;
         let (id, buffer) = self.lacking.unwritten.pop_front()?;

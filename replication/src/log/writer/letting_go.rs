@@ -1,4 +1,4 @@
-//! Segments that are not needed any more: which those are, and what becomes of them.
+//! Releases obsolete segments, which are then removed or recycled.
 
 use super::{KeptFor, LogOperation, LogWriter, NextSegment};
 use crate::ids::{Index, ShardId};
@@ -22,16 +22,15 @@ impl LogWriter {
         Some(LogOperation::RemoveSegment { number })
     }
 
-    /// A segment was removed, or could not be: then the next start removes it.
+    /// Also called if the removal failed: the next start then removes the segment.
     pub fn on_segment_removed(&mut self) {
         self.removing = false;
         self.retry();
     }
 
-    /// Lets go of the oldest segments whose entries are all at or below what `covered` gives for
-    /// their shards, and that no replica elsewhere is to have, as far as they are `kept` for those.
-    /// The one being written and the one before it stay, so that a start finds where the chain of
-    /// records goes on. Returns whether any went.
+    /// Releases the oldest segments whose entries are all `covered` by checkpoints, unless they are
+    /// `kept` for followers. The current and previous segments stay, so that recovery can follow
+    /// the record chain. Returns whether any was released.
     pub fn release_segments(
         &mut self,
         covered: &dyn Fn(ShardId) -> Index,
@@ -59,7 +58,7 @@ impl LogWriter {
             for (shard, vote) in votes {
                 self.append_vote(shard, vote);
             }
-            // A start must be able to tell them from segments that were lost.
+            // Recovery must be able to distinguish released segments from lost ones.
             let subject = Subject::of_log(RecordKind::Release);
             let payload = uses::encode_release(first, &self.released);
             self.unneeded_since = self.append_record(subject, [&[], &payload]);
@@ -68,7 +67,7 @@ impl LogWriter {
         any
     }
 
-    /// Bytes of the segments that there are.
+    /// Total size of the used and released segments.
     pub fn segments_bytes(&self) -> u64 {
         let needed = self.uses.iter().map(|segment| segment.size_bytes);
         needed.chain(self.unneeded.iter().map(|(_, size)| *size)).sum()

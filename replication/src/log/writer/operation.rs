@@ -11,12 +11,12 @@ const EMFILE: i32 = 24;
 const ENFILE: i32 = 23;
 const ENOENT: i32 = 2;
 
-/// What there was too little of for the next segment. It comes again.
+/// A resource that the log temporarily lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lack {
     Space,
     Descriptors,
-    /// The file of the segment being written, which has no name any more, or its directory.
+    /// The current segment's file or its directory was removed.
     File,
 }
 
@@ -31,17 +31,16 @@ impl Lack {
     }
 }
 
-/// What the caller is to do.
+/// An I/O request for the caller to perform.
 #[derive(Debug)]
 pub enum LogOperation {
     /// Write the buffer's bytes at `offset` of the segment, onto stable storage; then
     /// [`LogWriter::on_write_done`].
     Write { id: u64, segment: u64, offset: u64, buffer: BlockBuffer },
-    /// Make the segment: `size_bytes` of zeros behind this header, all of it and its name on
-    /// stable storage; then [`LogWriter::on_segment_ready`]. One to `recycle` has the same size
-    /// and is not needed any more: it may become this one, header apart with its old contents.
-    /// The zeros may take until so many bytes of writes have been asked for; with 0 there is no
-    /// time to lose.
+    /// Create a zero-filled segment of `size_bytes` with this header, sync it and its name, then
+    /// call [`LogWriter::on_segment_ready`]. `recycle` names a released segment of that size to
+    /// reuse, with only its header rewritten. Zero-filling may be paced over the next
+    /// `within_bytes` of log writes; 0 means full speed.
     PrepareSegment {
         number: u64,
         header: BlockBuffer,
@@ -53,7 +52,7 @@ pub enum LogOperation {
     RemoveSegment { number: u64 },
 }
 
-/// The log can go on no more: nothing appended since is or will be durable.
+/// A fatal log error: no later append becomes durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogFailed {
     Write { segment: u64, offset: u64, errno: i32 },

@@ -1,5 +1,5 @@
 //! Long entries are cut into records at once, and copied into write buffers as the disk takes them.
-//! So no turn copies more than a few buffers. What is appended meanwhile waits behind them.
+//! So no turn copies more than a few buffers. Later appends queue after them.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::log::entries::{EntryRef, GroupEntryRef, Subject};
 use crate::log::limits::READY_BUFFERS;
 use crate::log::record::Fragment;
 
-/// A record that has its number, and is not in a buffer yet.
+/// A record that has its LSN, and is not in a buffer yet.
 pub(super) struct Planned {
     subject: Subject,
     fragment: Fragment,
@@ -36,7 +36,7 @@ impl LogWriter {
         self.plan_record(entry.subject(), [whole.slice_ref(entry.payload)].into_iter())
     }
 
-    /// Returns the number of its last fragment.
+    /// Returns the LSN of the last fragment.
     #[cold]
     pub(super) fn plan_record(
         &mut self,

@@ -1,12 +1,11 @@
-//! The readable part of a log that is being written: that which is on stable storage, of segments
-//! that are not let go.
+//! The readable part of a live log: the durable records of unreleased segments.
 
 use super::LogWriter;
 use crate::fault::{Fault, is_planted};
 use crate::ids::{Index, ShardId};
 use crate::log::runs::Place;
 
-/// What is at a place of the log.
+/// The state of a log position, for a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readable {
     /// Records, or parts of some, up to this offset of the segment at least.
@@ -15,20 +14,20 @@ pub enum Readable {
     In(u64),
     /// Nothing more is on stable storage yet.
     End,
-    /// The segment was let go.
+    /// The segment was released.
     Gone,
 }
 
-/// What the log keeps beside what a start needs, for replicas on other nodes.
+/// Log retention for followers, beyond the needs of recovery.
 pub struct KeptFor<'k> {
-    /// Up to where every replica of a shard that the log may still bring up to date has it.
+    /// By shard: followers that can catch up from the log need the entries after this index.
     pub needed_behind: &'k dyn Fn(ShardId) -> Index,
-    /// Bytes of segments, at most.
+    /// Limit on the retained segments' total size.
     pub bytes_max: u64,
 }
 
 impl KeptFor<'_> {
-    /// Nothing is kept but what a start needs.
+    /// No retention for followers.
     pub const NOBODY: KeptFor<'static> =
         KeptFor { needed_behind: &|_| Index(u64::MAX), bytes_max: 0 };
 }
@@ -39,13 +38,13 @@ impl LogWriter {
         self.runs.place_of(shard, index)
     }
 
-    /// The first entry of a shard from which on all are in the last `bytes_max` bytes of the log.
+    /// A shard's lowest index within the last `bytes_max` bytes of the log.
     pub fn reach(&self, shard: ShardId, bytes_max: u64) -> Option<Index> {
         self.runs.reach(shard, bytes_max)
     }
 
     pub fn readable(&self, segment: u64, offset: u64) -> Readable {
-        // What is under way stands behind what is there.
+        // The durable part ends at the oldest write in flight.
         let under_way = self.in_flight.front().map(|first| (first.segment, first.offset));
         let durable = under_way.unwrap_or((self.segment, self.offset));
         if self.runs.segment_from(segment) != Some(segment) && segment < durable.0 {
@@ -65,12 +64,13 @@ impl LogWriter {
         }
     }
 
-    /// A segment is being read, or none any more: neither it nor those behind it become others.
+    /// Protects `segment` and all later ones from release and recycling during a read. `None`
+    /// unpins.
     pub fn hold(&mut self, segment: Option<u64>) {
         self.held = segment;
     }
 
-    /// Whether the oldest segment, which checkpoints make up for, stays for a while.
+    /// Whether a reader or follower still needs the oldest segment, which checkpoints cover.
     pub(super) fn keeps_oldest(&self, covered_bytes: u64, kept: &KeptFor<'_>) -> bool {
         let Some(oldest) = self.uses.front() else { return false };
         if self.held.is_some_and(|held| oldest.number >= held)
@@ -82,7 +82,7 @@ impl LogWriter {
         needed && covered_bytes <= kept.bytes_max
     }
 
-    /// Bytes of the oldest segments, as far as checkpoints make up for them.
+    /// Total size of the oldest segments that checkpoints cover.
     pub fn covered_bytes(&self, covered: &dyn Fn(ShardId) -> Index) -> u64 {
         let old = self.uses.iter().take(self.uses.len().saturating_sub(2));
         old.take_while(|one| one.is_covered(covered)).map(|one| one.size_bytes).sum()

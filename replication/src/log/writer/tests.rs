@@ -53,7 +53,7 @@ fn few_buffers_are_kept_however_many_waited() {
     assert_eq!(writer.payload_bytes(), 20 * WRITE_BUFFER_BYTES as u64);
 }
 
-/// The zeros of the next segment are spread over what this one still takes.
+/// Zero-filling the next segment is paced over the rest of the current one.
 #[test]
 fn the_next_segment_has_time_until_this_one_is_full() {
     let mut writer = writer();
@@ -83,7 +83,7 @@ fn the_next_segment_has_time_until_this_one_is_full() {
     }
 }
 
-/// Beside another one a write begins once it is worth one, and at once when nothing is under way.
+/// A concurrent write waits for enough bytes; a sole write starts at once.
 #[test]
 fn a_small_write_waits_for_more_as_long_as_another_is_under_way() {
     let mut writer = writer();

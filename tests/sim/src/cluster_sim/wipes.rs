@@ -29,7 +29,7 @@ impl World {
                 self.wipe_one(machine);
                 self.after(wiped_ns, Event::Restore { machine });
             } else if self.rng.below(2) == 0 {
-                // While down, the survivor cannot reveal to the others that they were wiped.
+                // A node that is down cannot reveal to its peers that they were wiped.
                 self.stop(machine, true, wiped_ns);
             }
         }

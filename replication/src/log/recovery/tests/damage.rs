@@ -1,4 +1,4 @@
-//! Files that are not as they were written.
+//! Tests recovery from corrupt files.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn refused(damage: impl FnOnce(&mut BTreeMap<u64, Vec<u8>>)) -> String {
 
 #[test]
 fn a_segment_cut_short_or_without_its_header_is_refused() {
-    // The last one is prepared, but blank behind its header.
+    // The last segment is preallocated, and blank after its header.
     let last = *sealed_log().0.segments.keys().next_back().unwrap() - 1;
     for len in [0, 100, 4096, 20_000, SEGMENT_BYTES_MIN as usize - 1] {
         let cut = |segments: &mut BTreeMap<u64, Vec<u8>>| {
@@ -45,7 +45,7 @@ fn a_record_that_strayed_to_the_next_segment_is_noticed() {
     });
 }
 
-/// A last record that is not whole may be a torn write or damage: it is cut, and told of.
+/// An incomplete last record may be torn or corrupt: it is truncated and reported.
 #[test]
 fn a_last_record_that_is_not_whole_is_told_of() {
     let (mut run, _) = Run::start(Disk::default());
@@ -62,7 +62,7 @@ fn a_last_record_that_is_not_whole_is_told_of() {
     assert_eq!(tail.torn_at, Some(whole.offset));
 }
 
-/// Where a torn write bares a payload at a block boundary, records in it are nobody's.
+/// Records forged in a payload are ignored when a torn write exposes them at a block boundary.
 #[test]
 fn records_that_a_client_wrote_are_none() {
     let (mut run, _) = Run::start(Disk::default());

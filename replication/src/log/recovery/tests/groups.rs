@@ -4,7 +4,7 @@ use super::super::super::GroupEntryRef;
 use super::*;
 use crate::group::Members;
 
-/// What a group says beside its entries: votes, changes, members, checkpoints that came.
+/// Covers votes, membership changes, members and installed checkpoints.
 #[test]
 fn records_of_groups_are_read_back() {
     let (mut run, _) = Run::start_with(Disk::default(), 8 * SEGMENT_BYTES_MIN);
