@@ -1,18 +1,17 @@
-//! Rare ways that production code may take at any time, taken often in the simulator: what comes of
-//! full queues, late answers, lost messages and small slices is seen in every other run, not in one
-//! of a million. FoundationDB's simulation has the idea and the name.
+//! Makes the simulator take rare but legal code paths often, so that full queues, late replies,
+//! lost messages and small slices occur in most runs. The idea and name are FoundationDB's.
 //!
-//! Each [`Point`] is a place in the code where both ways are right. In a run about a third of them
-//! are in use, each at a rate of its own; which ones, and when, depends on the run's seed and on
-//! how often that one point was reached, so a new point changes nothing about the others.
+//! Each [`Point`] is a branch where both paths are correct. A run enables about a third of them,
+//! each at its own rate. A point's decisions depend only on the seed and on how often it was
+//! reached, so a new point does not affect the others.
 //!
-//! Compiled in with the feature `planted-faults`, which nothing but the crate `tests` asks for, and
-//! in this crate's own tests; otherwise every question is answered with a constant.
+//! Compiled in with the test-only feature `planted-faults`, and in this crate's own tests;
+//! otherwise every check is a constant.
 
-/// A place where a rare way can be taken.
+/// A branch with a rare path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    // Of the log.
+    // Log.
     /// A write waits until all before it have ended.
     LogWriteWaits,
     /// A segment ends before it is full.
@@ -23,12 +22,12 @@ pub enum Point {
     LogFragments,
     /// The next segment is asked for long before it is needed.
     LogSegmentEarly,
-    // Of groups.
-    /// Elections come as early as they may: several nodes stand at once.
+    // Raft groups.
+    /// The election timeout has no jitter, so several nodes campaign at once.
     ElectionSoon,
-    /// A node stands for election although it hears a leader.
+    /// A follower campaigns as soon as its lease promise allows.
     StandsUncalled,
-    /// A lease is not asked for when it could be.
+    /// A lease renewal is skipped.
     LeaseAskedLate,
     /// A message is not sent.
     MessageLost,
@@ -36,75 +35,75 @@ pub enum Point {
     MessageTwice,
     /// The messages of a round go out in another order.
     MessagesTurned,
-    /// A leader does not take an entry.
+    /// A leader refuses a proposal.
     ProposalRefused,
-    /// Entries in memory are forgotten as soon as they may.
+    /// Entries are evicted from memory as early as possible.
     EntriesForgotten,
-    /// What is durable is told to a group later.
+    /// A completed write is reported to its group late.
     DurableToldLate,
-    /// A group is not asked what is to be done in a turn.
+    /// A group is not polled in a turn.
     GroupPolledLate,
-    /// What is committed is not told but by what goes to the others anyway.
+    /// The commit index is sent only with other messages.
     CommittedToldLate,
-    // Of replicas.
+    // Replicas.
     /// Little is applied in a turn.
     AppliesLittle,
     /// Clients wait as if too much was not committed.
     UncommittedFull,
-    /// A quiet shard's last transaction is not told to be decided.
+    /// The marker for an idle shard's last transaction is delayed.
     MarkerLate,
-    /// The first core does not go on with what all cores wait for.
+    /// Core 0 delays a step that all cores wait for.
     CoordinatorLate,
-    /// The other cores are not told of a lease.
+    /// A lease is not reported to the other cores.
     LeaseToldLate,
     /// A hand-over is given up while it drains.
     HandoverGivenUp,
     /// A hand-over is taken back as if nobody took the lead.
     HandoverTakenBack,
-    /// A checkpoint that goes to a node is given up.
+    /// An outgoing checkpoint transfer is aborted.
     SendingGivenUp,
-    /// A checkpoint that comes from a node is given up.
+    /// An incoming checkpoint transfer is aborted.
     ReceivingGivenUp,
     /// A piece of a checkpoint is lost.
     PieceLost,
-    /// A bit of a piece of a checkpoint is not what it was.
+    /// A bit flips in a piece of a checkpoint.
     PieceRotten,
-    /// Who is in the cluster is said again at once.
+    /// The membership is gossiped again at once.
     GossipSoon,
-    // Of links.
+    // Links.
     /// A link has no room for a message.
     LinkFull,
     /// A link breaks.
     LinkBreaks,
-    // Of checkpoints.
+    // Checkpoints.
     /// A checkpoint is due though little was logged.
     CheckpointSoon,
     /// A checkpoint is given up.
     CheckpointGivenUp,
-    // Of a core.
+    // Cores.
     /// A turn runs few commands.
     TurnShort,
-    /// Other cores have much to read.
+    /// The queues to other cores appear full.
     MeshFull,
-    /// A client has much to read.
+    /// A client appears to have many unread replies.
     ClientSlow,
-    /// Little of what is published is delivered in a turn.
+    /// A turn delivers few published messages.
     DeliversLittle,
-    /// A trip for shards goes for one operation.
+    /// A gathering of shards serves only one operation.
     GatheringSmall,
-    /// Little that is deleted is freed in a turn.
+    /// A turn frees little deleted data.
     FreesLittle,
     /// Few keys expire in a turn.
     ExpiresLittle,
-    // Of tunnels.
-    /// A client has sent as much as may wait for the primary.
+    // Tunnels (commands forwarded to the leader).
+    /// A client appears to have reached its forwarding limit.
     TunnelFull,
-    /// Little goes to the primary at once.
+    /// Commands are forwarded in small sends.
     TunnelSendsLittle,
-    // Of scripts.
+    // Scripts.
     /// A slice ends at its first chance.
     ScriptSliceShort,
-    /// All cores hear at once that a script holds shards.
+    /// All cores learn at once that a script holds shards.
     ScriptAnnouncedSoon,
     /// The undo log saves parts of small values too.
     UndoInParts,
@@ -161,7 +160,7 @@ impl Point {
 
 #[cfg(any(test, feature = "planted-faults"))]
 impl Point {
-    /// How many times rarer this is than others: what undoes the work of many turns.
+    /// Divides the rate of points that undo many turns of work.
     const fn rarity(self) -> u64 {
         match self {
             Point::StandsUncalled
@@ -178,13 +177,13 @@ impl Point {
     }
 }
 
-/// The limit that holds at this place now: `usual`, or `rare` where the rare way is taken.
+/// Returns `rare` if the point fires, otherwise `usual`.
 #[inline(always)]
 pub fn limit<T>(point: Point, usual: T, rare: T) -> T {
     if is_taken(point) { rare } else { usual }
 }
 
-/// Whether the rare way is taken at this place now: never.
+/// Without the feature, no point fires.
 #[cfg(not(any(test, feature = "planted-faults")))]
 #[inline(always)]
 pub const fn is_taken(_point: Point) -> bool {
@@ -201,9 +200,9 @@ mod run {
     use super::Point;
 
     const COUNT: usize = Point::ALL.len();
-    /// One of so many points is in use in a run.
+    /// A run enables one in this many points.
     const IN_USE: u64 = 3;
-    /// A point in use is taken one of so many times.
+    /// An enabled point fires once in this many visits.
     const RATES: [u64; 4] = [3, 20, 100, 500];
 
     struct Run {
@@ -216,19 +215,19 @@ mod run {
         static RUN: RefCell<Option<Run>> = const { RefCell::new(None) };
     }
 
-    /// From now on rare ways are taken on this thread.
+    /// Enables buggify on this thread.
     pub fn begin(seed: u64) {
         RUN.set(Some(Run { seed, reached: [0; COUNT], taken: [0; COUNT] }));
     }
 
-    /// From now on no rare way is taken on this thread. Returns how often each was.
+    /// Disables buggify on this thread. Returns how often each point fired.
     pub fn end() -> Vec<(Point, u64)> {
         let run = RUN.take();
         let taken = run.map_or([0; COUNT], |run| run.taken);
         Point::ALL.into_iter().zip(taken).collect()
     }
 
-    /// Whether the rare way is taken at this place now.
+    /// Whether to take the rare path now.
     pub fn is_taken(point: Point) -> bool {
         RUN.with_borrow_mut(|run| {
             let Some(run) = run else { return false };
@@ -284,7 +283,6 @@ mod run {
             assert!(Point::ALL.iter().all(|point| !is_taken(*point)), "not outside of a run");
         }
 
-        /// A point that is reached more often has no say in what the others do.
         #[test]
         fn points_do_not_depend_on_each_other() {
             let alone = taken_with(7, 50);

@@ -1,8 +1,8 @@
-//! Deliberate breakages, to see that the tests find such things. Compiled in with the feature
-//! `planted-faults`, which only tests and simulators ask for, and in this crate's own tests;
-//! otherwise every question is answered with a constant.
+//! Deliberate bugs, which show that the tests detect such bugs. Compiled in with the feature
+//! `planted-faults`, which only tests and simulators enable, and in this crate's own tests;
+//! otherwise every check is a constant.
 
-/// A rule that can be switched off.
+/// A deliberate bug. Each variant describes the wrong behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Replies leave before their entries are durable.
@@ -19,73 +19,73 @@ pub enum Fault {
     SettingsIgnored,
     /// The leader of a shard takes writes without a lease on users and libraries.
     WritesUnleased,
-    /// Reads show what is not released.
+    /// Reads return unreleased data.
     ReadUnreleased,
-    /// A write that ended counts although one before it has not.
+    /// A write counts as durable before an earlier write has completed.
     DurableOutOfOrder,
-    /// A failed write counts as one that ended well.
+    /// A failed write counts as successful.
     FailedWriteTaken,
     /// Damage before acknowledged records is taken for a torn tail.
     CorruptionCut,
-    /// A record need not name the one before it.
+    /// A record's checksum of its predecessor is not verified.
     ChainUnchecked,
     /// Each start draws the same salts for its encryption.
     SaltsRepeated,
     /// Entries that an operation left in several shards do not name each other.
     LinkForgotten,
-    /// What an operation only read does not take part.
+    /// Shards that an operation only read are left out of its transaction.
     WitnessForgotten,
     /// A transaction is decided before all its parts are reported.
     DecidedEarly,
-    /// A part is reported whatever stands undecided before it.
+    /// A part is reported despite an undecided predecessor.
     PredecessorIgnored,
-    /// Records call the entries before them decided without knowing.
+    /// Records mark all earlier entries as decided.
     MarkedEarly,
-    /// Records do not call the entries before them decided.
+    /// Records do not mark earlier entries as decided.
     MarkerForgotten,
-    /// Recovery takes transactions that are not whole.
+    /// Recovery applies incomplete transactions.
     HalvesTaken,
-    /// Recovery does not look again at what rests on what it has cut.
+    /// Recovery does not propagate cuts to dependent transactions.
     CutOnce,
-    /// What a start has cut is not voided.
+    /// Entries cut by recovery are not voided.
     VoidForgotten,
-    /// A log whose newest segment is gone is taken for whole.
+    /// A missing newest segment goes unnoticed.
     SegmentsUnmissed,
     /// A blocked XREAD reads `$` anew each time it is woken.
     LastIdUnresolved,
     /// Checkpoints and logs of different times are taken together.
     TimesUnchecked,
-    /// A client that said no more waits for a key nevertheless.
+    /// A half-closed client still blocks on a key.
     WaitsAfterEnd,
-    /// What a client has said and that waits is dropped when it says no more.
+    /// A client's queued commands are dropped when it half-closes.
     DropsAtEnd,
     /// A checkpoint gets its name before it is on stable storage.
     CheckpointUnsynced,
-    /// A checkpoint gets its name before what it has is released.
+    /// A checkpoint gets its name before its index is released.
     CheckpointUnreleased,
-    /// A checkpoint does not wait until all cores' logs have what the start voided.
+    /// A checkpoint does not wait until recovery's voids are in all cores' logs.
     StartUnawaited,
-    /// Segments go that no checkpoint makes up for.
+    /// Segments are released before checkpoints cover them.
     SegmentsReleasedEarly,
     /// A damaged checkpoint refuses the start instead of falling back to the one before.
     NoFallback,
-    /// Blocks of a checkpoint are taken as they are read.
+    /// Checkpoint blocks are not verified.
     BlocksUnchecked,
-    /// Records of a log are taken as they are read.
+    /// Log records are not verified.
     RecordsUnchecked,
-    /// A start goes on with the incarnation of the one before.
+    /// A start reuses the previous incarnation.
     IncarnationKept,
-    /// The zeros of a segment for which there was no space wait for writes, which wait for it.
+    /// After ENOSPC, zero-filling a segment waits for writes that wait for the segment.
     ZerosAwaitWrites,
     /// A write of the log for which there was no space counts as done.
     UnwrittenForgotten,
-    /// A log grows, and checkpoints are made, as if the volume had no end.
+    /// The log and checkpoints ignore the volume's size.
     VolumeIgnored,
-    /// A replica that has dropped its data goes on from there by entries.
+    /// A replica that has dropped its data accepts entries without a checkpoint.
     VacantTakesEntries,
-    /// The leader of a shard of its own answers without a lease.
+    /// With spread leaders, a shard's leader replies without a lease.
     ShardUnleased,
-    /// The same of answers to other cores.
+    /// Like `ShardUnleased`, for replies to other cores.
     ShardAnswersKept,
     /// Leaders are spread while transactions are open.
     SpreadUnsettled,
@@ -101,37 +101,37 @@ pub enum Fault {
     MembershipUnmarked,
     /// A follower answers a heartbeat only after its earlier entries are written.
     HeartbeatAwaitsDisk,
-    /// A gathering takes a shard past what waits for it.
+    /// A gathering takes a shard ahead of the work queued for it.
     LineJumped,
     /// A gathering's changes are not logged by the home that gets them back.
     HomeForgets,
     /// A replica confirms entries and votes before they are on stable storage.
     GroupAnswersBeforeSync,
-    /// A node votes at once after a start, though a lease may rest on what it does not remember.
+    /// A node votes right after a start, although a lease may depend on a forgotten promise.
     VoteAtOnce,
     /// A node that starts with a shorter election timeout does not wait for the longer one before.
     ShorterAtOnce,
-    /// What a node has promised a leader ends with the next term that it hears of.
+    /// A follower's lease promise ends when it sees a higher term.
     PromiseForgotten,
     /// A follower without a link votes as if every lease were short.
     FullLeaseCutShort,
     /// A leader that hands over keeps its lease.
     LeaseKept,
-    /// A lease has no end.
+    /// A lease never expires.
     LeaseForEver,
     /// Leases are measured by the wall clock.
     LeaseByWallClock,
-    /// What a learner confirms counts for a voter.
+    /// A learner's acknowledgement counts for a voter.
     LearnerCounted,
-    /// The lead is handed over although not everything that was executed is answered.
+    /// Leadership is transferred before all executed commands are answered.
     HandoverUndrained,
-    /// A follower deletes keys whose time is over by its own clock.
+    /// A follower expires keys by its own clock.
     FollowerExpires,
     /// A slice of expiry leaves no effects.
     ExpiryUnlogged,
-    /// A leader answers before a majority has what it tells.
+    /// A leader replies before the entries are committed.
     AnswersUncommitted,
-    /// What is published is heard before what its client wrote is released.
+    /// A message is delivered before its publisher's earlier writes are released.
     HeardUnreleased,
     /// A keyspace notification is published before its entry is released.
     NotifiedUnreleased,
@@ -143,13 +143,13 @@ pub enum Fault {
     CacheOutlivesLeader,
     /// Replies leave although the lease has ended since their commands ran.
     RepliesUnleased,
-    /// A leader that loses its term keeps what it has executed.
+    /// A deposed leader keeps its uncommitted effects.
     EffectsKept,
-    /// A leader that has lost its term takes back what it has executed, whatever became of that.
+    /// A deposed leader reuses its in-memory state without checking that its entries survived.
     AsideUnchecked,
-    /// That a log went further than it does is not looked at.
+    /// A log shorter than its recorded length goes unnoticed.
     ReachForgotten,
-    /// Names of nodes that are missed are not looked up again.
+    /// Host names of unreachable nodes are not resolved again.
     NamesForgotten,
     /// The key that a node shows is not compared with its pin.
     PinsUnchecked,
@@ -161,92 +161,92 @@ pub enum Fault {
     GrowsUndrained,
     /// A lone server becomes a node before its logs say that all their effects are decided.
     GrowsUndecided,
-    /// A follower applies what is not committed.
+    /// A follower applies uncommitted entries.
     AppliesUncommitted,
-    /// Records call the entries before them decided, committed or not.
+    /// Records mark earlier entries as decided, even uncommitted ones.
     DecidedAhead,
     /// A new leader serves before it has applied everything before its term.
     ServesAtOnce,
-    /// A node that comes with another data directory is taken for the one that it was.
+    /// A peer is accepted with a different data directory.
     DirectoriesUnchecked,
-    /// A copy of a directory, or an old state of it, is taken for the one that it was.
+    /// A peer is accepted with a stale or copied directory.
     StartsUnchecked,
     /// A second process with a node's directory takes the place of the first.
     TwinsTaken,
-    /// A node does not notice that it lacks what it had confirmed.
+    /// A node does not notice that it has lost acknowledged entries.
     LossUnnoticed,
-    /// A follower answers reads that did not ask for its own.
+    /// A follower serves reads locally without READONLY.
     FollowerAnswers,
-    /// A new primary takes every part that is decided for one that took effect.
+    /// A new leader assumes that every part at a decided index took effect.
     EndForgotten,
-    /// A node is taken out however much those that are left lack, and a leader that can commit
-    /// nothing for that goes on leading.
+    /// A node is removed however far the rest lag, and a leader that then cannot commit keeps
+    /// leading.
     RemovesAnyway,
-    /// A new primary takes what its predecessors left open for whole.
+    /// A new leader treats all open transactions as complete.
     OpenTaken,
-    /// A node sends commands of its clients again whatever became of them at a lost primary.
+    /// A follower resends forwarded commands that a lost leader may have run.
     TunnelRepeats,
-    /// EXEC does not remember that what it rests on was watched at a primary that is lost.
+    /// EXEC ignores that its WATCH was held by a lost leader.
     WatchForgotten,
-    /// What the cores of a node know of each other's leases outlives a hand-over.
+    /// Leases reported between cores outlive a hand-over.
     LeasesToldKept,
-    /// A new primary takes whatever stands at a part's index for that part.
+    /// A new leader accepts any entry at a part's index as that part.
     PartAssumed,
-    /// What a log says of an entry's term is believed although a later record replaced the entry.
+    /// An overwritten entry keeps its old term.
     ReplacedTermsKept,
-    /// An entry that is read from the log for another node may be one that was replaced.
+    /// Overwritten entries are read from the log for a follower.
     ReplacedEntriesRead,
-    /// A segment that is being read may become another meanwhile.
+    /// A segment may be recycled while it is being read.
     ReadSegmentsReleased,
-    /// A checkpoint of another node is used as it came.
+    /// A received checkpoint is not verified.
     ReceivedUnchecked,
-    /// A checkpoint that could not be written here is taken again at once.
+    /// A received checkpoint that could not be written is retried without backoff.
     SpoiltAtOnce,
-    /// A leader emits what its own program can, whatever the cluster's version is.
+    /// A leader writes its newest formats, regardless of the cluster version.
     EmitsUnraised,
-    /// Nodes have links whatever their programs apply.
+    /// Links are accepted regardless of supported versions.
     VersionsUnchecked,
-    /// WAIT counts nodes whatever they have confirmed.
+    /// WAIT counts followers regardless of their acknowledgements.
     HoldersAssumed,
     /// A leader gives up the checkpoints that it sends while it does not serve.
     SendsOnlyServing,
-    /// A node that has started again amid a checkpoint does not say that it lacks the beginning.
+    /// A node restarted during a checkpoint transfer does not report that it lacks the start.
     RestartUnsaid,
-    /// A checkpoint that comes no more is not given up for another one.
+    /// A stalled incoming checkpoint is not abandoned for another.
     FirstReceivedKept,
-    /// Pieces of two checkpoints are put together, and not read before they count.
+    /// Pieces of two checkpoints are combined, and used unverified.
     PiecesMixed,
-    /// A node that has come further than a checkpoint goes does not say so to who sends it.
+    /// A node that is ahead of an incoming checkpoint does not notify the sender.
     FurtherUnsaid,
-    /// Memory is read again from a checkpoint that the group has not heard of.
+    /// A shard is rebuilt from a checkpoint unknown to its Raft group.
     UnheardRead,
-    /// A leader's first entry does not end what can be part of transactions in its shard.
+    /// A leader's first entry does not set its shard's `ended` index.
     FirstEntryIgnored,
-    /// Memory goes on at the index of what a group has appended by itself.
+    /// A shard's next index ignores entries that Raft appended itself.
     OwnEntryUncounted,
-    /// A follower that is full waits although only what comes next lets it go on.
+    /// A follower at its limit waits, although only the next entries can unblock it.
     FullAwaitsMarker,
-    /// A checkpoint does not say where its shard has ended.
+    /// A checkpoint omits its shard's `ended` index.
     EndUnsaid,
-    /// A quiet shard's last transaction is not told to be decided.
+    /// No marker is written for an idle shard's last transaction.
     MarkerUnsaid,
-    /// A checkpoint is awaited although who sent it leads no more.
+    /// A node keeps waiting for a checkpoint from a deposed leader.
     AbandonedAwaited,
-    /// What a node notes of a client's session is not in its place between the client's replies.
+    /// A follower updates a client's session state out of order with its replies.
     ReplayOvertaken,
-    /// Memory is read again while an operation has what there was in hand.
+    /// A shard is rebuilt while an operation still holds its old state.
     OutIgnored,
-    /// A core that stops leaves its groups though others have answers to give.
+    /// A stopping core leaves its groups while other cores still owe replies.
     LeavesAlone,
-    /// Commands that waited for a primary are part of a transaction that their client began later.
+    /// Commands that waited for a leader are part of a transaction that their client began later.
     WaitingQueued,
-    /// The crate joins messages of a group.
+    /// The `raft` crate's `batch_append` is on.
     MessagesJoined,
-    /// A node that asks why nobody connects to it is not looked for where it asked from.
+    /// A peer that asks why it has no links is not dialled at its source address.
     AskersUnseen,
     /// A node that stops lets keys expire, and waits until that is committed.
     ExpiresStopping,
-    // Of scripts.
+    // Scripts.
     /// A script that starts again is not undone.
     ScriptHalfSeen,
     /// The entries of a script are no transaction.
@@ -261,11 +261,11 @@ pub enum Fault {
     ScriptWaitsHolding,
     /// A change of users is answered before the followers have it.
     RevokedUnconfirmed,
-    /// Only the first core hears of a change of users.
+    /// Only the first core learns of a change of users.
     RevokedOnOneCore,
-    /// A connection goes on after the end of its token.
+    /// A connection stays usable after its token expires.
     TokenOutlivesExpiry,
-    /// The archive goes on behind missing entries as if they were there.
+    /// The archive continues after missing entries as if they were there.
     GapUnrecorded,
     /// A copy of a data directory continues the archive of its original.
     CopyContinuesArchive,
@@ -273,7 +273,7 @@ pub enum Fault {
     ArchiveUninspected,
     /// Writes go on while a stopping cluster archives its last ones.
     StopUnpaused,
-    /// A base counts before it is whole.
+    /// A base backup counts before it is complete.
     BaseTooEarly,
     /// A restorable range goes on although the clock was set back.
     TimeGoesBack,
@@ -282,7 +282,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Those that take clients with caches and keyspace notifications.
+    /// Bugs that need clients with caches and keyspace notifications.
     pub const OF_CACHES: [Fault; 4] = [
         Fault::NotifiedUnreleased,
         Fault::UntrackedSilently,
@@ -290,7 +290,7 @@ impl Fault {
         Fault::CacheOutlivesLeader,
     ];
 
-    /// Of one node.
+    /// Single-node bugs.
     pub const ALL: [Fault; 33] = [
         Fault::ReplyBeforeSync,
         Fault::LongEntryDurableEarly,
@@ -327,8 +327,7 @@ impl Fault {
         Fault::ScriptWaitsHolding,
     ];
 
-    /// Of one node, where a scenario of its own has to show them: a disk must do what no seed makes
-    /// it do.
+    /// Single-node bugs that need a scripted disk state, which no seed produces.
     pub const OF_STARTS: [Fault; 4] = [
         Fault::MarkerForgotten,
         Fault::StartUnawaited,
@@ -336,11 +335,11 @@ impl Fault {
         Fault::ReachForgotten,
     ];
 
-    /// Of one node whose disk has an end: scenarios of their own show them.
+    /// Single-node bugs that need a scripted, finite disk.
     pub const OF_VOLUMES: [Fault; 3] =
         [Fault::ZerosAwaitWrites, Fault::UnwrittenForgotten, Fault::VolumeIgnored];
 
-    /// Of replication groups.
+    /// Bugs in Raft groups.
     pub const OF_GROUPS: [Fault; 8] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LearnerCounted,
@@ -352,7 +351,7 @@ impl Fault {
         Fault::MessagesJoined,
     ];
 
-    /// Of clusters whose leaders are spread.
+    /// Bugs with spread leaders or splits.
     pub const OF_SPREAD: [Fault; 6] = [
         Fault::VacantTakesEntries,
         Fault::ShardUnleased,
@@ -362,7 +361,7 @@ impl Fault {
         Fault::CutUnheld,
     ];
 
-    /// Of nodes with replicas.
+    /// Cluster bugs.
     pub const OF_CLUSTERS: [Fault; 44] = [
         Fault::GroupAnswersBeforeSync,
         Fault::LargeUnfenced,
@@ -416,19 +415,19 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
 }
 
-/// Breaks one rule on this thread, or none.
+/// Enables one bug on this thread, or none.
 #[cfg(any(test, feature = "planted-faults"))]
 pub fn plant(fault: Option<Fault>) {
     PLANTED.set(fault);
 }
 
-/// Whether this rule is broken on this thread.
+/// Whether this bug is enabled on this thread.
 #[cfg(any(test, feature = "planted-faults"))]
 pub fn is_planted(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
-/// Whether this rule is broken: never.
+/// Without the feature, no bug is enabled.
 #[cfg(not(any(test, feature = "planted-faults")))]
 #[inline(always)]
 pub const fn is_planted(_fault: Fault) -> bool {

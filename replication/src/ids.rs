@@ -27,7 +27,7 @@ pub struct Incarnation(pub u64);
 /// Names a transaction over several shards; never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
-    /// Node, start of it and core that ran the transaction.
+    /// The node, incarnation and core that ran the transaction.
     pub node: u64,
     pub incarnation: Incarnation,
     pub core: CoreId,

@@ -1,15 +1,15 @@
-//! Durability: log records and segments, recovery rules, Raft groups.
-//! Knows nothing of Redis (payloads are bytes) and does no I/O of its own.
+//! Durability: log records and segments, recovery rules, Raft groups. Knows nothing of Redis
+//! (payloads are bytes) and does no I/O of its own.
 //!
 //! # Layout
-//! - [`fault`]: deliberate breakages for tests. [`buggify`]: rare ways that the simulator takes.
+//! - [`fault`]: deliberate bugs for tests. [`buggify`]: rare paths that the simulator takes.
 //! - [`ids`]: the ids and positions used throughout.
-//! - [`version`]: what the nodes of a cluster may say to each other, and which programs apply it.
+//! - [`version`]: cluster versions, for rolling upgrades.
 //! - [`link`]: the messages of groups between the cores of two nodes.
-//! - [`cipher`]: encryption at rest: data keys, and the keys that writers derive of them.
-//! - [`log`]: the log of a core: what to write, what is durable, what is there after a start.
-//! - [`checkpoint`]: files of a shard's state: how they lie, how they are written, which to use.
-//! - [`group`]: the replicas of a shard: what is committed, who leads.
+//! - [`cipher`]: encryption at rest: data keys, and the keys that writers derive from them.
+//! - [`log`]: the log of a core: writing, durability and recovery.
+//! - [`checkpoint`]: snapshot files of a shard.
+//! - [`group`]: a shard's Raft group.
 //! - [`release`]: which entries are released: transactions over several shards, and what a crash
 //!   leaves of them.
 

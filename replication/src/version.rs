@@ -21,31 +21,31 @@
 
 use std::fmt;
 
-/// One of them; 1 is that of clusters whose nodes never said any.
+/// A cluster version. Clusters that never recorded one have version 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u16);
 
 impl Version {
-    /// What this program can still take part in.
+    /// The oldest version that this binary supports.
     pub const OLDEST: Version = Version(1);
-    /// What it can be raised to; new clusters begin with it.
+    /// The newest supported version, which new clusters use.
     pub const NEWEST: Version = Version(8);
-    /// The first one with short heads.
+    /// Adds short entry heads.
     pub const SHORT_HEADS: Version = Version(2);
-    /// The first one with streams and with hash fields that expire.
+    /// Adds streams and hash field expiry.
     pub const STREAMS: Version = Version(3);
-    /// The first one with users and libraries.
+    /// Adds users and libraries.
     pub const SYSTEM: Version = Version(4);
-    /// The first one without plain links, and with users who log in by tokens.
+    /// Forbids plaintext links, and adds token logins.
     pub const CLOSED: Version = Version(5);
-    /// The first one whose leaders can be spread.
+    /// Adds spread leaders.
     pub const SPREAD: Version = Version(6);
-    /// The first one with more than 32 nodes, and whose shards can be split.
+    /// Adds shard splits, and clusters of more than 32 nodes.
     pub const WIDE: Version = Version(7);
-    /// The first one with cluster settings.
+    /// Adds cluster settings.
     pub const SETTINGS: Version = Version(8);
 
-    /// Less 1 (u16, little-endian): programs that say none leave zeros, and apply the first.
+    /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
     pub fn encode(self) -> [u8; 2] {
         self.0.saturating_sub(1).to_le_bytes()
     }
@@ -67,7 +67,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// Those that a program applies.
+/// The range of cluster versions that a binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     pub least: Version,
@@ -75,9 +75,9 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Those of this program.
+    /// This binary's range.
     pub const OWN: Versions = Versions { least: Version::OLDEST, most: Version::NEWEST };
-    /// Those of programs that say none.
+    /// The range of older binaries that report none.
     pub const UNSAID: Versions = Versions { least: Version(1), most: Version(1) };
 
     pub fn contains(self, version: Version) -> bool {
@@ -101,7 +101,7 @@ impl fmt::Display for Versions {
     }
 }
 
-/// A program does not apply the version that something needs. What, and where, the caller says.
+/// A binary does not support a required version. The caller adds the context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotApplied {
     pub version: Version,
@@ -115,7 +115,7 @@ impl NotApplied {
 }
 
 impl NotApplied {
-    /// What an operator has to do, on the node whose program it is.
+    /// Advice for the operator. `place` names the node with that binary.
     pub fn remedy(&self, place: &str) -> String {
         let version = self.version;
         match version < self.applied.least {

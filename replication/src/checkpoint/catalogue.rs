@@ -1,5 +1,5 @@
-//! The catalogue of a shard's checkpoints: the one to begin with, what may be removed, and from
-//! where on the log is needed. A pure decision over what was found in the directory.
+//! Decides from a directory listing which of a shard's checkpoints to load, which to remove, and
+//! where log replay starts. No I/O.
 
 use super::file::{CheckpointIdentity, FileError};
 use crate::cipher::CipherError;
@@ -27,12 +27,12 @@ pub fn parse_name(name: &str) -> Option<(ShardId, Index)> {
     Some((ShardId(u16::try_from(number(shard, 4)?).ok()?), Index(number(index, 16)?)))
 }
 
-/// Whether a file was being written when the process ended: no checkpoint, and nobody's any more.
+/// Whether a file is an unfinished checkpoint, as a crash may leave.
 pub fn is_temporary(name: &str) -> bool {
     name.ends_with(TEMPORARY_SUFFIX)
 }
 
-/// Whether a file of this name and header is a checkpoint of this node and of nothing else.
+/// Checks that the header matches this cluster, this node and the file name.
 pub fn check_identity(
     name: &str,
     found: &CheckpointIdentity,
@@ -44,8 +44,7 @@ pub fn check_identity(
     if ours && named { Ok(()) } else { Err(FileError::Foreign { found: *found }) }
 }
 
-/// A file with a checkpoint's name, and what reading it, all of it or only header and trailer,
-/// found.
+/// A checkpoint file, and the result of verifying all of it or only its header and trailer.
 #[derive(Clone, Debug)]
 pub struct Found {
     pub name: String,
@@ -55,29 +54,29 @@ pub struct Found {
 /// What to do with the checkpoints of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// The one to begin with; without one the shard begins empty.
+    /// The checkpoint to load; without one the shard starts empty.
     pub newest: Option<Index>,
     /// The first entry that must come from the log.
     pub log_from: Index,
     /// Files to remove now.
     pub remove: Vec<String>,
-    /// Files that are not what their names say, to be reported. They are removed once two newer
-    /// good ones are there.
+    /// Corrupt or foreign files, to be reported. They are removed once two newer valid checkpoints
+    /// exist.
     pub damaged: Vec<(String, FileError)>,
 }
 
-/// Why the shard cannot be brought back.
+/// Why the shard cannot be recovered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unusable {
-    /// A newer program wrote it, and what this one can read may be long out of date.
+    /// A newer binary wrote the file, and the readable checkpoints may be long out of date.
     Newer { name: String, version: u32 },
-    /// The same, of a cluster's version.
+    /// The file needs an unsupported cluster version.
     Version { name: String, error: NotApplied },
     /// A file is encrypted with a key that is not here.
     Key { name: String, error: CipherError },
     /// Entries are in no checkpoint that can be used, nor in the log.
     Missing {
-        /// The first one.
+        /// The first missing entry.
         index: Index,
         /// Where the log begins.
         log_first: Index,
@@ -153,7 +152,7 @@ pub fn decide(shard: ShardId, files: &[Found], log_first: Index) -> Result<Decis
         let damaged = decision.damaged;
         return Err(Unusable::Missing { index: decision.log_from, log_first, damaged });
     }
-    // The one before is of use while the log goes back to it.
+    // The previous checkpoint is a useful fallback only while the log reaches back to it.
     let spare = good.get(1).copied().filter(|index| log_first.0 <= index.0 + 1);
     let kept = if spare.is_some() { 2 } else { 1 };
     let outdated = good.iter().skip(kept).map(|index| file_name(shard, *index));

@@ -1,5 +1,5 @@
-//! An encrypted checkpoint is a plain one in chunks, behind a page of its own. Nodes send each
-//! other the plain file, so each has keys of its own.
+//! An encrypted checkpoint is a plain one in chunks, after a label page. Nodes send each other the
+//! plain file, so each has keys of its own.
 
 use super::file::{FileError, PAGE_BYTES, decode_label, encode_label};
 use super::reader::CheckpointSource;

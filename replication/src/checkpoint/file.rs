@@ -5,11 +5,11 @@ use crate::group::Members;
 use crate::ids::{Index, ShardId, Term};
 use crate::version::NotApplied;
 
-/// 1 had nothing of a group.
+/// Version 1 had no group metadata.
 pub const FORMAT_VERSION: u32 = 2;
-/// Of the page before an encrypted file. Older programs refuse it as a newer format.
+/// Marks the label page of an encrypted file. Older binaries refuse it as a newer format.
 const VERSION_ENCRYPTED: u32 = 3;
-/// Of a file whose group is too long for the header. The first block has it.
+/// Marks a file whose group metadata is too long for the header, and is in the first block.
 const VERSION_LONG_GROUP: u32 = 4;
 /// Header, trailer and the unit of the file's length.
 pub const PAGE_BYTES: usize = 4096;
@@ -25,7 +25,7 @@ const BLOCK_MAGIC: &[u8; 4] = b"QCKB";
 /// Where a file's header has its stamp.
 pub const STAMP_AT: u64 = 56;
 const CHECKSUM_AT: usize = PAGE_BYTES - 4;
-/// The length of what is said of the group, which ends here.
+/// Offset of the length of the group metadata, which ends there.
 const GROUP_LEN_AT: usize = PAGE_BYTES - 8;
 
 /// Which checkpoint a file holds.
@@ -40,7 +40,7 @@ pub struct CheckpointIdentity {
     pub stamp: u64,
 }
 
-/// What a checkpoint says of its shard's group, as of the index.
+/// The Raft group's metadata as of the checkpoint's index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OfGroup {
     pub members: Members,
@@ -63,7 +63,7 @@ impl OfGroup {
     }
 }
 
-/// What header and trailer say of a whole file.
+/// The decoded header and trailer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub identity: CheckpointIdentity,
@@ -81,13 +81,13 @@ pub struct Summary {
     pub(super) last_crc: u32,
 }
 
-/// Why a file is not a checkpoint to be used. Offsets are the file's.
+/// Why a checkpoint is unusable. Offsets are file offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileError {
     Newer {
         version: u32,
     },
-    /// The cluster has a version that this program does not apply.
+    /// This binary does not support the cluster's version.
     Version(NotApplied),
     Damaged {
         offset: u64,
@@ -97,11 +97,11 @@ pub enum FileError {
         offset: u64,
         error: CipherError,
     },
-    /// It belongs to another cluster, node or shard, or its name says so.
+    /// The header names another cluster or node, or contradicts the file name.
     Foreign {
         found: CheckpointIdentity,
     },
-    /// It could be read and is whole, but what it holds makes no shard: a fault of what wrote it.
+    /// The file is intact, but its contents are not a valid shard: a bug in the writer.
     Contents {
         /// 0: the description in the header.
         block: u64,
@@ -152,7 +152,7 @@ pub struct Encoder {
     digest: u32,
     blocks: u32,
     payload_bytes: u64,
-    /// Bytes given so far.
+    /// Bytes encoded so far.
     offset: u64,
     scratch: Vec<u8>,
 }
@@ -382,12 +382,12 @@ impl BlockHeader {
     }
 }
 
-/// With the checksum of the identity, the checksum of a block.
+/// A block's checksum, seeded by `start_crc`.
 pub(super) fn block_crc(start: u32, header: &[u8], stored: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(start, &header[..20]), stored)
 }
 
-/// The checksum with which those of a file's blocks begin.
+/// The seed of a file's block checksums.
 pub(super) fn start_crc(identity: &CheckpointIdentity, contents: &[u8]) -> u32 {
     crc32c::crc32c(&encode_header(identity, None, contents)[12..64])
 }

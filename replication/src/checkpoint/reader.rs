@@ -1,5 +1,5 @@
-//! Reads a checkpoint file from its first block to its last and believes nothing that is not
-//! checked. Memory: one block as stored, one as it was, and what is read ahead.
+//! Reads and verifies a checkpoint file sequentially. Memory use: one stored block, one
+//! decompressed block, and the read-ahead.
 
 use super::encrypted::PlainFile;
 use super::file::{
@@ -14,7 +14,6 @@ const READ_BYTES: usize = 1 << 20;
 
 /// Where the bytes of a file come from.
 pub trait CheckpointSource {
-    /// Length of the file.
     fn size_bytes(&mut self) -> Result<u64, String>;
 
     /// Fills `into` from `offset` on.
@@ -37,21 +36,21 @@ pub struct CheckpointReader<S> {
     start_crc: u32,
     previous_crc: u32,
     digest: u32,
-    /// Blocks given so far.
+    /// Blocks returned so far.
     blocks: u64,
     payload_bytes: u64,
-    /// Where the last block given begins.
+    /// Offset of the last block returned.
     block_at: u64,
     /// Where the next block begins.
     offset: u64,
-    /// Bytes of the file from `offset` on, from `used` on.
+    /// Read buffer; `window[used..]` starts at file position `offset`.
     window: Vec<u8>,
     used: usize,
     payload: Vec<u8>,
 }
 
 impl<S: CheckpointSource> CheckpointReader<S> {
-    /// Checks header and trailer. Whose checkpoint it is, is for the caller to check.
+    /// Checks header and trailer. The caller must check the identity.
     pub fn open(source: S, keyring: &Keyring) -> Result<CheckpointReader<S>, FileError> {
         let mut source = PlainFile::open(source, keyring)?;
         let file_bytes = source.size_bytes();
@@ -89,13 +88,12 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         &self.summary
     }
 
-    /// An error in what the last block given holds, or in the header's contents before the first.
+    /// An error located at the last block returned, or at the header before the first.
     pub fn contents_error(&self, message: String) -> FileError {
         FileError::Contents { block: self.blocks, offset: self.block_at, message }
     }
 
-    /// The payload of the next block. `None` after the last, once everything that the trailer says
-    /// was found to be so.
+    /// The next block's payload. `None` after the last, once the trailer's totals are verified.
     pub fn next_payload(&mut self) -> Result<Option<&[u8]>, FileError> {
         if self.offset == self.summary.end {
             return self.check_end().map(|()| None);
@@ -136,7 +134,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         self.fill(BLOCK_HEADER_BYTES)?;
         let fixed = self.window[self.used..].first_chunk::<BLOCK_HEADER_BYTES>();
         let header = fixed.and_then(BlockHeader::decode);
-        // What it claims to hold must lie in the file: nothing is made room for before.
+        // Check the claimed length against the file before allocating.
         let left = self.summary.end - self.offset;
         header
             .filter(|header| (BLOCK_HEADER_BYTES + header.stored_bytes) as u64 <= left)
@@ -165,7 +163,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         }
     }
 
-    /// Has at least so many bytes from `offset` on in the window.
+    /// Buffers at least `bytes` bytes from `offset` on.
     fn fill(&mut self, bytes: usize) -> Result<(), FileError> {
         let have = self.window.len() - self.used;
         if have >= bytes {

@@ -183,7 +183,7 @@ fn no_block_of_another_file_or_place_is_taken() {
     assert!(decode(&exchanged).is_err());
 }
 
-/// A directory of which a crash may take what was not synced.
+/// A directory whose unsynced data a crash may lose.
 #[derive(Clone, Default)]
 struct Disk {
     /// Of each file: its pages, and whether they are on stable storage.
@@ -324,7 +324,7 @@ fn one_given_up_is_removed() {
     assert_eq!(why.to_string(), "the server stops");
 }
 
-/// And that operation ends well, or fails too.
+/// The operation in flight may then succeed or fail.
 #[test]
 fn one_given_up_during_any_operation_comes_to_an_end() {
     for (given_up_at, result) in (0..6).flat_map(|at| [(at, Ok(())), (at, Err(28))]) {
@@ -383,7 +383,7 @@ fn the_newest_good_one_is_taken_and_the_one_before_kept_while_its_log_is_there()
     let decision = decide(SHARD, &files, Index(21)).unwrap();
     assert_eq!((decision.newest, decision.log_from), (Some(Index(30)), Index(31)));
     assert_eq!(decision.remove, names(&[10, 5]));
-    // The log was recycled beyond the one before.
+    // The log was recycled beyond the previous checkpoint.
     assert_eq!(decide(SHARD, &files, Index(22)).unwrap().remove, names(&[20, 10, 5]));
     assert_eq!(decide(SHARD, &files, Index(31)).unwrap().newest, Some(Index(30)));
     let lost = decide(SHARD, &files, Index(32));
@@ -423,7 +423,7 @@ proptest! {
                 prop_assert!(log_first <= newest + 1);
                 prop_assert_eq!(decision.log_from.0, newest + 1);
                 prop_assert!(!decision.remove.contains(&file_name(SHARD, Index(newest))));
-                // What is left decides the same.
+                // The remaining files give the same decision.
                 let left: Vec<Found> = found
                     .into_iter()
                     .filter(|found| !decision.remove.contains(&found.name))

@@ -21,11 +21,11 @@ pub const WRITE_BYTES: usize = 256 * 1024;
 /// Encoded bytes that may wait for a write before no more blocks are wanted.
 const WAITING_BYTES_MAX: usize = 2 * WRITE_BYTES;
 
-/// What the caller is to do, in the shard's checkpoint directory; then
+/// An I/O request in the shard's checkpoint directory. The caller reports its result to
 /// [`CheckpointWriter::on_done`].
 #[derive(Debug)]
 pub enum FileOperation {
-    /// Make this file, empty, whatever was there.
+    /// Create or truncate this file.
     Create {
         name: String,
     },
@@ -51,7 +51,7 @@ pub enum FileOperation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Abandoned {
     pub what: &'static str,
-    /// The operating system's number, where it was its fault.
+    /// Set if a system call failed.
     pub errno: Option<i32>,
 }
 
@@ -77,7 +77,7 @@ impl Abandoned {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The file has its name, for good.
+    /// The file durably has its final name.
     Catalogued {
         name: String,
         file_bytes: u64,
@@ -102,7 +102,7 @@ pub struct CheckpointWriter {
     identity: CheckpointIdentity,
     encoder: Encoder,
     step: Step,
-    /// An operation is under way.
+    /// An operation is in flight.
     busy: bool,
     /// Encoded, not yet handed out.
     encoded: Vec<u8>,
@@ -115,7 +115,7 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// `group`: of the shard, if it has one.
+    /// `group` is `None` if the shard has no Raft group.
     pub fn new(
         identity: CheckpointIdentity,
         group: Option<&OfGroup>,
@@ -152,7 +152,6 @@ impl CheckpointWriter {
         !self.ended && self.failure.is_none() && self.encoded.len() < WAITING_BYTES_MAX
     }
 
-    /// Takes the next block.
     pub fn add_block(&mut self, payload: &[u8]) {
         assert!(!self.ended, "no block follows the last");
         if self.failure.is_none() {
@@ -173,12 +172,12 @@ impl CheckpointWriter {
         self.released = true;
     }
 
-    /// Gives the checkpoint up: what was written is removed.
+    /// Aborts the checkpoint and removes its file.
     pub fn abandon(&mut self, what: &'static str) {
         self.fail(Abandoned { what, errno: None });
     }
 
-    /// How it ended, once it has.
+    /// `None` until the writer has finished.
     pub fn outcome(&self) -> Option<&Outcome> {
         self.outcome.as_ref()
     }
@@ -208,7 +207,7 @@ impl CheckpointWriter {
     }
 
     fn next_write(&mut self) -> Option<FileOperation> {
-        // All of it is whole pages once the trailer is there.
+        // With the trailer, the length is a whole number of pages.
         let len = self.encoded.len().min(WRITE_BYTES);
         if len == 0 || len < WRITE_BYTES && !self.ended {
             return None;
@@ -230,10 +229,10 @@ impl CheckpointWriter {
             Step::Sync | Step::Hold => "cannot sync the checkpoint",
             Step::Rename => "cannot rename the checkpoint",
             Step::SyncDirectory => "cannot sync the checkpoint directory",
-            // A start removes what stays behind.
+            // The next start removes any leftover file.
             Step::Remove | Step::Over => return self.end_abandoned(),
         };
-        // It may have been given up while the operation was under way. The disk's error counts.
+        // The disk's error overrides an abort during the operation.
         self.failure = Some(Abandoned { what, errno: Some(errno) });
         self.leave_step();
     }
@@ -242,7 +241,7 @@ impl CheckpointWriter {
         self.step = match self.step {
             _ if self.failure.is_some() => match self.step {
                 Step::Remove | Step::Over => return self.end_abandoned(),
-                // Renamed while it was given up: it is whole, and sound.
+                // The rename completed despite the abort, so the file is valid.
                 Step::Rename => Step::SyncDirectory,
                 Step::SyncDirectory => Step::Over,
                 _ => Step::Remove,
@@ -268,7 +267,7 @@ impl CheckpointWriter {
             return;
         }
         self.failure = Some(failure);
-        // The operation under way comes first.
+        // An operation in flight must complete first.
         if !self.busy {
             self.leave_step();
         }
@@ -278,7 +277,7 @@ impl CheckpointWriter {
         self.encoded = Vec::new();
         match self.step {
             Step::Create => self.end_abandoned(),
-            // The name may be there or not; a file under it is whole, as it was synced before.
+            // The rename may not be durable, but the file was synced, so it is valid if present.
             Step::SyncDirectory => self.end_abandoned(),
             _ => self.step = Step::Remove,
         }

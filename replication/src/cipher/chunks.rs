@@ -1,5 +1,5 @@
-//! A checkpoint or an object as a row of encrypted chunks. Each is bound to its place, and the last
-//! one says so: no chunk can be moved, and the row cannot be cut.
+//! Encrypts a checkpoint or archive object in chunks. Each chunk authenticates its position and
+//! whether it is the last, so reordering and truncation are detected.
 
 use super::{Cipher, CipherError, TAG_BYTES};
 

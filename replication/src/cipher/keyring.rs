@@ -1,5 +1,5 @@
-//! The data keys of a process. All its threads share them, and look only when a file or a salt
-//! begins. A record reads one atomic number, which changes only with a rotation.
+//! The data keys of a process. All its threads share them, and lock them only for a new file or
+//! salt. A record reads one atomic number, which changes only with a rotation.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -112,7 +112,7 @@ impl Keyring {
         self.cipher(label, purpose)?.decrypt(0, &[], stored, &mut secret).map(|()| secret)
     }
 
-    /// Whoever can write a disk must not be able to add plain bytes to encrypted ones.
+    /// Rejects plaintext, so that an attacker with disk access cannot add it to encrypted data.
     pub fn check_plain(&self) -> Result<(), CipherError> {
         if self.is_on() && !self.takes_plain { Err(CipherError::Plain) } else { Ok(()) }
     }
@@ -130,7 +130,7 @@ impl fmt::Debug for Keyring {
     }
 }
 
-/// By the names of the keys.
+/// Compares key IDs.
 impl PartialEq for Keyring {
     fn eq(&self, other: &Keyring) -> bool {
         self.keys().iter().map(|key| key.id).eq(other.keys().iter().map(|key| key.id))

@@ -1,5 +1,5 @@
 //! Encryption at rest: AES-256-GCM under keys that are derived for one writer and one purpose.
-//! `FORMAT.md` has the bytes. No I/O, and no chance but the seed of a [`Keyring`].
+//! `FORMAT.md` has the bytes. No I/O, and no randomness except the seed of a [`Keyring`].
 //!
 //! Invariant: a derived key has one writer, which never uses a number twice. So no nonce repeats,
 //! whatever is copied, restored or written again.
@@ -20,7 +20,7 @@ pub use keyring::{DataKey, KeyId, Keyring};
 pub const TAG_BYTES: usize = 16;
 pub const LABEL_BYTES: usize = 24;
 
-/// The origin of a derived key. It is no secret, and stands before what the key has encrypted.
+/// Identifies a derived key. Not secret; stored before the ciphertext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Label {
     pub key: KeyId,
@@ -101,20 +101,20 @@ fn nonce(number: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Why stored bytes are not taken.
+/// Why stored bytes are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CipherError {
-    /// They are encrypted, and the reader has no keys at all.
+    /// The data is encrypted, and the reader has no keys.
     NoKeys(KeyId),
     UnknownKey(KeyId),
-    /// They are plain where everything is encrypted.
+    /// The data is plaintext, but encryption is required.
     Plain,
-    /// The tag does not hold.
+    /// Authentication failed.
     Changed,
 }
 
 impl CipherError {
-    /// The bytes may be sound. They must not be taken for damaged ones.
+    /// If true, the data may be intact, and must not be treated as corrupt.
     pub fn lacks_key(self) -> bool {
         matches!(self, CipherError::NoKeys(_) | CipherError::UnknownKey(_))
     }

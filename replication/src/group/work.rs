@@ -6,7 +6,7 @@ use super::terms::TermRuns;
 use super::{Base, Entry, Members, NodeId, Vote};
 use crate::ids::{Index, Term};
 
-/// How a group keeps time and how much it sends ahead.
+/// A group's timers and flow control.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupConfig {
     pub tick_ns: u64,
@@ -14,34 +14,34 @@ pub struct GroupConfig {
     pub heartbeat_ticks: usize,
     /// Ticks without a leader after which a node stands for election: this many to twice as many.
     pub election_ticks: usize,
-    /// Ticks beyond those in which a replica does not stand for election: others go first.
+    /// Extra ticks before this replica campaigns, so that peers go first.
     pub patience_ticks: usize,
     /// Bytes of entries in one message.
     pub message_bytes_max: u64,
-    /// Messages with entries under way to one node.
+    /// Append messages in flight per peer.
     pub messages_in_flight_max: usize,
     /// Bytes of entries that are not committed; more are refused. With [`u64::MAX`] the crate does
     /// not count them, and [`super::Group::uncommitted_bytes`] is of no use.
     pub uncommitted_bytes_max: u64,
 }
 
-/// What a start has: from the checkpoint and the log.
+/// A group's initial state, recovered from the checkpoint and the log.
 #[derive(Clone, Debug, Default)]
 pub struct GroupStart {
     /// The entry before those in `entries`, and the members as of `applied`.
     pub base: Base,
-    /// What the host's state is as of, at or behind the base.
+    /// The host's applied index, at or after the base.
     pub applied: Index,
     /// A checkpoint that may be offered to others.
     pub checkpoint: Option<Base>,
     pub vote: Vote,
-    /// What the log says to be committed, at least.
+    /// A lower bound of the commit index, from the log.
     pub committed: Index,
-    /// Behind the base, without a gap.
+    /// Consecutive entries after the base.
     pub entries: Vec<Entry>,
     /// The terms of entries up to the base that can be read from the log.
     pub terms: TermRuns,
-    /// Nodes that do not count any more, whatever the log says: all others went on without them.
+    /// Nodes excluded by a forced quorum, regardless of the log.
     pub lost: Vec<NodeId>,
 }
 
@@ -57,33 +57,33 @@ pub enum Role {
 pub struct Envelope {
     pub to: NodeId,
     pub bytes: Vec<u8>,
-    /// The rest of the message, behind `bytes`.
+    /// The rest of the message, after `bytes`.
     pub long_entry: Option<Bytes>,
-    /// Or the answer to one. Leases rest on these, so they should not wait for entries.
+    /// Includes heartbeat replies. Leases depend on both, so they should not wait for entries.
     pub is_heartbeat: bool,
-    /// It tells of the checkpoint as of this entry, and must not arrive before that has; the host
-    /// says with [`Group::on_checkpoint_sent`] how that went.
+    /// The index of a checkpoint that must arrive before this message. The host reports the
+    /// transfer with [`Group::on_checkpoint_sent`].
     pub checkpoint: Option<Index>,
 }
 
-/// What the host has to do, in this order; it may do the writes and the sends side by side.
+/// The host's tasks, in order. Writes and sends may run in parallel.
 #[derive(Debug, Default)]
 pub struct Work {
     /// Give this to [`Group::on_durable`] once `vote` and `entries` are on stable storage.
     pub number: u64,
-    /// Replaces the vote of before.
+    /// Replaces the stored vote.
     pub vote: Option<Vote>,
-    /// An entry whose index is there already replaces it and all behind it.
+    /// An entry with an existing index replaces that entry and all later ones.
     pub entries: Vec<Entry>,
-    /// The state must become that of a checkpoint as of here, and the log begin behind it.
+    /// Install the checkpoint at this position; the log continues after it.
     pub install: Option<Base>,
     pub messages: Vec<Envelope>,
     /// To be applied, in order.
     pub committed: Vec<Entry>,
-    /// What the members are as of each of them that changes those. A restart that finds less of the
-    /// log decided needs every one.
+    /// The membership after each committed change. All must be logged, since a restart may find a
+    /// lower decided index.
     pub members: Vec<(Term, Index, Members)>,
-    /// Reads that were asked for with [`Group::read`]: what they need is applied once `Index` is.
+    /// Results of [`Group::read`]: the ticket, and the index that must be applied first.
     pub reads: Vec<(u64, Index)>,
 }
 
@@ -93,16 +93,16 @@ impl Work {
     }
 }
 
-/// A proposal, or a change of members, was not taken.
+/// Why a proposal or membership change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Somebody else leads, if it is known who.
+    /// Carries the leader, if known.
     NotLeader(Option<NodeId>),
     /// Too much is not committed yet, or leadership is being handed over.
     Busy,
 }
 
-/// A start, or a message, that cannot be.
+/// An invalid initial state or message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupError(pub String);
 

@@ -1,10 +1,9 @@
-//! Backoff of a link that broke, or could not be made. It is tried again at once, then after twice
-//! as long each time, up to a bound, so that a node that is away costs nothing and one that is back
-//! is found soon.
+//! Exponential backoff for reconnects, with an immediate first retry. The delay is capped, so an
+//! absent peer costs little and a returning peer is found soon.
 
 const FIRST_NS: u64 = 10_000_000;
 const LONGEST_NS: u64 = 1_000_000_000;
-/// A link that has held so long starts anew.
+/// A link that lasts this long resets the delay.
 const HELD_NS: u64 = 10_000_000_000;
 
 #[derive(Clone, Debug, Default)]
@@ -14,13 +13,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The link stands.
+    /// The link is established.
     pub fn on_made(&mut self, now_ns: u64) {
         self.made_ns = Some(now_ns);
     }
 
-    /// It broke, or was not made. Returns when to try; `chance` spreads nodes that lost the same
-    /// peer over up to half of the delay.
+    /// Returns the time of the next attempt. The random `chance` adds up to half the delay as
+    /// jitter, to spread out nodes that lost the same peer.
     pub fn on_failed(&mut self, now_ns: u64, chance: u64) -> u64 {
         let held = self.made_ns.take().is_some_and(|since_ns| now_ns >= since_ns + HELD_NS);
         if held {

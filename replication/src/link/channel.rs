@@ -1,5 +1,5 @@
-//! What the encryption under a connection says of it (`docs/adr/0048`). Plain data: TLS itself is
-//! the runtime's.
+//! The properties of a connection's TLS session (`docs/adr/0048`). Plain data: the runtime
+//! implements TLS.
 
 use sha2::{Digest, Sha256};
 
@@ -9,10 +9,10 @@ use crate::fault::{Fault, is_planted};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint(pub [u8; 32]);
 
-/// What a node has shown in its handshake.
+/// The identity that a node presented in its handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credential {
-    /// A key of its own making. Only a pin in the roster says whose it is.
+    /// A self-generated key. Only a pin in the roster ties it to a node.
     Key(Fingerprint),
     /// A certificate of a trusted CA.
     Certificate,

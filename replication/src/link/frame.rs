@@ -30,12 +30,11 @@ pub struct Frame<'a> {
     pub payload: &'a [u8],
 }
 
-/// A message that has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Received<'a> {
     pub shard: ShardId,
     pub payload: &'a [u8],
-    /// The payload of one that came in parts. It can be kept without a copy.
+    /// The buffer of a reassembled message, which can be kept without a copy.
     pub block: Option<&'a Bytes>,
 }
 
@@ -51,8 +50,7 @@ impl FrameWriter {
         FrameWriter { seed, next: 0 }
     }
 
-    /// Appends a message to `out`, in parts if it is a long one. One beyond [`MESSAGE_BYTES_MAX`]
-    /// is a fault of the caller's.
+    /// Appends a message to `out`, in parts if long. Panics above [`MESSAGE_BYTES_MAX`].
     pub fn write(&mut self, frame: Frame<'_>, out: &mut Vec<u8>) {
         let Frame { shard, mut payload } = frame;
         assert!(payload.len() <= MESSAGE_BYTES_MAX, "{} bytes", payload.len());
@@ -64,7 +62,7 @@ impl FrameWriter {
         self.write_one([MESSAGE, 0], Frame { shard, payload }, out);
     }
 
-    /// Appends a part of a message of so many bytes. [`FrameWriter::write`] appends the last one.
+    /// Appends a non-final part of a message. [`FrameWriter::write`] appends the last one.
     pub fn write_part(&mut self, part: Frame<'_>, message_bytes: usize, out: &mut Vec<u8>) {
         assert!(part.payload.len() <= FRAME_BYTES_MAX, "{} bytes", part.payload.len());
         self.write_one([PART, (usize::BITS - message_bytes.leading_zeros()) as u8], part, out);
@@ -90,7 +88,7 @@ impl FrameWriter {
     }
 }
 
-/// Reads frames from bytes that come in any pieces. After an error it gives nothing more.
+/// Parses frames from an arbitrarily fragmented stream. An error is permanent.
 #[derive(Clone, Debug)]
 pub struct FrameReader {
     seed: u32,
@@ -110,14 +108,14 @@ impl FrameReader {
         FrameReader { seed, next: 0, bytes, used: 0, parts, joined: None, failed: None }
     }
 
-    /// Takes what was received. What is kept is never more than a message and this.
+    /// Buffers received bytes. At most one message plus `bytes` is held.
     pub fn receive(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.used);
         self.used = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The least length of the message that has begun to come.
+    /// A lower bound on the length of the partly received message.
     pub fn awaited_bytes(&self) -> usize {
         let head = self.bytes[self.used..].first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
         head as usize + self.parts.len()
@@ -146,7 +144,7 @@ impl FrameReader {
                 return Ok(Some(Received { shard, payload: &self.bytes[range], block: None }));
             }
             if self.parts.is_empty() {
-                // To grow would copy all that has come. Pages are not used before they are filled.
+                // Reserve now to avoid copying later. Untouched pages cost no memory.
                 let most_bytes = 1usize.checked_shl(size.into()).unwrap_or(usize::MAX);
                 let _ = self.parts.try_reserve_exact(most_bytes.min(MESSAGE_BYTES_MAX));
             }
@@ -158,7 +156,7 @@ impl FrameReader {
         }
     }
 
-    /// Where the next frame's payload lies, if it is here whole and sound.
+    /// The range of the next frame's payload, if complete and valid.
     fn check(&self) -> Result<Option<std::ops::Range<usize>>, LinkError> {
         let rest = &self.bytes[self.used..];
         let Some(head) = rest.first_chunk::<FRAME_HEAD_BYTES>() else { return Ok(None) };

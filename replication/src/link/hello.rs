@@ -39,11 +39,11 @@ use crate::fault::{Fault, is_planted};
 use crate::version::{NotApplied, Version, Versions};
 
 pub const HELLO_BYTES: usize = 128;
-/// What every version begins with, so that each can say to another what is wrong.
+/// The prefix common to all versions, so that any two can report a mismatch.
 pub const FIRST_BYTES: usize = 100;
-/// Its checksum is behind each of these.
+/// Each range is followed by its checksum.
 const CHECKED: [Range<usize>; 2] = [0..96, FIRST_BYTES..HELLO_BYTES - 4];
-/// The first version that says more.
+/// The first protocol version with the full hello.
 const WHOLE_SINCE: u16 = 3;
 
 /// What follows the hellos.
@@ -70,29 +70,29 @@ impl Purpose {
     }
 }
 
-/// The core that is spoken to, where it is not known yet how many there are.
+/// The target core while the peer's core count is unknown.
 pub const CORE_UNKNOWN: u16 = u16::MAX;
 
-/// The identity of a data directory, made with it: never the same for two. Zeros are none.
+/// The unique ID of a data directory, assigned at creation. Zeros mean none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DirectoryId(pub [u8; 16]);
 
-/// Said where none is to be told, or to be taken for the right one.
+/// A placeholder that reveals no directory and matches none.
 const NO_DIRECTORY: DirectoryId = DirectoryId([0xff; 16]);
 
-/// Why there is no link, as one side says it. Older programs know of the first two alone, and take
-/// the others for no notice.
+/// The sender's reason for refusing a link. Older binaries know only the first two variants, and
+/// read the rest as `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Notice {
     #[default]
     None,
-    /// The node that this is said to was removed from the cluster.
+    /// The receiver was removed from the cluster.
     Removed,
-    /// Another process with the directory of the node that this is said to is linked here.
+    /// Another process with the receiver's directory is linked to the sender.
     OtherProcess,
-    /// The directory of the node that says this is older than what it had confirmed.
+    /// The sender's directory has lost entries that it had acknowledged.
     Outdated,
-    /// The roster pins another key for the node that this is said to.
+    /// The roster pins another key for the receiver.
     OtherKey,
 }
 
@@ -103,7 +103,7 @@ impl Notice {
     }
 }
 
-/// What one side says of itself, and whom it means.
+/// The handshake message: the sender's identity and settings, and the intended receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub purpose: Purpose,
@@ -111,48 +111,45 @@ pub struct Hello {
     pub cluster: [u8; 16],
     pub node: u64,
     pub core: u16,
-    /// How many cores that node has.
+    /// The sender's core count.
     pub cores: u16,
     pub to_node: u64,
     pub to_core: u16,
     /// Which of the links between the two nodes this is.
     pub link: u16,
-    /// Of the connection, by this side.
+    /// The sender's number for this connection.
     pub number: u64,
-    /// Over how many shards that node spreads the keys: all do the same.
+    /// The shard count, which must be equal on all nodes.
     pub shards: u16,
-    /// Where that node keeps what it has promised and acknowledged.
+    /// The sender's data directory, which holds its votes and acknowledged entries.
     pub directory: DirectoryId,
-    /// The directory that the other node had when they first met, if they have.
+    /// The receiver's directory at first contact, if any.
     pub known_by: Option<DirectoryId>,
-    /// How often a survivor has gone on alone: those that it left behind are of an older one.
+    /// The number of forced quorums. Excluded nodes have a lower epoch.
     pub epoch: u8,
     pub notice: Notice,
-    /// For how long that node votes for nobody else once it has heard of a leader: leases rest on
-    /// it.
+    /// How long the sender withholds votes after a leader's message. Leases depend on it.
     pub election_timeout_ms: u16,
-    /// What the cluster began with: the same on all nodes.
+    /// The cluster's initial version, equal on all nodes.
     pub founded: Version,
-    /// What that node's program applies, and what it has to: see [`crate::version`].
+    /// The sender's supported versions, and its cluster version: see [`crate::version`].
     pub applied: Versions,
     pub version: Version,
-    /// Of the node that speaks, and the last one of the other that it knows of.
+    /// The sender's current start, and the receiver's last start known to the sender.
     pub start: Start,
     pub known_start: KnownStart,
 }
 
-/// What both sides hold to.
+/// The negotiated parameters of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agreed {
     pub version: u16,
-    /// Checksums of what this side sends and of what it receives begin with these, so that no frame
-    /// of another link passes.
+    /// Checksum seeds for each direction, so that frames of another link are rejected.
     pub send_seed: u32,
     pub receive_seed: u32,
 }
 
 impl Hello {
-    /// What a core of a node with so many says to begin with.
     pub fn new(
         cluster: [u8; 16],
         (node, core, cores): (u64, u16, u16),
@@ -188,22 +185,22 @@ impl Hello {
         }
     }
 
-    /// What one with another token is told: who refuses it, and nothing that it could make use of.
+    /// The reply to a peer with a wrong token: names this node, but reveals nothing exploitable.
     pub fn to_stranger(&self) -> Hello {
         let (directory, start) = (NO_DIRECTORY, Start::UNSAID);
         let known_start = KnownStart::default();
         Hello { cluster: [0; 16], directory, known_by: None, start, known_start, ..*self }
     }
 
-    /// What a second process is told that comes with a copy of a directory. The directory that the
-    /// other side is said to be known by is no one's: older programs take that for the reason.
+    /// The reply to a second process running on a copy of a directory. `known_by` matches no
+    /// directory, which older binaries report as the reason.
     pub fn to_twin(&self) -> Hello {
         let known_by = Some(NO_DIRECTORY);
         Hello { notice: Notice::OtherProcess, known_by, ..*self }
     }
 
-    /// What a node says whose own directory is older than what it had confirmed. Older programs
-    /// refuse it for the directory that it names.
+    /// Announces that this node's directory has lost acknowledged entries. Older binaries refuse it
+    /// as a directory mismatch.
     pub fn to_warn_of_this_node(&self) -> Hello {
         Hello { notice: Notice::Outdated, directory: NO_DIRECTORY, ..*self }
     }
@@ -239,7 +236,7 @@ impl Hello {
         out
     }
 
-    /// Reads what has come of a hello; `None` as long as more of it is to come.
+    /// Parses a hello; `None` while it is incomplete.
     pub fn read(bytes: &[u8]) -> Result<Option<Hello>, LinkError> {
         let Some(first) = bytes.first_chunk() else { return Ok(None) };
         let hello = Hello::decode_first(first)?;
@@ -268,7 +265,7 @@ impl Hello {
         })
     }
 
-    /// What all versions say.
+    /// Decodes the prefix common to all versions.
     pub fn decode_first(bytes: &[u8; FIRST_BYTES]) -> Result<Hello, LinkError> {
         let sound = is_sound(bytes, 0);
         let purpose = Purpose::of(bytes).filter(|_| sound).ok_or(LinkError::NoHello)?;
@@ -304,8 +301,8 @@ impl Hello {
         })
     }
 
-    /// Whether this side, which says `self`, talks to who says `other`; the newest version that
-    /// both speak.
+    /// Validates the peer's hello against this node's, and picks the newest common protocol
+    /// version.
     pub fn agree(&self, other: &Hello) -> Result<Agreed, LinkError> {
         if other.purpose != self.purpose {
             return Err(LinkError::NoHello);
@@ -332,13 +329,13 @@ impl Hello {
         {
             return Err(LinkError::KnownByOther { node: other.node });
         }
-        // Of another directory it says nothing.
+        // `known_start` is meaningless if it refers to another directory.
         let knows_this = other.known_by.is_none_or(|known| known == self.directory);
         if knows_this && other.known_start.passes(self.start) && !is_planted(Fault::StartsUnchecked)
         {
             return Err(LinkError::StartedSince { node: other.node });
         }
-        // As many as the larger node has cores: each has its place at both.
+        // There is one link per core of the larger node.
         if other.link != self.link || other.link >= self.cores.max(other.cores) {
             return Err(LinkError::OtherLink { link: other.link });
         }
@@ -374,8 +371,8 @@ impl Hello {
         }
     }
 
-    /// Whether each side's program applies what the other has of the cluster, and both have begun
-    /// with the same: entries of one must mean something to the other.
+    /// Checks that each binary supports the other node's cluster version, and that the initial
+    /// versions match, so that both can read each other's entries.
     pub fn check_versions(&self, other: &Hello) -> Result<(), LinkError> {
         let node = other.node;
         if is_planted(Fault::VersionsUnchecked) {
@@ -401,8 +398,8 @@ fn is_sound(bytes: &[u8], part: usize) -> bool {
     crc32c::crc32c(&bytes[checked.clone()]).to_le_bytes() == bytes_at(bytes, checked.end)
 }
 
-/// Both hellos, sender's first, without their own checksums: behind one the checksum of all before
-/// is the same whatever that says.
+/// The CRC of both hellos, sender's first. Their own checksums are excluded, since the CRC of data
+/// followed by its CRC is constant.
 fn seed(from: &[u8; HELLO_BYTES], to: &[u8; HELLO_BYTES]) -> u32 {
     let parts = [from, to].into_iter().flat_map(|hello| CHECKED.map(|part| &hello[part]));
     parts.fold(0, crc32c::crc32c_append)

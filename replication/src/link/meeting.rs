@@ -35,18 +35,17 @@ const VERSION: u16 = 3;
 pub const QUESTION_BYTES: usize = FIRST_BYTES;
 const CHECKED_BYTES: usize = QUESTION_BYTES - 4;
 const ADDRESS_END: usize = 64;
-/// Of an answer: more is none.
 pub const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// A machine wants to be a node of the cluster.
+/// A machine's request to join the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Question {
     pub cluster: [u8; 16],
     pub directory: DirectoryId,
     pub shards: u16,
-    /// Where others reach it.
+    /// The machine's peer address.
     pub address: SocketAddr,
-    /// What it was started with; 0 if it is of an older program.
+    /// 0 from an older binary.
     pub election_timeout_ms: u16,
     pub applied: Versions,
     pub means: Means,
@@ -61,22 +60,22 @@ pub struct Means {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Not yet, for this reason.
+    /// Retry later, for this reason.
     Wait(String),
     Welcome(Welcome),
-    /// Its id: it was asked for that alone.
+    /// The cluster ID, if only that was requested.
     Cluster([u8; 16]),
     /// Ask again once the archive with these settings can be read.
     TryArchive(Vec<u8>),
 }
 
-/// What a node starts with.
+/// The initial configuration of an admitted node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
     pub node: NodeId,
     pub epoch: u8,
     pub shards: u16,
-    /// What the cluster began with.
+    /// The cluster's initial version.
     pub founded: Version,
     pub founders: Vec<NodeId>,
     pub lost: Vec<NodeId>,
@@ -120,7 +119,7 @@ impl Question {
 }
 
 impl Question {
-    /// Why who asks is not heard where this token is another one; `own` is who says so.
+    /// The refusal for a token mismatch, if any. `own` names the refusing node.
     pub fn differs_in_token(&self, cluster: [u8; 16], own: &str) -> Option<String> {
         (self.cluster != cluster).then(|| {
             format!(
@@ -130,7 +129,7 @@ impl Question {
         })
     }
 
-    /// Why who asks cannot be a node beside those that were started with this election timeout.
+    /// The refusal for an election timeout mismatch, if any.
     pub fn differs_in_timeout(&self, own_ms: u16) -> Option<String> {
         let asked_ms = self.election_timeout_ms;
         (asked_ms != own_ms).then(|| {
@@ -143,8 +142,7 @@ impl Question {
 }
 
 impl Question {
-    /// Why who asks cannot be a node beside one that was started with so many shards, if either
-    /// was.
+    /// The refusal for a shard count mismatch, if both sides specify a count.
     pub fn differs_in_shards(&self, own: u16) -> Option<String> {
         let asked = self.shards;
         (asked != own && asked > 0 && own > 0).then(|| {
@@ -155,7 +153,7 @@ impl Question {
         })
     }
 
-    /// Why who asks cannot be a node of a cluster of this version.
+    /// The refusal for a binary that does not support `version`, if any.
     pub fn lacks_version(&self, version: Version) -> Option<String> {
         let checked = NotApplied::check(self.applied, version);
         checked.err().map(|error| {

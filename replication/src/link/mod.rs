@@ -1,17 +1,17 @@
 //! A link between a core of this node and one of another: one connection that carries the messages
 //! of every group the two share. Sans-IO: bytes in, frames out, and the reverse.
 //!
-//! - [`channel`]: what the encryption under a link says of the other side.
-//! - [`proof`]: both sides have the cluster's token, which neither says.
-//! - [`hello`]: who speaks to whom, in which version; a stranger is refused.
-//! - [`start`]: which start of a node's directory it is that speaks.
-//! - [`frame`]: a message of a group as it lies in the stream, and how it is read.
-//! - [`meeting`]: what a machine says that is no node yet.
-//! - [`outbox`]: what waits to be sent, within a bound.
+//! - [`channel`]: the peer's TLS identity.
+//! - [`proof`]: mutual authentication without sending the cluster token.
+//! - [`hello`]: the handshake, which checks identities and versions.
+//! - [`start`]: detection of stale or copied directories.
+//! - [`frame`]: message framing.
+//! - [`meeting`]: the join protocol.
+//! - [`outbox`]: the bounded send queue.
 //! - [`backoff`]: when a broken link is tried again.
 //!
-//! A link may drop a message, and loses what was under way when it breaks: groups send again. It
-//! never delivers one twice or changed. Those of one shard keep their order, except heartbeats.
+//! A link may drop a message, and loses those in flight when it breaks: groups send again. It never
+//! delivers one twice or changed. Those of one shard keep their order, except heartbeats.
 
 pub mod backoff;
 pub mod channel;
@@ -29,104 +29,101 @@ use crate::version::{NotApplied, Version};
 /// Versions of the protocol that this program speaks.
 pub const VERSIONS: std::ops::RangeInclusive<u16> = 3..=4;
 
-/// The first one in which a short message may stand between the parts of a long one.
+/// The first version that allows a short message between the parts of a long one.
 pub const VERSION_OF_PASSING: u16 = 4;
 
-/// Longest payload of a frame: what claims to be longer is damage or no frame. Groups cut what they
-/// send to a fraction of it where they can; an entry that is longer goes in parts.
+/// Longest frame payload; a larger length means corruption. Groups keep their messages far smaller
+/// where possible, and a longer entry is sent in parts.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// A long message leaves in sends of this length: to copy and seal one takes about a millisecond.
 pub const PART_BYTES: usize = 1 << 20;
 
-/// Longest message: one entry as long as the log takes, and what is around it.
+/// The longest log entry plus message overhead.
 pub const MESSAGE_BYTES_MAX: usize = crate::log::limits::PAYLOAD_BYTES_MAX + FRAME_BYTES_MAX;
 
-/// Bytes that wait on a link or are being sent; a message beyond them is dropped, unless nothing
-/// else waits (it may be longer than this), and the group
-/// hears that its peer is slow by getting no answer.
+/// Limit on a link's queued and in-flight bytes. Further messages are dropped, which the group sees
+/// as a missing reply. An empty link accepts one message of any length.
 pub const LINK_BYTES_MAX: usize = 32 << 20;
 
-/// Most cores of a node: what says otherwise is no node. Between two nodes there are as many links
-/// as the larger has cores, link k between core k modulo its number of cores of each.
+/// Most cores of a node: a hello with more is invalid. Between two nodes there are as many links as
+/// the larger has cores, link k between core k modulo its number of cores of each.
 pub const CORES_MAX: u16 = 1024;
 
-/// Why a link was given up. All of it is the other side's doing, or the network's.
+/// Why a link was refused or closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkError {
-    /// It does not begin as a link does: no node of ours.
+    /// The peer sent no valid hello, so it is not a Quoring node.
     NoHello,
-    /// It has another token; of a machine that asks to become a node there is no number.
+    /// The peer has another token. `node` is `None` for a joining machine.
     OtherCluster { node: Option<u64> },
-    /// It has not the token of this cluster, or who asks to become a node has not.
+    /// The peer's proof does not match this cluster's token.
     OtherToken { node: Option<u64> },
-    /// It does not prove that it has the token.
+    /// The peer sent no proof of the token.
     Unproven { node: Option<u64> },
-    /// It speaks without encryption, although its program or the cluster's version has it.
+    /// The peer uses plaintext, although its binary or the cluster version has encryption.
     Plain { node: Option<u64> },
-    /// That node has another key than the one that the roster pins.
+    /// The peer's key differs from its pin in the roster.
     OtherKey { node: u64 },
-    /// That node's roster pins another key for this one.
+    /// The peer's roster pins another key for this node.
     KnownByOtherKey { node: u64 },
-    /// It is of another cluster, whatever the tokens are.
+    /// The peer belongs to another cluster, regardless of tokens.
     OtherFoundation { node: u64 },
-    /// It is meant for this node, which is another.
+    /// The peer expected node `wanted` at this address.
     NotForMe { wanted: u64 },
-    /// Another node than the one that was meant.
+    /// The peer is not the expected node.
     OtherNode { node: u64 },
-    /// Another link than the one that was meant, or one that two such nodes do not have.
+    /// The link number is unexpected or out of range.
     OtherLink { link: u16 },
-    /// This node does not know of it.
     UnknownNode { node: u64 },
-    /// It connected here, but the node with the lower id is who connects.
+    /// The peer connected, but only the node with the lower ID may.
     WrongWay { node: u64 },
     /// The versions that the other side speaks.
     NoCommonVersion { least: u16, most: u16 },
     /// Two nodes go by one id, or one talks to itself.
     SameNode { node: u64 },
-    /// That node spreads the keys over another number of shards than this one does.
+    /// The peer has another shard count.
     OtherShards { node: u64, shards: u16, own: u16 },
-    /// That node has another election timeout than this one.
+    /// The peer has another election timeout.
     OtherTimeout { node: u64, timeout_ms: u16, own_ms: u16 },
-    /// That node says that this one was removed from the cluster.
+    /// The peer reports that this node was removed from the cluster.
     Removed { node: u64 },
-    /// That node was removed from the cluster.
+    /// The peer was removed from the cluster.
     RemovedNode { node: u64 },
-    /// That node's program does not apply the version of the cluster that this node has.
+    /// The peer's binary does not support this node's cluster version.
     CannotApply { node: u64, error: NotApplied },
-    /// This node's program does not apply the version of the cluster that that node has.
+    /// This binary does not support the peer's cluster version.
     MustApply { node: u64, error: NotApplied },
-    /// That node's directory was made for a cluster that begins with another version.
+    /// The peer's directory has another initial cluster version.
     OtherBeginning { node: u64, founded: Version, own: Version },
-    /// One of the two was left behind when a survivor went on alone.
+    /// One of the two nodes was excluded by a forced quorum.
     OtherEpoch { node: u64, epoch: u8, own: u8 },
-    /// That node was known by another data directory.
+    /// The peer's data directory has changed since first contact.
     OtherDirectory { node: u64 },
-    /// That node knows this one by another data directory.
+    /// The peer knows this node by another data directory.
     KnownByOther { node: u64 },
-    /// That node's directory has been started more often than it says: it is an old one, or a copy.
+    /// A later start of the peer is known, so its directory is stale or a copy.
     EarlierStart { node: u64 },
-    /// That node knows of a start of this one's directory that this directory does not have.
+    /// The peer knows a start of this node that this directory lacks.
     StartedSince { node: u64 },
-    /// Another process with that node's directory is linked here. It has just said something.
+    /// Another process with the peer's directory is linked here, and was just active.
     Twin { node: u64 },
-    /// The same, unless that process is no more and this has not been noticed.
+    /// Like `Twin`, but the other process may have died unnoticed.
     PerhapsTwin { node: u64 },
-    /// That node is linked with another process with this one's directory.
+    /// The peer is linked to another process with this node's directory.
     TwinLinked { node: u64 },
-    /// That node says that its directory is older than what it had confirmed.
+    /// The peer reports that its directory has lost acknowledged entries.
     Outdated { node: u64 },
-    /// By which directory that node is known cannot be written down.
+    /// The peer's directory ID could not be stored.
     NotNoted { node: u64 },
-    /// A frame's length cannot be.
+    /// A frame or message exceeds its length limit.
     TooLong { bytes: usize },
     /// A frame's checksum is wrong, or it is not the next one.
     Damaged,
 }
 
 impl LinkError {
-    /// One of the two has not the directory, the settings or the program that it should have: an
-    /// operator has to do something.
+    /// Whether either node has a wrong directory, setting or binary.
     pub fn needs_operator(&self) -> bool {
         matches!(
             self,
@@ -155,7 +152,7 @@ impl LinkError {
         )
     }
 
-    /// It belongs to nodes that join or move, and ends by itself.
+    /// Whether the error is transient, as when nodes join or change address.
     pub fn is_passing(&self) -> bool {
         matches!(self, LinkError::OtherNode { .. } | LinkError::WrongWay { .. })
     }
@@ -207,7 +204,7 @@ impl std::fmt::Display for LinkError {
 }
 
 impl LinkError {
-    /// An operator has to act.
+    /// Formats the errors that need an operator.
     fn say_what_to_do(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::OtherFoundation { node } => write!(
@@ -301,7 +298,7 @@ impl LinkError {
     }
 }
 
-/// The ways out for who has an old directory, or a copy.
+/// The remedies for a stale or copied directory.
 const OLD_DIRECTORY: &str = "Restart it with its latest data directory. If that is lost, remove \
                              the node (quoring-ctl remove-node) and start it with an empty \
                              directory and --join. To inspect the old one: quoring-ctl detach \

@@ -1,6 +1,6 @@
-//! The send queue of a link: the frames of a turn go out as one send, and while one is under way
+//! The send queue of a link: the frames of a turn go out as one send, and while one is in flight
 //! the next ones collect. A long message is framed a part at a time, as the socket takes it.
-//! Heartbeats and the messages of other shards pass it, so no lease ends while it is on its way.
+//! Heartbeats and the messages of other shards overtake it, so no lease expires meanwhile.
 
 use std::collections::VecDeque;
 
@@ -17,10 +17,10 @@ pub struct Outbox {
     waiting: Vec<u8>,
     /// The other side understands a message between the parts of another one.
     allows_passing: bool,
-    /// Behind `waiting`: a long message, and what must not pass it.
+    /// Sent after `waiting`: a long message, and the messages that must not overtake it.
     unframed: VecDeque<Piece>,
     unframed_bytes: usize,
-    /// Of those, in one send. The simulators make it small.
+    /// Bytes of `unframed` per send. The simulators make it small.
     pub part_bytes: usize,
     in_flight_bytes: usize,
     /// Messages that found no room.
@@ -105,7 +105,7 @@ impl Outbox {
         !is_full
     }
 
-    /// What is to be sent now; nothing while the last send is under way.
+    /// The next bytes to send; `None` while a send is in flight.
     pub fn take(&mut self) -> Option<Vec<u8>> {
         if self.in_flight_bytes > 0 {
             return None;
@@ -139,7 +139,7 @@ impl Outbox {
         }
     }
 
-    /// All of what [`Outbox::take`] gave is with the kernel. Its buffer comes back for the next.
+    /// Completes the send from [`Outbox::take`], and reuses its buffer.
     pub fn on_sent(&mut self, mut buffer: Vec<u8>) {
         self.in_flight_bytes = 0;
         if self.waiting.is_empty() {

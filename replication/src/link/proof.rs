@@ -32,20 +32,20 @@ use super::LinkError;
 use super::channel::Binding;
 use super::hello::{DirectoryId, FIRST_BYTES};
 
-/// As much as every version of a link says first: each reads it, and sees that it is another thing.
+/// As long as a hello's common prefix, so that every version reads it whole and sees the mismatch.
 pub const GREETING_BYTES: usize = FIRST_BYTES;
 const CHECKED_BYTES: usize = GREETING_BYTES - 4;
 pub const PROOF_BYTES: usize = 32;
-/// Of who calls: under its newest key and those before; where these are fewer, under that again.
+/// The caller sends one proof per key, newest first, padded with repeats of the newest.
 pub const PROOFS_BYTES: usize = KEYS_MAX * PROOF_BYTES;
-/// Tokens that hold at once: the one to replace, the new one, and others given by mistake.
+/// Tokens valid at once: the old one, the new one, and any given by mistake.
 const KEYS_MAX: usize = 4;
 const VERSION: u16 = 1;
 
-/// Said in place of a proof: the other side's was wrong.
+/// Sent instead of a proof if the peer's proof was wrong.
 pub const REFUSAL: [u8; PROOF_BYTES] = [0; PROOF_BYTES];
 
-/// Said behind a proof by who wants to know the cluster's id alone.
+/// Sent after a proof to request only the cluster ID.
 pub const ONLY_ASKS: [u8; FIRST_BYTES] = {
     let mut bytes = [0; FIRST_BYTES];
     let magic = b"QUORWHOM";
@@ -57,14 +57,14 @@ pub const ONLY_ASKS: [u8; FIRST_BYTES] = {
     bytes
 };
 
-/// Of PBKDF2: some 20 ms, once a start with a token.
+/// PBKDF2 rounds: about 20 ms, once per start with a token.
 pub const ROUNDS: u32 = 100_000;
 
-/// What is known of a token where that is not needed itself: a secret too.
+/// A key derived from a token, and used in its place. Also secret.
 #[derive(Clone, Copy, Eq)]
 pub struct Key(pub [u8; 32]);
 
-/// In a time that does not tell where two keys differ.
+/// Compares in constant time.
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {
         self.0.iter().zip(other.0).fold(0, |all, (own, other)| all | (own ^ other)) == 0
@@ -77,11 +77,11 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// What a node has of the cluster's token, and of those before until all nodes have the newest.
+/// The key of the current token, and earlier keys until all nodes have rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keys {
     pub newest: Key,
-    /// The last one first.
+    /// Newest first.
     pub before: [Option<Key>; KEYS_MAX - 1],
 }
 
@@ -92,7 +92,7 @@ impl From<Key> for Keys {
 }
 
 impl Keys {
-    /// The newest first. `None`: they are too many, or none.
+    /// Takes keys newest first. `None` if there are none or too many.
     pub fn of(keys: impl IntoIterator<Item = Key>) -> Option<Keys> {
         let mut keys = keys.into_iter();
         let mut all = Keys::from(keys.next()?);
@@ -100,12 +100,12 @@ impl Keys {
         keys.next().is_none().then_some(all)
     }
 
-    /// With another one as the newest. `None`: there are too many before it.
+    /// Rotates to `newest`. `None` if that makes too many keys.
     pub fn replaced_by(&self, newest: Key) -> Option<Keys> {
         Keys::of(std::iter::once(newest).chain(self.all().filter(|key| *key != newest)))
     }
 
-    /// Whether not all nodes have shown yet that they have the newest.
+    /// Whether some node has yet to prove the newest key.
     pub fn is_being_replaced(&self) -> bool {
         self.before[0].is_some()
     }
@@ -125,14 +125,13 @@ impl Keys {
     }
 }
 
-/// What the nodes of a cluster prove to have.
+/// The secret that a cluster's nodes prove.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// The token.
     #[default]
     Token,
-    /// The cluster's id, which is a plain hash of the token: programs before made it so, and speak
-    /// without proofs.
+    /// The cluster ID, a plain hash of the token. Older binaries created such clusters, and send no
+    /// proofs.
     HashedId,
 }
 
@@ -142,7 +141,7 @@ impl Key {
         Key::derive(token, b"quoring: token of a cluster")
     }
 
-    /// The same of the id of a cluster where that is a hash of its token.
+    /// The key for [`Kind::HashedId`].
     pub fn of_hashed_id(cluster: [u8; 16]) -> Key {
         Key::derive(&cluster, b"quoring: hashed id of a cluster")
     }
@@ -153,7 +152,7 @@ impl Key {
         Key(key)
     }
 
-    /// Of parts whose lengths the label decides.
+    /// The label must determine the parts' lengths.
     fn mac(&self, label: &[u8; 16], parts: &[&[u8]]) -> Hmac<Sha256> {
         let mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
         parts.iter().fold(mac.chain_update(label), |mac, part| mac.chain_update(part))
@@ -163,20 +162,20 @@ impl Key {
         self.mac(label, parts).finalize().into_bytes().into()
     }
 
-    /// A nonce of who never names the same occasion twice: without the key it cannot be foreseen.
+    /// A nonce that is unpredictable without the key. `occasion` must never repeat.
     pub fn nonce(&self, occasion: &[u8]) -> [u8; 32] {
         self.number(b"quoring nonce   ", &[occasion])
     }
 
-    /// What a core says to another one of its process of a connection whose other side has proven
-    /// itself: it never leaves the process, and nobody else can say it.
+    /// An unforgeable tag that vouches for an authenticated connection when it moves to another
+    /// core. It never leaves the process.
     pub fn seal(&self, first: &[u8; FIRST_BYTES], proof: &[u8; PROOF_BYTES]) -> [u8; 32] {
         self.number(SEAL, &[first, proof])
     }
 }
 
-/// The id of a cluster that these found: chance, as the identities of their directories are, and
-/// the same whoever forms it.
+/// Derives the cluster ID from the founders' random directory IDs, so every founder computes the
+/// same value.
 pub fn id_of_founders(directories: impl Iterator<Item = DirectoryId>) -> [u8; 16] {
     let hash = directories.fold(Sha256::new(), |hash, DirectoryId(id)| hash.chain_update(id));
     bytes_at(&hash.finalize(), 0)
@@ -230,7 +229,7 @@ impl Greeting {
         out
     }
 
-    /// `None`: these bytes are something else.
+    /// `None` if the bytes are not a greeting.
     pub fn decode(side: Side, bytes: &[u8; GREETING_BYTES]) -> Option<Greeting> {
         let (checked, checksum) = bytes.split_at(CHECKED_BYTES);
         let sound = crc32c::crc32c(checked).to_le_bytes() == *checksum;
@@ -253,14 +252,14 @@ fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     std::array::from_fn(|place| bytes[at + place])
 }
 
-/// Takes what has come whole from the front.
+/// Removes the first `N` bytes, once all have arrived.
 pub fn take<const N: usize>(received: &mut Vec<u8>) -> Option<[u8; N]> {
     let first = *received.first_chunk()?;
     received.drain(..N);
     Some(first)
 }
 
-/// Both greetings, as they were said, and what this side can prove.
+/// The transcript of both greetings, and this side's keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Exchange {
     pub keys: Keys,
@@ -271,7 +270,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// What the caller says.
+    /// The caller's proofs.
     pub fn proofs(&self) -> [u8; PROOFS_BYTES] {
         let keys = self.keys.all().chain(std::iter::repeat(self.keys.newest));
         let mut out = [0; PROOFS_BYTES];
@@ -287,12 +286,12 @@ impl Exchange {
         self.keys.all().find(|key| proofs.iter().any(|proof| self.holds(*key, Side::Caller, proof)))
     }
 
-    /// What who is called answers, by a key that both sides have.
+    /// The called node's proof, under a shared key.
     pub fn answer(&self, key: Key) -> [u8; PROOF_BYTES] {
         self.proof(key, Side::Called)
     }
 
-    /// By which key of this side the answer is. Compares in constant time.
+    /// The key that verifies the called node's proof. Compares in constant time.
     pub fn key_of_called(&self, said: &[u8; PROOF_BYTES]) -> Option<Key> {
         self.keys.all().find(|key| self.holds(*key, Side::Called, said))
     }
@@ -310,25 +309,24 @@ impl Exchange {
     }
 }
 
-/// A node that calls another one of its cluster.
+/// The connecting side of the authentication.
 #[derive(Clone, Debug)]
 pub struct Caller {
     keys: Keys,
     own: Greeting,
-    /// What it has to say once it was greeted.
+    /// Sent with the proofs, after the peer's greeting.
     message: Vec<u8>,
     exchange: Option<Exchange>,
     binding: Option<Binding>,
 }
 
-/// What comes next of a call.
+/// The caller's next action.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// More has to come.
+    /// More input is needed.
     Wait,
     Say(Vec<u8>),
-    /// The other side has the token that this key is of. What is left of what has come is its
-    /// answer.
+    /// The peer has proved this key. The remaining input is its answer.
     Trusted(Key),
 }
 
@@ -337,17 +335,17 @@ impl Caller {
         Caller { keys, own, message, exchange: None, binding: None }
     }
 
-    /// The connection is encrypted. Comes before anything is read.
+    /// Binds the proofs to a TLS session. Call before `read`.
     pub fn bind(&mut self, binding: Binding) {
         self.binding = Some(binding);
     }
 
-    /// What the connection begins with.
+    /// The greeting that opens the connection.
     pub fn call(&self) -> Vec<u8> {
         self.own.encode(Side::Caller).to_vec()
     }
 
-    /// Reads on, and takes what it has read.
+    /// Advances the exchange, consuming bytes from `received`.
     pub fn read(&mut self, received: &mut Vec<u8>) -> Result<Step, LinkError> {
         let node = self.own.to_node;
         let Some(exchange) = &self.exchange else {
@@ -446,7 +444,7 @@ mod tests {
         assert_eq!(stranger.key_of_caller(&proofs), None);
     }
 
-    /// Node 1 calls node 2, which greets it so: what it makes of the answer, and what is left.
+    /// Node 1 calls node 2, which greets with `other`. Returns the last step and unread bytes.
     fn talk(caller: Keys, called: Keys, other: Greeting) -> Result<(Step, Vec<u8>), LinkError> {
         let mut caller = Caller::new(caller, greeting(1, 2, 3), b"message".to_vec());
         let call = *caller.call().first_chunk().unwrap();
@@ -474,7 +472,7 @@ mod tests {
         assert_eq!(talk(own, own, third), Err(LinkError::OtherNode { node: 3 }));
     }
 
-    /// Node by node the token is replaced: whoever has one in common talks by the newest such.
+    /// During a rolling token rotation, two nodes use their newest common key.
     #[test]
     fn two_sides_find_the_newest_key_that_both_have() {
         let (first, second, third) = (Key([1; 32]), Key([2; 32]), Key([3; 32]));

@@ -1,24 +1,23 @@
-//! The identity of one start of a node's directory. A directory counts its starts, durably and
-//! before anything is said in one, and each draws chance. So no two starts of a directory and its
-//! copies are the same, and others know which came first.
+//! Identifies one start of a data directory. Each start durably increments a counter before it
+//! contacts a peer, and draws a random number. So all starts of a directory and its copies differ,
+//! and peers can order them.
 
-/// A start. Programs that do not count say none.
+/// A start's counter and random number. Older binaries send zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Start {
     pub count: u32,
     pub chance: u32,
 }
 
-/// What a node says that it knows of another one's last start: enough for that one to see whether
-/// it was its own.
+/// A peer's last known start, shortened but sufficient for that peer to recognize.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KnownStart {
     count: u32,
     chance: u16,
 }
 
-/// The last starts of a directory, in order. A copy has those up to when it was made, and others
-/// behind them: however often it was started, it lacks those that the original has had since.
+/// A directory's latest starts, in order. However often a copy is started, it lacks the original's
+/// starts since the copy was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Starts(Vec<Start>);
 
@@ -40,8 +39,8 @@ impl Starts {
         self.0.iter().copied()
     }
 
-    /// Whether this start, which another node knows of, was one of a copy, or of the original if
-    /// this is one. Of starts before all that are kept nothing is known.
+    /// Whether a start that a peer knows belongs to another copy of this directory. False for
+    /// starts older than the retained history.
     pub fn lack(&self, known: KnownStart) -> bool {
         let is_kept = self.0.first().is_some_and(|first| first.count <= known.count);
         is_kept && !self.iter().any(|start| known == start.into())
@@ -55,8 +54,7 @@ impl Start {
         self.count > 0
     }
 
-    /// Whether who has had `known` before cannot take this for one that came later: the directory
-    /// is an old one, or a copy.
+    /// Whether this start cannot be `known` or a successor, so its directory is stale or a copy.
     pub fn is_behind(self, known: Start) -> bool {
         self.is_said() && self != known && self.count <= known.count
     }
@@ -78,7 +76,7 @@ impl From<Start> for KnownStart {
 }
 
 impl KnownStart {
-    /// Whether it came after, or beside, `own`, to which this is said.
+    /// Whether this start is later than the receiver's `own`, or a different one with equal count.
     pub fn passes(self, own: Start) -> bool {
         own.is_said() && self != own.into() && own.count <= self.count
     }

@@ -1,4 +1,4 @@
-//! Links: what arrives is what was sent, or nothing.
+//! Tests that a link delivers messages intact or not at all.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -40,7 +40,7 @@ fn two_nodes_agree_and_their_seeds_cross() {
     assert_eq!(left.version, right.version);
     assert_eq!((left.send_seed, left.receive_seed), (right.receive_seed, right.send_seed));
     assert_ne!(left.send_seed, left.receive_seed);
-    // What any byte says matters.
+    // Every byte of a hello affects the seeds.
     let other = Hello { number: 21, ..two };
     assert_ne!(one.agree(&other).unwrap().receive_seed, left.receive_seed);
 }
@@ -133,8 +133,7 @@ fn the_newest_common_version_is_spoken() {
     assert_eq!(old.agree(&new).unwrap().version, 3);
 }
 
-/// Each side says what its program applies, and what there is to apply; what they have in common
-/// counts, whichever is the newer one.
+/// Each binary must support the cluster version, whichever binary is newer.
 #[test]
 fn programs_that_apply_the_clusters_version_agree() {
     let (one, two) = hellos();
@@ -143,7 +142,7 @@ fn programs_that_apply_the_clusters_version_agree() {
     let raised = Hello { version: Version(2), ..newer };
     let error = not_applied(2, (1, 1));
     assert_eq!(raised.agree(&one), Err(LinkError::CannotApply { node: 1, error }));
-    // One that has not heard of it yet.
+    // A node that has not seen the raise yet.
     let behind = Hello { applied: range(1, 2), ..one };
     assert!(raised.agree(&behind).is_ok() && behind.agree(&raised).is_ok());
     let text = LinkError::CannotApply { node: 1, error }.to_string();
@@ -151,8 +150,8 @@ fn programs_that_apply_the_clusters_version_agree() {
     assert!(text.ends_with("Start a binary that supports 2 there"), "{text}");
 }
 
-/// A hello is read in pieces, an older one once its beginning is there, and what a later one says
-/// beside is part of what both checksums begin with.
+/// A hello may arrive in fragments. An older one is recognized from its prefix, and a newer one's
+/// extra fields enter the checksum seeds.
 #[test]
 fn hellos_of_other_versions_are_understood_as_far_as_needed() {
     let (one, two) = hellos();
@@ -245,7 +244,7 @@ fn a_length_beyond_the_bound_is_refused_before_it_is_waited_for() {
     assert_eq!(reader.read(), Err(LinkError::TooLong { bytes: u32::MAX as usize }));
 }
 
-/// An entry may be longer than a frame, and than what otherwise waits on a link.
+/// An entry may exceed both the frame limit and the queue limit.
 #[test]
 fn a_long_message_goes_in_parts() {
     let long: Vec<u8> = (0..LINK_BYTES_MAX + FRAME_BYTES_MAX / 2).map(|n| (n >> 7) as u8).collect();

@@ -1,20 +1,18 @@
-//! Up to where the replies of each shard may leave: what is committed, and past no transaction over
-//! several shards whose fate is open. Pure; one on each core, for the shards it owns.
+//! Tracks each shard's release point, up to which replies may be sent: the committed prefix before
+//! the first undecided cross-shard transaction. No I/O; each core tracks its own shards.
 //!
-//! - [`transaction`]: what the entries of one transaction say.
-//! - [`resolve`]: the same question after a crash, with all logs at hand.
-//! - [`takeover`]: the same for a node that leads from now on, with all its shards at hand.
+//! - [`transaction`]: the participant list in each of a transaction's entries (its parts).
+//! - [`resolve`]: decides open transactions after a crash, from all logs.
+//! - [`takeover`]: decides them at a new leader, from all shards.
 //!
-//! An owner reports to the other participants' owners that its part is committed. A transaction is
-//! decided once every part is reported and everything undecided before it in this shard's log is.
-//! Without the second condition an earlier transaction that fails could void what was released
-//! elsewhere; hence also when a report is sent: while something undecided stands before the
-//! transaction in the sender's log, only to those who have that in their own log too, and so wait
-//! for it themselves.
+//! Each participant reports to the others when its part is committed. A shard decides a transaction
+//! once all parts are reported and all earlier transactions in its log are decided. Otherwise an
+//! earlier failure could void a part whose transaction was released elsewhere. For the same reason,
+//! while an undecided transaction precedes a part, the part is reported only to participants of
+//! that earlier transaction, which wait for it themselves.
 //!
-//! Where other nodes have the shards too, each of them decides like that by what it has of all
-//! shards. A node that has a part but does not see the others' (a checkpoint has them) waits until
-//! the leader's entries say that it is decided.
+//! In a cluster, each node decides this way from its own replicas. A node that has the other parts
+//! only in checkpoints waits until the leader's entries mark the transaction decided.
 
 pub mod resolve;
 pub mod takeover;
@@ -30,7 +28,7 @@ pub use transaction::{Participant, Transaction};
 use crate::fault::{Fault, is_planted};
 use crate::ids::{Index, ShardId, TransactionId};
 
-/// "My part of this transaction is committed, and so is what it rests on", one shard to another.
+/// Notifies another shard that the sender's part, and all entries before it, are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Report {
     pub transaction: TransactionId,
@@ -40,14 +38,13 @@ pub struct Report {
     pub to_index: Index,
 }
 
-/// A transaction in a shard's log whose fate is open.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Undecided {
     index: Index,
     transaction: Arc<Transaction>,
     /// Participants that have not reported.
     missing: Vec<ShardId>,
-    /// Participants that are not told of this part yet.
+    /// Participants to which this part has not been reported yet.
     untold: Vec<ShardId>,
 }
 
@@ -60,10 +57,9 @@ struct Shard {
     advanced: bool,
     /// The last entry that was part of a transaction.
     last_part: Index,
-    /// Up to here its log says what is decided.
+    /// The highest decided index recorded in the log.
     marked: Index,
-    /// From here on nothing is part of a transaction: a leader that has yet to serve began there,
-    /// or entries from there on are voided. Other shards may not have heard of it.
+    /// See [`Release::note_ended`]. Other shards may not know of it yet.
     ended: Option<Index>,
 }
 
@@ -75,7 +71,7 @@ pub struct Release {
     /// Reports that came before the entry they are for, by receiver.
     early: BTreeMap<(ShardId, Index), Vec<Report>>,
     early_count: usize,
-    /// More of them are not kept: of a shard that lags behind the others' the leader's word comes.
+    /// Further early reports are dropped; a lagging shard learns the decision from the leader.
     early_max: usize,
     /// To be sent.
     reports: VecDeque<Report>,
@@ -84,7 +80,7 @@ pub struct Release {
 }
 
 impl Release {
-    /// Of a node with so many shards, whatever their owners.
+    /// `shards` counts all of the node's shards, not just this core's.
     pub fn new(shards: usize) -> Release {
         Release {
             shards: (0..shards).map(|_| Shard::default()).collect(),
@@ -96,41 +92,40 @@ impl Release {
         }
     }
 
-    /// Keeps no more than so many reports for entries that have not come. Only where somebody else
-    /// says in the end what is decided.
+    /// Limits the reports kept for entries that have not arrived. Safe only if a leader eventually
+    /// supplies the decision.
     pub fn limit_early(&mut self, count_max: usize) {
         self.early_max = count_max;
     }
 
-    /// All that was reported so far is of transactions that are decided; from now on nothing of
-    /// what comes may be lost.
+    /// Drops the early reports, whose transactions must all be decided, and lifts their limit: from
+    /// now on no report may be lost.
     pub fn begin_deciding(&mut self) {
         self.early.clear();
         (self.early_count, self.early_max) = (0, usize::MAX);
     }
 
-    /// Drops what is kept for entries of a shard that this holds for.
+    /// Drops a shard's early reports whose index satisfies `holds`.
     fn drop_early(&mut self, shard: ShardId, holds: impl Fn(Index) -> bool) {
         self.early.retain(|(of, index), _| *of != shard || !holds(*index));
         self.early_count = self.early.values().map(Vec::len).sum();
     }
 
-    /// A shard goes on behind a log in which everything up to this entry is decided.
+    /// Resumes a shard whose log is decided up to `index`.
     pub fn resume(&mut self, shard: ShardId, index: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
         assert!(state.undecided.is_empty(), "a shard resumes before it has entries");
         (state.committed, state.point) = (index, index);
     }
 
-    /// What a shard's checkpoint and log say of [`Release::note_ended`].
+    /// Restores the recovered value of [`Release::note_ended`].
     pub fn resume_ended(&mut self, shard: ShardId, ended: Option<Index>) {
         if self.shards.len() > 1 {
             self.shards[usize::from(shard.0)].ended = ended;
         }
     }
 
-    /// What is behind this entry was never released and is forgotten; the shard goes on from here
-    /// with entries of another leader.
+    /// Forgets the unreleased entries after `index`, where another leader's entries will follow.
     pub fn reset(&mut self, shard: ShardId, index: Index) {
         self.drop_early(shard, |_| true);
         let state = &mut self.shards[usize::from(shard.0)];
@@ -145,13 +140,13 @@ impl Release {
         self.shards[usize::from(shard.0)].point
     }
 
-    /// Whether a shard has entries that are committed but undecided, or undecided ones at all.
+    /// Whether no shard has an undecided transaction.
     pub fn is_idle(&self) -> bool {
         self.shards.iter().all(|shard| shard.undecided.is_empty())
     }
 
-    /// An entry that belongs to a transaction was appended to its shard's log. Entries that belong
-    /// to none need not be told of.
+    /// Registers a transaction part that was appended to its shard's log. Other entries need no
+    /// call.
     pub fn begin(&mut self, shard: ShardId, index: Index, transaction: Arc<Transaction>) {
         assert_eq!(transaction.index_in(shard), Some(index), "an entry names itself");
         let others = || transaction.participants.iter().map(|part| part.shard);
@@ -180,7 +175,7 @@ impl Release {
         self.decide(shard);
     }
 
-    /// What is committed of a shard is decided up to here, as its leader says or has found.
+    /// Marks the committed entries up to `index` as decided, on the leader's authority.
     pub fn decide_through(&mut self, shard: ShardId, index: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
         let through = index.min(state.committed);
@@ -206,8 +201,8 @@ impl Release {
         }
     }
 
-    /// The shard's entries from here on are no parts of transactions until a leader serves: they
-    /// are those of leaders that do not yet, or voided.
+    /// Records that entries from `index` on are not transaction parts, until a leader serves: they
+    /// are voided, or come from leaders that have not served yet.
     pub fn note_ended(&mut self, shard: ShardId, index: Index) {
         if self.shards.len() > 1 {
             let ended = &mut self.shards[usize::from(shard.0)].ended;
@@ -215,23 +210,23 @@ impl Release {
         }
     }
 
-    /// A leader serves: whatever it found open is settled in all shards.
+    /// A leader serves, so all earlier transactions are resolved in all shards.
     pub fn note_served(&mut self, shard: ShardId) {
         self.shards[usize::from(shard.0)].ended = None;
     }
 
-    /// See [`Release::note_ended`]. A checkpoint must say it.
+    /// See [`Release::note_ended`]. A checkpoint must store it.
     pub fn ended(&self, shard: ShardId) -> Option<Index> {
         self.shards[usize::from(shard.0)].ended
     }
 
-    /// An entry that says what is decided was appended.
+    /// An entry that records this decided index was appended.
     pub fn note_marked(&mut self, shard: ShardId, decided: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
         state.marked = state.marked.max(decided);
     }
 
-    /// Whether a transaction of the shard is decided and its log does not say so.
+    /// Whether the shard's last transaction is decided, but the log does not record that.
     pub fn lacks_marker(&self, shard: ShardId) -> bool {
         let state = &self.shards[usize::from(shard.0)];
         state.marked < state.last_part && state.last_part <= state.point
@@ -279,7 +274,7 @@ impl Release {
         Some((shard, state.point))
     }
 
-    /// Tells of committed parts whom it can tell now.
+    /// Sends the reports of committed parts that are allowed now.
     fn report_committed(&mut self, shard: ShardId) {
         let state = &mut self.shards[usize::from(shard.0)];
         let mut before: Option<&Transaction> = None;
@@ -292,7 +287,7 @@ impl Release {
         }
     }
 
-    /// Decides what can be, in the log's order.
+    /// Decides transactions in log order, and advances the release point.
     fn decide(&mut self, shard: ShardId) {
         let state = &mut self.shards[usize::from(shard.0)];
         let mut decided = false;
@@ -301,7 +296,7 @@ impl Release {
                 break;
             }
             if decided {
-                // What stood before it is decided now: nobody has to wait for its report.
+                // The predecessor is decided now, so all remaining reports may be sent.
                 open.tell(shard, None, &mut self.reports);
             }
             if !open.missing.is_empty() && !is_planted(Fault::DecidedEarly) {
@@ -324,8 +319,8 @@ impl Release {
 }
 
 impl Undecided {
-    /// Reports that this part, of `shard`, is committed to all that may hear it while `before`
-    /// stands undecided before it.
+    /// Reports this part as committed. With an undecided predecessor `before`, reports only to that
+    /// transaction's participants.
     fn tell(
         &mut self,
         shard: ShardId,

@@ -1,9 +1,8 @@
-//! Recovery of transactions over several shards after a crash, with all logs of the node at hand:
-//! each shard's entries are cut at the first transaction that some other participant lacks or has
-//! cut, again and again until nothing changes. What is cut was never acknowledged.
+//! Recovers cross-shard transactions after a crash, from all logs of the node. Each shard is cut at
+//! the first transaction whose part another participant lacks or has cut, repeatedly until nothing
+//! changes. Cut entries were never acknowledged.
 //!
-//! Entries are handed in as they are read and handed out as soon as their fate is known, so that
-//! little of a log is in memory at a time.
+//! Entries stream through and leave once decided, so little of a log is in memory.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -13,7 +12,7 @@ use crate::group::Members;
 use crate::ids::{Incarnation, Index, ShardId, Term, TransactionId};
 use crate::log::record::RecordKind;
 
-/// An entry of a shard, or a void, in the order of the shard's indexes.
+/// A recovered record with its position in its shard's log.
 pub struct Placed<P> {
     pub incarnation: Incarnation,
     pub shard: ShardId,
@@ -24,14 +23,14 @@ pub struct Placed<P> {
     pub content: Content<P>,
 }
 
-/// What a record says of a shard at its index.
+/// The decoded payload of a shard's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content<P> {
     Entry {
         transaction: Option<Transaction>,
         payload: P,
     },
-    /// Everything from there up to this was cut by an earlier start.
+    /// Cancels the entries from `from` up to this record.
     Void {
         from: Index,
     },
@@ -39,10 +38,10 @@ pub enum Content<P> {
     Change {
         payload: P,
     },
-    /// Nothing but that its leader serves: transactions of those before are settled in all shards.
+    /// The leader is serving: earlier leaders' transactions are resolved in all shards.
     Marker,
-    /// No entry: what the members of the group are as of the index. `installed`: the state is a
-    /// checkpoint as of there, and nothing of the shard before it counts.
+    /// Not an entry: the membership as of the index. If `installed`, a checkpoint at that index
+    /// supersedes all earlier records of the shard.
     Members {
         members: Members,
         installed: bool,
@@ -50,7 +49,7 @@ pub enum Content<P> {
 }
 
 impl<P> Content<P> {
-    /// The same, its bytes turned into others.
+    /// Converts the payload.
     pub fn map<Q>(self, keep: impl FnOnce(P) -> Q) -> Content<Q> {
         match self {
             Content::Entry { transaction, payload } => {
@@ -63,7 +62,7 @@ impl<P> Content<P> {
         }
     }
 
-    /// What takes effect, or changes members.
+    /// The effects, or the encoded membership change.
     pub fn payload(&self) -> Option<&P> {
         match self {
             Content::Entry { payload, .. } | Content::Change { payload } => Some(payload),
@@ -81,8 +80,7 @@ impl<P> Content<P> {
 }
 
 impl<'a> Content<&'a [u8]> {
-    /// What a record of this kind with so many participants and this payload says; an error if it
-    /// is malformed or of no shard.
+    /// Fails if the record is malformed, or of a kind without an index.
     pub fn decode(
         kind: RecordKind,
         participants: u16,
@@ -121,18 +119,18 @@ impl<'a> Content<&'a [u8]> {
     }
 }
 
-/// How a shard goes on.
+/// The end of a shard's log after recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ending {
     /// The last entry that took effect.
     pub last: Index,
-    /// The highest index used; the next entry gets the one behind it.
+    /// The highest index used, including cut entries.
     pub used: Index,
     /// Entries from here on are cut: a void must be the next thing in the shard's log.
     pub void_from: Option<Index>,
 }
 
-/// Why the logs cannot be taken together.
+/// An inconsistency between the logs that prevents recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contradiction {
     /// An entry that took effect names another that does not exist or was voided.
@@ -187,13 +185,13 @@ struct Shard<P> {
     last: Index,
     used: Index,
     decided: Index,
-    /// Behind the first transaction that is not known to be decided.
+    /// Entries from the first transaction not known to be decided.
     held: VecDeque<Placed<P>>,
-    /// Nothing up to here is looked for: a checkpoint has it.
+    /// The checkpoint's index. Parts up to here count as present.
     base: Index,
 }
 
-/// What is known of a transaction of which some part took effect already.
+/// A transaction with at least one applied part.
 struct Known {
     transaction: Transaction,
     /// Participants whose part took effect.
@@ -226,7 +224,7 @@ impl<P> Resolver<P> {
         self.shards.get(usize::from(shard.0)).map(|shard| Index(shard.used.0 + 1))
     }
 
-    /// The next entry of its shard. What can take effect now is given to `apply`.
+    /// Consumes a shard's next entry, and passes newly decided entries to `apply`.
     pub fn take<E: From<Contradiction>>(
         &mut self,
         placed: Placed<P>,
@@ -259,7 +257,7 @@ impl<P> Resolver<P> {
         self.settle(id, apply)
     }
 
-    /// Gives out what is decided, and what no undecided transaction stands before.
+    /// Applies entries up to the first undecided transaction.
     fn settle<E>(
         &mut self,
         id: ShardId,
@@ -276,7 +274,6 @@ impl<P> Resolver<P> {
         }
     }
 
-    /// The first entry held takes effect.
     fn apply_front<E>(
         &mut self,
         id: ShardId,
@@ -309,8 +306,8 @@ impl<P> Resolver<P> {
         }
     }
 
-    /// Every log is read to its end: decides what is open. Gives the rest that takes effect to
-    /// `apply` and says how each shard goes on.
+    /// Call after all logs are read. Decides the open transactions, applies the surviving entries,
+    /// and returns each shard's end.
     pub fn finish<E: From<Contradiction>>(
         mut self,
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
@@ -333,7 +330,7 @@ impl<P> Resolver<P> {
         }
     }
 
-    /// Where each shard's entries end: the fixed point of what the others allow.
+    /// Each shard's first cut index, iterated to a fixed point.
     fn find_cuts(&self) -> Vec<Option<Index>> {
         let mut cuts: Vec<Option<Index>> = vec![None; self.shards.len()];
         loop {
@@ -380,7 +377,7 @@ impl<P> Resolver<P> {
                 Content::Entry { transaction: Some(found), .. } if found.id == id)
     }
 
-    /// What a transaction that took effect somewhere lacks.
+    /// The error for a partly applied transaction.
     fn half(&self, known: &Known) -> Contradiction {
         let parts = &known.transaction.participants;
         let lacking = parts.iter().find(|part| !known.taken.contains(&part.shard));

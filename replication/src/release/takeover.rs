@@ -1,17 +1,16 @@
-//! The outcome of transactions that earlier leaders left open, once one node leads all shards: each
-//! of its groups has committed an entry of the node's own term, and none has another leader by now,
-//! so that what is not in its logs will never be. Pure.
+//! Decides the transactions that earlier leaders left open. Requires that this node leads all
+//! shards and has committed an entry of its term in each, so a part missing from its logs is lost
+//! for good. No I/O.
 //!
-//! A transaction of which every part is there takes effect; each shard's log is voided from the
-//! first on of which some part is missing, or is voided. Nobody can have released any
-//! of that: who decides needs to see all parts, and everything undecided before them.
+//! A complete transaction takes effect. Each shard's log is voided from its first transaction with
+//! a missing or voided part. No node can have released those entries: deciding needs all parts, and
+//! all undecided transactions before them.
 //!
-//! Of what lies at or before a shard's release point nothing is known but that it is decided. Parts
-//! of open transactions that lie there took effect, unless they were voided or never were there:
-//! the entry of that index is of a leader after the one that made the transaction, and none of
-//! those has served, or it would have settled it. So where the first such leader began, or voided,
-//! is remembered until one serves, which it does only once what it voids is committed in every
-//! shard, and checkpoints say it too.
+//! Entries up to a shard's release point are known only to be decided. A part expected there took
+//! effect, unless it was voided or a later leader's entry took its index. No such leader has
+//! served, or it would have resolved the transaction. So `ended` records, in checkpoints too, where
+//! the first such leader began or voided. It is cleared when a leader serves, which happens only
+//! after its voids are committed in every shard.
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ pub struct Log {
     pub point: Index,
     /// See [`Release::note_ended`].
     pub ended: Option<Index>,
-    /// Behind the point, ascending.
+    /// Undecided transactions after `point`, ascending.
     pub open: Vec<(Index, Arc<Transaction>)>,
 }
 
@@ -41,8 +40,8 @@ impl Release {
     }
 }
 
-/// From which entry on each shard's log is to be voided; what stands open before that takes effect.
-/// `logs` are those of all shards.
+/// The first index to void in each shard; earlier open transactions take effect. `logs` must cover
+/// all shards.
 pub fn find_cuts(logs: &[Log]) -> Vec<Option<Index>> {
     let mut cuts: Vec<Option<Index>> = vec![None; logs.len()];
     while !is_planted(Fault::OpenTaken) {
@@ -115,7 +114,7 @@ mod tests {
         let (a, b) = (transaction(1, &[(0, 5), (1, 7)]), transaction(2, &[(1, 9), (2, 3)]));
         let logs = [log(6, 4, 0, &[&a]), log(10, 6, 1, &[&a, &b]), log(4, 2, 2, &[&b])];
         assert_eq!(find_cuts(&logs), [None, None, None]);
-        // Shard 0 has decided it, and no more is known.
+        // Shard 0 has decided `a`, and no longer lists it.
         let logs = [log(6, 6, 0, &[]), log(10, 6, 1, &[&a, &b]), log(4, 2, 2, &[&b])];
         assert_eq!(find_cuts(&logs), [None, None, None]);
     }
@@ -143,7 +142,7 @@ mod tests {
         assert_eq!(find_cuts(&logs), [None, Some(Index(7)), None]);
     }
 
-    /// It was voided, or a leader began there that did not serve.
+    /// `ended` marks a void, or the first entry of a leader that never served.
     #[test]
     fn a_part_that_is_decided_was_there_only_if_the_shard_had_not_ended() {
         let a = transaction(1, &[(0, 5), (1, 7)]);

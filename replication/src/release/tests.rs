@@ -171,7 +171,7 @@ impl Node {
         self.collect();
     }
 
-    /// What the owners say: reports, and what may be acknowledged.
+    /// Collects the owners' reports and release points.
     fn collect(&mut self) {
         for core in 0..usize::from(CORES) {
             self.wire.extend(std::iter::from_fn(|| self.releases[core].poll_report()));
@@ -221,7 +221,7 @@ impl Node {
         Ok(())
     }
 
-    /// Everything lands and is told: nothing stays undecided.
+    /// Completes all writes and reports. No transaction may stay undecided.
     fn settle(&mut self, choices: &mut Choices<'_>) -> Result<(), TestCaseError> {
         while !self.going_home.is_empty() {
             self.bring_home(choices);
@@ -321,8 +321,8 @@ fn report(transaction: &Transaction, from: u16, to: u16) -> Report {
     Report { transaction: transaction.id, from: ShardId(from), to, to_index }
 }
 
-/// A shard's release point stands before an undecided transaction, whatever is durable behind it,
-/// and an independent one in another shard is not held up.
+/// A release point stops at an undecided transaction, even if later entries are durable.
+/// Independent transactions in other shards proceed.
 #[test]
 fn a_release_point_passes_no_undecided_transaction() {
     let mut release = Release::new(4);
@@ -347,7 +347,7 @@ fn a_release_point_passes_no_undecided_transaction() {
     assert_eq!(release.point(ShardId(0)), Index(5));
 }
 
-/// Who is no part of what stands undecided before a transaction hears of it only afterwards.
+/// A shard outside the undecided predecessor gets its report only after that is decided.
 #[test]
 fn a_report_waits_for_what_stands_before_it() {
     let mut release = Release::new(3);
@@ -379,7 +379,7 @@ fn what_a_leader_calls_decided_is_released_and_reported() {
     release.decide_through(ShardId(1), Index(4));
     assert_eq!(release.point(ShardId(1)), Index(4));
     assert_eq!(reports(&mut release), [report(&b, 1, 2)]);
-    // What is not committed is not decided by anybody's word.
+    // Even the leader cannot decide uncommitted entries.
     release.decide_through(ShardId(1), Index(100));
     assert_eq!(release.point(ShardId(1)), Index(6));
     assert!(release.lacks_marker(ShardId(1)));
@@ -404,7 +404,7 @@ fn reports_that_come_early_are_bounded() {
     assert_eq!(release.point(ShardId(0)), Index(7), "of the others nothing is known");
     release.decide_through(ShardId(0), Index(9));
     assert_eq!(release.point(ShardId(0)), Index(9));
-    // What was kept for entries that will never come is not counted for ever.
+    // Reports for entries that will never arrive stop counting towards the limit.
     let late = transaction(9, &[(0, 12), (1, 12)]);
     release.on_report(report(&late, 1, 0));
     release.reset(ShardId(0), Index(20));
@@ -468,7 +468,7 @@ fn finish(entries: Vec<Placed<u64>>) -> Result<Finished, Contradiction> {
     Ok((endings, applied))
 }
 
-/// One lacking part cuts its shard's later transactions, and those theirs.
+/// A missing part cuts later transactions, transitively.
 #[test]
 fn cuts_spread_until_nothing_is_half() {
     let first = transaction(1, &[(0, 1), (1, 1)]);
@@ -492,7 +492,7 @@ fn cuts_spread_until_nothing_is_half() {
     assert_eq!(endings, [whole, cut(0, 2, 1), cut(1, 3, 2)]);
 }
 
-/// A log that was exchanged for an older one is noticed where a later record knows better.
+/// A rolled-back log is detected if another log marks the transaction decided.
 #[test]
 fn what_was_decided_is_never_cut_in_silence() {
     let first = transaction(1, &[(0, 1), (1, 1)]);

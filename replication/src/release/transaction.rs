@@ -15,7 +15,8 @@ pub struct Participant {
     pub index: Index,
 }
 
-/// It takes effect if and only if every participant's entry is committed and none is voided.
+/// A transaction takes effect if and only if every participant's entry is committed and none is
+/// voided.
 ///
 /// Invariant: at least two participants, ascending by shard, each shard once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +47,7 @@ impl Transaction {
         }
     }
 
-    /// Reads one of so many participants from the start of `bytes`; `None` if it is malformed.
+    /// Reads a transaction from the start of `bytes`; `None` if it is malformed.
     pub fn decode(bytes: &[u8], participants: usize) -> Option<Transaction> {
         let bytes = bytes.get(..Transaction::encoded_bytes(participants))?;
         let (id, list) = bytes.split_at_checked(ID_BYTES)?;
