@@ -138,7 +138,7 @@ impl Group {
     /// The index after which entries must be kept for a majority. After a membership change, the
     /// new majority may lack committed entries, and cannot get them by a checkpoint, which itself
     /// must be committed. While a change is pending, this also covers every member that can catch
-    /// up from entries, active or not, and members whose progress is unknown.
+    /// up from memory, active or not, and members whose progress is unknown.
     pub(super) fn needed_by_majority(&self) -> u64 {
         if self.role() != Role::Leader {
             return u64::MAX;

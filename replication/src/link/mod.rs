@@ -75,6 +75,7 @@ pub enum LinkError {
     OtherNode { node: u64 },
     /// The link number is unexpected or out of range.
     OtherLink { link: u16 },
+    /// The peer is not a known member.
     UnknownNode { node: u64 },
     /// The peer connected, but only the node with the lower ID may.
     WrongWay { node: u64 },

@@ -38,7 +38,7 @@ impl SegmentSource for Disk {
 enum Damage {
     Lost,
     Kept,
-    /// The first so many sectors of 512 bytes arrived.
+    /// Only this many leading 512-byte sectors arrived.
     TornAfter(usize),
     /// Only the later sectors arrived.
     TornBefore(usize),

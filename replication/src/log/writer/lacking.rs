@@ -25,6 +25,7 @@ const EIO: i32 = 5;
 /// (`letting_go`), so a third is needed for recycling.
 const SEGMENTS_MIN: usize = 3;
 
+/// The writer's state during a shortage of disk space or file descriptors.
 #[derive(Default)]
 pub(super) struct Lacking {
     /// Why the next segment is unavailable, until one is prepared.

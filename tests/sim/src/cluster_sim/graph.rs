@@ -40,6 +40,7 @@ pub enum Sight {
     },
 }
 
+/// An operation's outcome: acknowledged, unanswered, or rejected without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Done { at_ns: u64 },

@@ -19,6 +19,7 @@ pub enum Seen {
     Sights(Vec<(Object, Sight)>),
 }
 
+/// An operation's outcome, as its client knows it.
 #[derive(Clone, Debug)]
 pub enum Ending {
     /// No reply. A write may take effect at any later time, at most once.
@@ -31,6 +32,7 @@ pub enum Ending {
     },
 }
 
+/// One client operation, with its request time and outcome.
 #[derive(Clone, Debug)]
 pub struct Record {
     pub operation: Operation,

@@ -36,6 +36,7 @@ pub struct Way {
     pub held: VecDeque<Parcel>,
 }
 
+/// A simulated TCP connection.
 pub struct Wire {
     pub ends: [End; 2],
     /// By end: still open.

@@ -85,7 +85,7 @@ pub struct Checker {
     pub watched: (usize, usize),
     /// Elements returned by pops.
     pub popped: u64,
-    /// Pops whose replies were lost in a crash: so many items may be gone.
+    /// Pops whose replies were lost in a crash. Each may have removed an item.
     lost_pops: usize,
 }
 
