@@ -26,7 +26,7 @@ pub struct Buffers {
     stride_bytes: usize,
     /// Entries written so far, modulo 2^16; the kernel sees them at `publish`.
     tail: u16,
-    /// Entries taken so far, likewise, where `take` does it and not the kernel.
+    /// Entries consumed by `take` (epoll only), modulo 2^16.
     head: u16,
 }
 
@@ -69,8 +69,7 @@ impl Buffers {
         Ok(buffers)
     }
 
-    /// Picks the next buffer and its memory, as the kernel does it with io_uring. `None`: all are
-    /// taken.
+    /// Takes the next free buffer, as the kernel does with io_uring. `None` if all are in use.
     pub fn take(&mut self) -> Option<(u16, &mut [u8])> {
         if self.head == self.tail {
             return None;
@@ -88,7 +87,7 @@ impl Buffers {
         Some((id, bytes))
     }
 
-    /// What the kernel put into buffer `id`, which a completion named.
+    /// The received bytes in a completion's buffer.
     pub fn bytes(&self, id: u16, len: usize) -> &[u8] {
         assert!(id < self.count && len <= self.size_bytes, "the kernel names its own buffers");
         // SAFETY: in bounds by the assertion; zeroed at first; the kernel does not write to it
@@ -144,7 +143,7 @@ fn allocate(layout: Layout) -> NonNull<u8> {
     // SAFETY: the size is not zero.
     let pointer = unsafe { alloc_zeroed(layout) };
     let pointer = NonNull::new(pointer).unwrap_or_else(|| handle_alloc_error(layout));
-    // Every page is taken now: no fault while clients wait, and no growth that looks like data.
+    // Prefault all pages: no faults while serving, and no RSS growth that looks like data.
     for page in (0..layout.size()).step_by(PAGE_BYTES) {
         // SAFETY: within the allocation, which nobody else knows yet.
         unsafe { pointer.as_ptr().add(page).write_volatile(0) };

@@ -33,9 +33,9 @@ fn try_rings(cores: usize) -> Result<(), RuntimeError> {
     let mut rings = Vec::new();
     for _ in 0..cores {
         let mut ring = Ring::new(Io::Uring, &sizes)?;
-        // SAFETY: both are dropped in this order.
+        // SAFETY: the tuple drops the ring before the buffers.
         let mut buffers = unsafe { Buffers::new(&ring, sizes.receive_buffers, 1)? };
-        // Filters may refuse any of the three system calls.
+        // Seccomp may deny any of io_uring's three system calls.
         ring.enter(Wait::No, &mut buffers)?;
         rings.push((ring, buffers));
     }

@@ -14,7 +14,7 @@ use super::socket::Listening;
 pub struct Config {
     /// Addresses on which every core accepts. Port 0 lets the kernel choose one for all cores.
     pub listen: Vec<SocketAddr>,
-    /// Sockets that listen there already.
+    /// Listeners already open on these addresses.
     pub listening: Listening,
     /// Addresses on which one core accepts. Their clients stay with it.
     pub core_listen: Vec<(CoreId, SocketAddr)>,
@@ -29,11 +29,11 @@ pub struct Config {
     pub poll_us: u32,
     /// Seconds of silence before TCP probes a client, 0 for never.
     pub keepalive_s: u32,
-    /// Clients the process wants to hold: descriptors are provided for as many.
+    /// The number of clients to reserve descriptors for.
     pub clients_max: u32,
     /// Where the cores' logs live; `None` for a cache without a log.
     pub log: Option<LogConfig>,
-    /// What asks the cores to stop; `None` where several runtimes share a process (tests).
+    /// Shutdown signals; `None` where several runtimes share a process (tests).
     pub signals: Option<Signals>,
     pub sizes: Sizes,
 }
@@ -52,10 +52,10 @@ pub struct Sizes {
 pub struct LogConfig {
     /// Core `n` keeps its segments in `directory/core-n`.
     pub directory: PathBuf,
-    /// Where every core's side operations take place. Made if it is not there.
+    /// The directory for side files, such as checkpoints. Created if missing.
     pub side_directory: PathBuf,
     pub sync: LogSync,
-    /// Leave the page cache out where the file system allows it.
+    /// Use O_DIRECT if the file system supports it.
     pub direct: bool,
 }
 

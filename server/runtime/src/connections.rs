@@ -28,13 +28,13 @@ use super::token::{Completion, GENERATION_MASK, Kind, Token};
 pub struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Sends asked for in this turn, submitted at its end, after what other cores wait for.
+    /// Sends queued in this turn, submitted at its end after inter-core wakeups.
     ready: Vec<u32>,
     /// Submitted quick (non-blocking) sends whose outcome is not yet known.
     quick: Vec<u32>,
     /// Connections being moved to other cores.
     handed: Vec<(u16, Handover)>,
-    /// Receives that have ended, which the machine is to be told before anything else.
+    /// Disconnects to report to the machine before other events.
     ends: Vec<Token>,
 }
 
@@ -46,19 +46,18 @@ struct Slot {
     receive: Receive,
     /// The machine's buffer, while the kernel receives into it.
     filling: Option<Vec<u8>>,
-    /// So many of the next receives take one buffer each.
+    /// Single-buffer receives left before returning to multishot.
     singles: u8,
-    /// The machine wants no bytes.
     paused: bool,
-    /// The client's side has ended: never received from again.
+    /// Receiving ended with EOF or an error.
     ended: bool,
     closing: bool,
-    /// To which core it goes, and with which bytes.
+    /// The target core of a handover, and the bytes to forward.
     leaving: Option<(u16, Vec<u8>)>,
     send: Send,
-    /// Owned by the kernel while a send is under way.
+    /// Owned by the kernel while a send is in flight.
     outgoing: Vec<u8>,
-    /// In its place, for replies with large strings.
+    /// Replaces `outgoing` for replies with large strings.
     scattered: Option<Box<Scattered>>,
     sent_bytes: usize,
     await_sent: bool,
@@ -71,7 +70,7 @@ enum Receive {
     #[default]
     Idle,
     Armed,
-    /// Armed, and its cancellation is on the way.
+    /// Armed, with a cancellation in flight.
     Cancelling,
 }
 
@@ -79,17 +78,17 @@ enum Receive {
 enum Send {
     #[default]
     Idle,
-    /// Asked for in this turn; the kernel knows nothing of it.
+    /// Not yet submitted.
     Queued,
     /// A non-blocking send that ends with its submission. It yields a completion only if the socket
     /// did not take all bytes.
     Quick,
-    /// Completes when all bytes were taken, be that later.
+    /// In flight until the socket has accepted all bytes.
     UnderWay,
 }
 
 impl Connections {
-    /// Takes a socket in and starts receiving.
+    /// Adds a socket and starts receiving.
     pub fn open(
         &mut self,
         ring: &mut Ring,
@@ -116,8 +115,7 @@ impl Connections {
         self.slots.iter().any(|slot| slot.in_flight())
     }
 
-    /// Takes the bytes to send; they are submitted by `submit_sends`. A connection that is gone or
-    /// going drops them: it ended in the turn in which they were made.
+    /// Queues bytes for `submit_sends`. Drops them if the connection ended in this turn.
     pub fn queue_send(&mut self, conn: ConnId, bytes: Vec<u8>, await_sent: bool) {
         assert!(!bytes.is_empty(), "a send of nothing would never be reported");
         if let Some(slot) = self.queue(conn, await_sent) {
@@ -142,15 +140,15 @@ impl Connections {
         Some(slot)
     }
 
-    /// Submits what `queue_send` took since the last call.
+    /// Submits the queued sends.
     pub fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for index in self.ready.drain(..) {
             let slot = &mut self.slots[index as usize];
-            // Otherwise it was closed since, in the same turn.
+            // Skip connections closed later in the same turn.
             if slot.send != Send::Queued {
                 continue;
             }
-            // Of what goes in parts the kernel always says how much it took.
+            // A multi-part send needs a completion for each part.
             let is_whole = |it: &Scattered| ring.uring().is_some() && it.fits_a_message();
             let quick = !slot.await_sent
                 && slot.outgoing_bytes() <= slot.part_bytes()
@@ -164,8 +162,8 @@ impl Connections {
         Ok(())
     }
 
-    /// A send that was to be over at once was not: called for each completion of a send before
-    /// `confirm_sends`. What is left of it goes the ordinary way.
+    /// Turns an incomplete quick send into an ordinary one. Call for each send completion before
+    /// `confirm_sends`.
     pub fn note_send_completion(&mut self, token: Token) {
         let slot = &mut self.slots[token.index as usize];
         slot.check(token);
@@ -194,8 +192,8 @@ impl Connections {
         }
     }
 
-    /// Takes the quick sends of which no completion has come for done. To be called only when all
-    /// submissions have been taken by the kernel and all completions collected and noted.
+    /// Treats quick sends without a completion as successful. Call only after everything is
+    /// submitted, and all completions are collected and noted.
     pub fn confirm_sends<M: Machine>(
         &mut self,
         ring: &mut Ring,
@@ -228,12 +226,12 @@ impl Connections {
     pub fn resume(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(()) };
         slot.paused = false;
-        // While the cancellation is on the way, its completion arms the receive again.
+        // If a cancellation is in flight, its completion re-arms the receive.
         slot.arm_receive(ring, conn.index)
     }
 
-    /// Begins to hand a connection over to another core, with `bytes` of it that came already.
-    /// `true` if a client's slot is free already.
+    /// Begins to hand a connection over to another core, with the `bytes` already received. `true`
+    /// if a client's slot is free already.
     pub fn hand_over(
         &mut self,
         ring: &mut Ring,
@@ -262,7 +260,7 @@ impl Connections {
         }
     }
 
-    /// Begins the end of a connection. `true` if a client's slot is free already.
+    /// Starts closing a connection. `true` if a client's slot is free already.
     pub fn close(&mut self, ring: &mut Ring, conn: ConnId) -> Result<bool, RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(false) };
         slot.closing = true;
@@ -307,7 +305,7 @@ impl Connections {
         }
         if let Some(mut buffer) = slot.filling.take() {
             let count = completion.result.max(0) as usize;
-            // SAFETY: the kernel has written so many bytes into the room behind the length.
+            // SAFETY: the kernel has written `count` bytes into the spare capacity.
             unsafe { buffer.set_len(buffer.len() + count) };
             if !slot.closing {
                 machine.on_input(Input::Filled { conn, buffer, count });
@@ -389,7 +387,7 @@ impl Connections {
         })
     }
 
-    /// `true` if a slot became free that was a client's: those are counted.
+    /// Returns whether a client's slot was freed; peers are not counted.
     fn free_if_done(&mut self, ring: &mut Ring, index: u32) -> bool {
         let slot = &mut self.slots[index as usize];
         assert!(slot.is_ending());
@@ -415,8 +413,8 @@ impl Connections {
 /// Whether a receive that completes like this is the last one of its connection.
 fn is_end(result: i32) -> bool {
     match -result {
-        // Bytes; or cancelled by a pause that may be over, or out of buffers, which are back by the
-        // time the new submission is.
+        // Data, a cancellation by a pause, or a transient error. Buffers are recycled before the
+        // next submission.
         i32::MIN..0 | libc::ECANCELED | libc::ENOBUFS | libc::EINTR | libc::EAGAIN => false,
         _ => true,
     }
@@ -431,7 +429,7 @@ impl Slot {
         matches!(self.send, Send::Quick | Send::UnderWay) || self.receive != Receive::Idle
     }
 
-    /// A completion must be of the slot's present user: a slot is freed only after its last one.
+    /// Checks the token's generation: a slot is freed only after its last completion.
     fn check(&self, token: Token) {
         assert!(
             self.fd.is_some() && self.generation & GENERATION_MASK == token.generation,
@@ -456,8 +454,8 @@ impl Slot {
         }
     }
 
-    /// The rest of a long word goes straight into the machine's buffer, once no other receive is
-    /// under way.
+    /// Receives the rest of a long argument directly into the machine's buffer, once no other
+    /// receive is in flight.
     #[cold]
     fn fill_long_word<M: Machine>(
         &mut self,
@@ -506,7 +504,7 @@ impl Slot {
 
     fn shut_send(&self) {
         if let Some(fd) = &self.fd {
-            // It fails where the connection is gone, of which its receive tells.
+            // Fails if disconnected, which the receive reports.
             let _ = rustix::net::shutdown(fd, rustix::net::Shutdown::Write);
         }
     }
@@ -544,7 +542,7 @@ impl Slot {
                 return unsafe { ring.push_message(fd.as_fd(), message, is_quick, token) };
             }
         };
-        // SAFETY: the bytes are neither changed nor freed while a send is under way, and moving the
+        // SAFETY: the bytes are neither changed nor freed while a send is in flight, and moving the
         // slot does not move them; the table outlives the ring.
         unsafe { ring.push_send(fd.as_fd(), part, is_quick, token) }
     }

@@ -26,7 +26,7 @@ pub struct Dialed {
 pub struct Dials {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Connects that failed before they began.
+    /// Connects that failed before submission.
     failed: Vec<Dialed>,
     /// This node's peer addresses.
     own: Vec<SocketAddr>,
@@ -56,7 +56,6 @@ impl Dials {
         self.own = own;
     }
 
-    /// Begins to connect.
     pub fn begin(
         &mut self,
         ring: &mut Ring,
@@ -93,8 +92,7 @@ impl Dials {
         }
     }
 
-    /// A completion of a connect or of its limit. Returns what became of it once the connect is
-    /// over.
+    /// Handles a completion of a connect or its timeout. Returns the connect's result, if any.
     pub fn on_completion(&mut self, token: Token, completion: Completion) -> Option<Dialed> {
         let slot = &mut self.slots[token.index as usize];
         assert!(slot.generation & GENERATION_MASK == token.generation, "a late completion");
@@ -106,7 +104,7 @@ impl Dials {
         if token.kind == Kind::Connect {
             let result = match (completion.result, dial.fd.take()) {
                 (0.., Some(fd)) => Ok(fd),
-                // The limit ends it by cancelling it.
+                // The timeout cancels the connect.
                 (error, _) if -error == libc::ECANCELED => Err(OsError(libc::ETIMEDOUT)),
                 (error, _) => Err(OsError(-error)),
             };
@@ -120,7 +118,6 @@ impl Dials {
         dialed
     }
 
-    /// Those that failed before they began.
     pub fn take_failed(&mut self) -> Vec<Dialed> {
         std::mem::take(&mut self.failed)
     }

@@ -22,7 +22,7 @@ use super::config::LogSync;
 use super::error::RuntimeError;
 use super::limits::BLOCK_BYTES;
 
-/// A disk that has not done a write for so long does not come back by itself.
+/// Timeout for the previous process's writes; after it the disk is presumed hung.
 const OLD_WRITES_MAX: Duration = Duration::from_secs(60);
 
 /// An exclusive lock on a data directory, held until dropped or until the process exits.
@@ -32,11 +32,11 @@ pub struct DataLock {
     is_copy: bool,
 }
 
-/// For how long a start waits for another process to end.
+/// How long startup waits for another process to release the lock.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
-/// Makes a directory and what is missing above it, and has the names of all on stable storage.
+/// Durably creates a directory and its missing parents.
 fn make_directory(directory: &Path) -> io::Result<()> {
     let directory = std::path::absolute(directory)?;
     let missing: Vec<&Path> = directory.ancestors().take_while(|path| !path.exists()).collect();
@@ -71,7 +71,7 @@ impl DataLock {
         let began = Instant::now();
         let lock = || rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
         let mut locked = lock();
-        // A server that was told to stop is about to end.
+        // The previous server may still be shutting down.
         while locked == Err(Errno::WOULDBLOCK) && began.elapsed() < LOCK_WAIT_MAX {
             std::thread::sleep(LOCK_RETRY);
             locked = lock();
@@ -135,7 +135,7 @@ impl LockText {
         self.born_ns.zip(born_ns(file)).is_some_and(|(said, found)| said != found)
     }
 
-    /// Of this process.
+    /// Records this process as the holder.
     fn write(&self, file: &mut File) -> io::Result<()> {
         file.set_len(0)?;
         file.rewind()?;
@@ -144,7 +144,7 @@ impl LockText {
     }
 }
 
-/// When a file was made, where the file system knows.
+/// The file's creation time, if the file system records it.
 fn born_ns(file: &File) -> Option<u128> {
     let born = file.metadata().ok()?.created().ok()?;
     born.duration_since(UNIX_EPOCH).ok().map(|since| since.as_nanos()).filter(|ns| *ns > 0)
@@ -153,11 +153,10 @@ fn born_ns(file: &File) -> Option<u128> {
 /// A file system.
 #[derive(Clone, Copy, Debug)]
 pub struct Volume {
-    /// What this process may still write.
+    /// Free space available to this process.
     pub available_bytes: u64,
 }
 
-/// The file system that a directory lies on.
 pub fn volume_of(directory: &Path) -> io::Result<Volume> {
     let found = rustix::fs::statvfs(directory)?;
     Ok(Volume { available_bytes: found.f_bavail.saturating_mul(found.f_frsize) })
@@ -199,14 +198,14 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
                 RuntimeError::File { what, path: path.clone(), error }
             };
             let file = File::open(&path).map_err(fail)?;
-            // It ends with the file's descriptor.
+            // Closing the file releases the lock.
             while let Err(error) =
                 rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)
             {
                 match error {
                     Errno::WOULDBLOCK if since.elapsed() < OLD_WRITES_MAX => {}
                     Errno::WOULDBLOCK => return Err(fail(error.into())),
-                    // Its file system has no locks.
+                    // The file system does not support locks.
                     _ => break,
                 }
                 if !is_told && since.elapsed() > Duration::from_secs(1) {
@@ -221,7 +220,7 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// Removes what is left in a core's directory of preparations that did not end.
+/// Removes the temporary files of interrupted segment preparations.
 pub fn remove_leftovers(directory: &Path) -> Result<(), RuntimeError> {
     for entry in entries_of(directory)? {
         if entry.file_name().to_str().is_some_and(|name| name.ends_with(TEMPORARY_SUFFIX)) {
@@ -231,8 +230,8 @@ pub fn remove_leftovers(directory: &Path) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// The plain files of a directory, names in order, with their bytes; not those whose names are not
-/// UTF-8. A missing directory has none.
+/// Names and sizes of a directory's regular files, sorted. Skips non-UTF-8 names. A missing
+/// directory has none.
 pub fn list_files(directory: &Path) -> Result<Vec<(String, u64)>, RuntimeError> {
     let fail = cannot_list(directory);
     let mut files = Vec::new();
@@ -248,7 +247,7 @@ pub fn list_files(directory: &Path) -> Result<Vec<(String, u64)>, RuntimeError> 
     Ok(files)
 }
 
-/// Removes a file. One that is not there is removed already.
+/// Removes a file if it exists.
 pub fn remove_file(path: &Path) -> Result<(), RuntimeError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -258,7 +257,7 @@ pub fn remove_file(path: &Path) -> Result<(), RuntimeError> {
     }
 }
 
-/// Brings what is in a file, and in the drive's cache, onto stable storage.
+/// Syncs a file's data, including the drive's cache.
 pub fn flush(path: &Path) -> Result<(), RuntimeError> {
     let flushed = File::open(path).and_then(|file| file.sync_data());
     let fail = |error| RuntimeError::File { what: "cannot sync", path: path.to_owned(), error };
@@ -312,7 +311,7 @@ impl SegmentReader {
     }
 }
 
-/// A file open for reading, as long as it was when it was opened.
+/// A file open for reading, with its size when opened.
 pub struct FileReader {
     file: File,
     path: PathBuf,
@@ -341,15 +340,15 @@ impl FileReader {
         read.map_err(|error| RuntimeError::File { what: "cannot read", path: path(), error })
     }
 
-    /// These bytes are not read again soon: the kernel may use their pages for the next ones.
+    /// Advises the kernel to drop this range from the page cache.
     pub fn uncache(&self, offset: u64, bytes: u64) {
         let advice = rustix::fs::Advice::DontNeed;
         let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(bytes), advice);
     }
 }
 
-/// Makes a segment before any core runs: `header`, then zeros up to `size_bytes`, every block
-/// written and on stable storage, under its name once it is whole.
+/// Creates a segment atomically and durably before the cores run: `header`, then written zeros up
+/// to `size_bytes`.
 pub fn create_segment(
     directory: &Path,
     number: u64,
@@ -402,7 +401,7 @@ fn segment_number(name: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// Whether files in `directory` can be written past the page cache.
+/// Whether `directory` supports O_DIRECT.
 pub(super) fn takes_direct(directory: &Path) -> io::Result<bool> {
     let path = directory.join(format!("direct{TEMPORARY_SUFFIX}"));
     let opened = OpenOptions::new()
@@ -426,7 +425,7 @@ pub(super) fn takes_direct(directory: &Path) -> io::Result<bool> {
     }
     match takes {
         Ok(()) => Ok(true),
-        // A full disk is no reason not to start: what is there can be read.
+        // Start even on a full disk, to serve reads.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => Ok(true),
         Err(error) => match errno.or(error.raw_os_error()) {
             Some(libc::EINVAL | libc::EOPNOTSUPP) => Ok(false),

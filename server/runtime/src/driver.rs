@@ -27,7 +27,7 @@ use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Token};
 use super::wake::Bell;
 
-/// Fields are dropped in this order: the ring before whatever memory it may know.
+/// Field order matters: the ring must be dropped before any memory that it references.
 pub struct Driver<M: Drives> {
     ring: Ring,
     buffers: Buffers,
@@ -54,8 +54,7 @@ pub struct Driver<M: Drives> {
     deadline_ns: Option<u64>,
     shutdown_told: bool,
     stopped: bool,
-    /// No connection is opened any more: it could get the index of one that was closed without the
-    /// machine's knowledge.
+    /// Open no new connections: they could reuse an index that the machine still considers open.
     draining: bool,
 }
 
@@ -140,8 +139,8 @@ impl<M: Drives> Driver<M> {
     fn turn(&mut self) -> Result<(), RuntimeError> {
         self.wait()?;
         self.collect();
-        // After the completions were collected: a message that caused a client to send something is
-        // in the cut when the client's bytes are among them.
+        // Snapshot after collecting completions: if an inter-core message caused a client's
+        // request, the message is then delivered no later than the request.
         self.held = !self.mesh.take_cut();
         if self.held {
             return Ok(());
@@ -203,7 +202,7 @@ impl<M: Drives> Driver<M> {
     }
 
     fn how_to_wait(&self) -> Wait {
-        // Not settled: a send may be done whose machine waits for that to close.
+        // If not settled, the machine may be waiting for a finished send before closing.
         let busy = !self.completions.is_empty() || !self.done.is_empty() || self.dials.has_failed();
         if self.held || !self.settled || busy {
             return Wait::No;
@@ -220,7 +219,7 @@ impl<M: Drives> Driver<M> {
         timer::wait_until(now_ns, self.deadline_ns, own)
     }
 
-    /// Spins for work. `true` if there is some, or if the machine's time has come.
+    /// Spins for work. `true` if there is some, or the machine's deadline has passed.
     fn poll(&mut self) -> Result<bool, RuntimeError> {
         self.enter(Wait::No)?;
         let begin_ns = timer::monotonic_ns();
@@ -277,7 +276,7 @@ impl<M: Drives> Driver<M> {
         }
     }
 
-    /// Connects that failed before they began.
+    /// Reports connects that failed before submission.
     fn deliver_dials(&mut self) -> Result<(), RuntimeError> {
         for dialed in self.dials.take_failed() {
             self.on_dialed(dialed)?;
@@ -285,7 +284,7 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    /// Sends that were over with the last submission.
+    /// Reports sends that finished on submission.
     fn deliver_sent(&mut self) {
         if self.settled {
             let clients = &self.shared.bells[usize::from(self.core.0)].clients;
@@ -464,8 +463,8 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    /// Gives a new client to the first of the cores with the fewest. So a core is at its share of
-    /// `maxclients` only if all are. A client of a core's own port stays there.
+    /// Assigns a new client to the least loaded core, so a core reaches its share of `maxclients`
+    /// only if all do. Clients of a per-core port stay on that core.
     fn place(&mut self, client: Handover) -> Result<(), RuntimeError> {
         let clients = |core: usize| self.shared.bells[core].clients.load(Ordering::Relaxed);
         let own = usize::from(self.core.0);
@@ -519,9 +518,8 @@ impl<M: Drives> Driver<M> {
         self.ring.push_event(bell.event(), Token::new(Kind::Event, 0, 0))
     }
 
-    /// Ends what is under way; accepts too, or the port would stay taken for a moment after the
-    /// process is gone, because a ring is torn down later. `false` if something did not end in
-    /// time.
+    /// Cancels and awaits I/O in flight; `false` on timeout. This includes accepts, since ring
+    /// teardown is asynchronous and would keep the port bound after exit.
     fn drain(&mut self) -> Result<bool, RuntimeError> {
         self.draining = true;
         // Sends of the last turn may not even have been submitted.
@@ -577,8 +575,8 @@ pub trait Drives: Machine {
         Vec::new()
     }
 
-    /// The segment of the first log write, if it is there already: opened before anyone is
-    /// accepted, who may take the last descriptor.
+    /// The existing segment for the first log write. It is opened before clients can exhaust the
+    /// descriptors.
     fn log_segment(&self) -> Option<u64> {
         None
     }

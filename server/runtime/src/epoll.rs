@@ -26,11 +26,11 @@ use super::limits::{EVENTS_MAX, TAKES_ENTER};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Target, Token};
 
-/// What epoll calls the eventfd of `files`, instead of a socket's descriptor.
+/// The epoll user data for the eventfd of `files`; sockets use their descriptors.
 const FILES: u64 = u64::MAX;
 
 pub struct Epoll {
-    /// Dropped first: its threads may use what operations own.
+    /// Dropped first: its threads may use the operations' memory.
     files: FileThreads,
     poll: OwnedFd,
     /// By descriptor.
@@ -40,7 +40,7 @@ pub struct Epoll {
     connects: Vec<Connect>,
     completions: VecDeque<Completion>,
     events: Vec<libc::epoll_event>,
-    /// The kernel, and what the process runs in, let it wait for less than a millisecond.
+    /// Whether `epoll_pwait2` is available for sub-millisecond timeouts.
     waits_exactly: bool,
 }
 
@@ -49,13 +49,11 @@ pub struct Epoll {
 struct Socket {
     /// Registered with epoll.
     is_known: bool,
-    /// There may be something to take.
     is_readable: bool,
-    /// Its other side has ended, or sent urgent bytes: a receive that does not fill its buffer may
-    /// not be the last.
+    /// A hangup or urgent data is pending, so a short read does not mean the socket is drained.
     ends_late: bool,
     is_in_line: bool,
-    /// An accept, a receive or an event, which completes whenever there is something.
+    /// The pending accept, receive or event operation.
     take: Option<Token>,
     send: Option<Send>,
 }
@@ -100,7 +98,7 @@ impl Epoll {
     }
 
     pub fn push_accept(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
-        // `accept` has no flag that keeps it from waiting.
+        // `accept` has no per-call non-blocking flag.
         match ioctl_fionbio(fd, true) {
             Ok(()) => self.begin_take(fd, token),
             Err(error) => self.completions.push_back(Completion::last(token, negative(error))),
@@ -172,7 +170,7 @@ impl Epoll {
         });
         let until_ns = timer::monotonic_ns() + target.limit_ns;
         self.connects.push(Connect { fd: fd.as_raw_fd(), token, limit_token, until_ns });
-        // Epoll tells of one that is connected already, too.
+        // Epoll also reports an already connected socket.
         if let Err(error) = begun.and_then(|()| self.know(fd)) {
             self.end_connect(fd.as_raw_fd(), negative(error), -libc::ECANCELED);
         }
@@ -212,12 +210,12 @@ impl Epoll {
         let Some(socket) = self.sockets.get_mut(fd.as_raw_fd() as usize) else { return };
         assert!(socket.take.is_none() && socket.send.is_none(), "an operation is under way");
         if std::mem::take(socket).is_known {
-            // It may go to another core. It fails only if epoll does not have it.
+            // The socket may move to another core. Fails only if it is not registered.
             let _ = epoll::delete(&self.poll, fd);
         }
     }
 
-    /// Waits as told for at least one completion, or less; what is ready is then taken.
+    /// Waits for events according to `wait`, then performs the ready operations.
     #[inline(never)] // It would make `Ring::enter` longer where there is io_uring.
     pub fn enter(&mut self, wait: Wait, buffers: &mut Buffers) -> Result<(), RuntimeError> {
         let is_due = !self.completions.is_empty() || !self.ready.is_empty();
@@ -334,7 +332,7 @@ impl Epoll {
     }
 
     fn accept(&mut self, fd: RawFd, token: Token) {
-        // SAFETY: nobody wants to know the address.
+        // SAFETY: both address pointers may be null.
         let accepted = unsafe {
             libc::accept4(fd, std::ptr::null_mut(), std::ptr::null_mut(), libc::SOCK_CLOEXEC)
         };
@@ -387,7 +385,7 @@ impl Epoll {
         let Some(pending) = &mut socket.send else { return };
         let result = loop {
             let (at, left) = (pending.sent_bytes as usize, pending.len - pending.sent_bytes);
-            // SAFETY: whoever pushed the send keeps the bytes until it has completed.
+            // SAFETY: the caller of `push_send` keeps the bytes valid until completion.
             let rest = unsafe { std::slice::from_raw_parts(pending.bytes.add(at), left as usize) };
             match send(fd, rest) {
                 sent @ 0.. => pending.sent_bytes += sent as u32,
@@ -407,7 +405,7 @@ impl Epoll {
         if !self.connects.iter().any(|connect| connect.fd == fd) {
             return;
         }
-        // SAFETY: who connects keeps the descriptor open until that has completed.
+        // SAFETY: the caller of `push_connect` keeps the descriptor open until completion.
         let socket = unsafe { BorrowedFd::borrow_raw(fd) };
         let error = match rustix::net::sockopt::socket_error(socket) {
             Ok(Ok(())) => 0,
@@ -423,7 +421,7 @@ impl Epoll {
         }
     }
 
-    /// With the results of the connect and of its limit.
+    /// Completes a connect and its timeout.
     fn end_connect(&mut self, fd: RawFd, result: i32, limit_result: i32) {
         let Some(place) = self.connects.iter().position(|connect| connect.fd == fd) else { return };
         let connect = self.connects.swap_remove(place);

@@ -11,7 +11,7 @@ pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug)]
 pub enum RuntimeError {
-    /// The kernel, or what the process runs in, forbids io_uring.
+    /// The kernel or a sandbox forbids io_uring.
     Forbidden {
         error: io::Error,
         sysctl: Option<String>,
@@ -26,7 +26,7 @@ pub enum RuntimeError {
         what: &'static str,
         error: io::Error,
     },
-    /// The same without io_uring.
+    /// An epoll instance could not be created or used.
     Epoll {
         what: &'static str,
         error: io::Error,
@@ -65,7 +65,7 @@ pub enum RuntimeError {
         path: PathBuf,
         holder: String,
     },
-    /// The machine of a core could not be made, as by a log that cannot be recovered.
+    /// A core's state machine could not be built, for example because recovery failed.
     Machine {
         core: CoreId,
         error: MachineError,
@@ -80,7 +80,7 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
-    /// The kernel, or what the process runs in, lets it have no io_uring, or not enough of it.
+    /// Whether io_uring is forbidden, too old or short of memory.
     pub fn is_lack_of_io_uring(&self) -> bool {
         match self {
             Self::Forbidden { .. } | Self::Missing { .. } => true,

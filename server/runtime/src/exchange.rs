@@ -24,7 +24,7 @@ fn converse(exchange: &mut Exchange) -> Result<TcpStream, Failure> {
     let kept = exchange.socket.take().and_then(|socket| socket.downcast::<TcpStream>().ok());
     if let Some(stream) = kept.filter(|stream| is_open(stream)) {
         match ask(&stream, &exchange.commands, timeout, &mut exchange.outcome) {
-            // The target's close was still on its way. Redis tries once more too.
+            // The target closed the cached connection. Retry once, as Redis does.
             Err(_) if exchange.outcome.confirmed.is_empty() && !is_open(&stream) => {}
             asked => return asked.map(|()| *stream),
         }
@@ -34,7 +34,7 @@ fn converse(exchange: &mut Exchange) -> Result<TcpStream, Failure> {
     Ok(stream)
 }
 
-/// The other side has neither closed nor spoken unasked.
+/// Whether the connection is open and has no unsolicited data.
 fn is_open(stream: &TcpStream) -> bool {
     let peeked = stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [0]));
     peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)

@@ -46,24 +46,23 @@ pub struct Write<B> {
     pub len: u32,
 }
 
-/// What a machine asks of its log files.
+/// A core's storage request.
 pub enum Operation<B> {
     Write(Write<B>),
     PrepareSegment(PrepareSegment),
-    /// Makes earlier, completed writes stable where `LogSync::OnRequest` leaves that open.
+    /// Makes completed writes durable under `LogSync::OnRequest`.
     Fdatasync {
         id: u64,
         segment: u64,
     },
-    /// Unlinks a segment, for which nothing is under way and nothing is asked any more. One that is
-    /// not there is removed already. Removals are carried out one after the other; those that have
-    /// not begun when the core ends do not take place.
+    /// Unlinks a segment, if it exists. No operation on it may be in flight or follow. Removals run
+    /// one at a time; queued ones are dropped at shutdown.
     RemoveSegment {
         number: u64,
     },
     /// At most one at a time.
     Side(SideOperation<B>),
-    /// No operation on a file of the core's: it is done by a thread.
+    /// Work for a background thread.
     Job(Job),
 }
 
@@ -74,7 +73,7 @@ pub struct WriteDone<B> {
     pub result: Result<(), OsError>,
 }
 
-/// What comes back, once for each operation.
+/// The result of an operation; exactly one each.
 pub enum Done<B> {
     Write(WriteDone<B>),
     SegmentReady {
@@ -105,9 +104,9 @@ pub struct LogFiles<B> {
     /// The marker file that records the newest segment.
     newest: Option<NewestFile>,
     side: SideFile,
-    /// Segments to remove, the one under way in front.
+    /// Segments to remove; the first is in flight.
     removals: VecDeque<u64>,
-    /// Bytes of writes asked for so far.
+    /// Total bytes of requested writes.
     written_bytes: u64,
     /// Segment preparations waiting for more log writes; empty at shutdown.
     paced: Vec<u32>,
@@ -125,8 +124,7 @@ enum Pending<B> {
 }
 
 impl<B: LogBuffer> LogFiles<B> {
-    /// Opens the core's directory and the one beside, which are made if needed, and finds out
-    /// whether their file systems take O_DIRECT.
+    /// Opens or creates the log and side directories, and probes them for O_DIRECT.
     pub fn open(config: &LogConfig, core: CoreId) -> Result<Self, RuntimeError> {
         let directory = config.core_directory(core);
         let (directory_fd, direct) = open_directory(&directory, config.direct)?;
@@ -152,7 +150,7 @@ impl<B: LogBuffer> LogFiles<B> {
         })
     }
 
-    /// Opens a segment that will be written, while there are descriptors.
+    /// Opens a segment for writing before descriptors can run out.
     pub fn open_segment(&mut self, segment: u64) -> Result<(), RuntimeError> {
         let path = disk::segment_path(&self.directory, segment);
         let explain = |OsError(errno)| {
@@ -166,8 +164,7 @@ impl<B: LogBuffer> LogFiles<B> {
         self.free.len() < self.operations.len()
     }
 
-    /// The core ends: removals that have not begun do not take place, and a preparation that waits
-    /// for writes is given up.
+    /// Drops queued removals and paused segment preparations at shutdown.
     pub fn cancel_waiting(&mut self) {
         self.removals.truncate(1);
         self.ending = true;
@@ -176,7 +173,7 @@ impl<B: LogBuffer> LogFiles<B> {
         }
     }
 
-    /// Starts an operation. What cannot even start is done at once, with its failure.
+    /// Starts an operation. Returns its result at once if it cannot start.
     pub fn start(
         &mut self,
         ring: &mut Ring,
@@ -244,7 +241,7 @@ impl<B: LogBuffer> LogFiles<B> {
                 Ok(bytes) => {
                     *done_bytes += bytes;
                     assert!(*done_bytes <= write.len);
-                    // Continued where it can be: what is left must still be whole blocks.
+                    // Resume a short write only at a block boundary.
                     let aligned = (*done_bytes as usize).is_multiple_of(BLOCK_BYTES);
                     if *done_bytes < write.len && bytes > 0 && aligned {
                         self.push(ring, slot)?;
@@ -297,7 +294,7 @@ impl<B: LogBuffer> LogFiles<B> {
     /// Runs the call on the core's thread, blocking it, because no thread can be created
     /// (RLIMIT_NPROC, pids.max).
     fn do_here(&self, slot: u32) -> Result<u32, OsError> {
-        // SAFETY: its slot has all that it points at.
+        // SAFETY: the slot owns all memory that the call references.
         unsafe { self.call(slot).perform() }
     }
 
@@ -343,7 +340,7 @@ impl<B: LogBuffer> LogFiles<B> {
         self.push(ring, slot)
     }
 
-    /// Removals take their turn: one may free gigabytes, and the disk has the log's writes to do.
+    /// Removals run one at a time: freeing gigabytes competes with log writes.
     fn start_removal(
         &mut self,
         ring: &mut Ring,
@@ -351,7 +348,7 @@ impl<B: LogBuffer> LogFiles<B> {
     ) -> Result<Option<Done<B>>, RuntimeError> {
         assert!(!self.is_used(number), "a segment is removed after its last write");
         assert!(!self.removals.contains(&number), "a segment is removed once");
-        // Closed first: its blocks are then freed with the name, off the loop.
+        // Close first, so that the blocks are freed outside the event loop.
         self.segments.retain(|(segment, _)| *segment != number);
         self.removals.push_back(number);
         if self.removals.len() == 1 {
@@ -438,7 +435,7 @@ impl<B: LogBuffer> LogFiles<B> {
         Ok(raw)
     }
 
-    /// Keeps a descriptor; the longest kept one that nothing uses makes room.
+    /// Caches a descriptor, evicting the oldest idle one if needed.
     fn remember(&mut self, segment: u64, fd: OwnedFd) {
         self.segments.retain(|(number, _)| *number != segment);
         let full = self.segments.len() >= OPEN_SEGMENTS_MAX;
@@ -449,7 +446,7 @@ impl<B: LogBuffer> LogFiles<B> {
         self.segments.push((segment, fd));
     }
 
-    /// Whether a submission under way has the segment's descriptor.
+    /// Whether a submission in flight uses the segment's descriptor.
     fn is_used(&self, number: u64) -> bool {
         self.operations.iter().flatten().any(|operation| match operation {
             Pending::Write { write, .. } => write.segment == number,
@@ -469,8 +466,7 @@ impl<B: LogBuffer> LogFiles<B> {
     }
 }
 
-/// Opens a directory, which is made if needed, its name on stable storage; and whether files in it
-/// are written past the page cache.
+/// Opens or durably creates a directory. Also returns whether to use O_DIRECT in it.
 fn open_directory(directory: &Path, direct: bool) -> Result<(OwnedFd, bool), RuntimeError> {
     let fail = |what| {
         let path = directory.to_owned();
@@ -480,7 +476,7 @@ fn open_directory(directory: &Path, direct: bool) -> Result<(OwnedFd, bool), Run
     let fd = File::open(directory).map_err(fail("cannot open the directory"))?;
     if let Some(parent) = directory.parent() {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        // The new directory's own name must last as well.
+        // Make the new directory entry durable.
         File::open(parent)
             .and_then(|parent| parent.sync_all())
             .map_err(fail("cannot sync the parent of the directory"))?;

@@ -8,7 +8,7 @@ use replication::link::proof::Key;
 
 use super::socket::try_port_for_nodes;
 
-/// An error is a refusal for the operator.
+/// Errors are messages for the operator.
 pub fn prepare_growth(Preparation { order, listen }: &Preparation) -> Result<Prepared, String> {
     let key = Key::of_token(order.token.as_bytes());
     let Some((bind, port)) = listen else { return Ok(Prepared { key, address: None }) };
@@ -38,12 +38,12 @@ fn bound_address(bind: &[IpAddr]) -> Result<IpAddr, String> {
     }
 }
 
-/// It need not be one of `bind`: a container is reached by the address of its host.
+/// The result need not be in `bind`: a container is reached by the address of its host.
 fn advertised_address(name: &str, bind: &[IpAddr]) -> Result<IpAddr, String> {
     let name = name.trim_start_matches('[').trim_end_matches(']');
     let found = (name, 0).to_socket_addrs();
     let found = found.map_err(|error| format!("cannot resolve --advertise: {error}"))?;
-    // Many systems have their own name at a loopback address.
+    // Many hosts resolve their own name to loopback.
     let means_loopback = name == "localhost" || name.parse::<IpAddr>().is_ok();
     let is_served = |ip: &IpAddr| {
         let mut alike = bind.iter().filter(|own| own.is_ipv4() == ip.is_ipv4());

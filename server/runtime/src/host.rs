@@ -21,7 +21,7 @@ use super::restart::Restart;
 use super::tls::{Acceptor, NodeTls};
 use super::{disk, timer};
 
-/// What the cores leave for the end of the process.
+/// State that the cores record for process exit.
 #[derive(Default)]
 pub struct Notes {
     /// How many cores' logs have been removed.
@@ -40,7 +40,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The same on all cores. `known_peers`: what the node's directory knows of others.
+    /// All cores share `known_peers` and `notes`.
     pub fn new(known_peers: Arc<dyn KnownPeers>, notes: Arc<Notes>) -> Machine {
         Machine { known_peers, notes, tls: None, nodes: None, keyring: None, audit: None }
     }
@@ -163,14 +163,14 @@ impl Host for Machine {
     }
 
     fn replace_text(&self, path: &Path, text: &str) -> io::Result<()> {
-        // A symbolic link stays one.
+        // Preserve a symlink by replacing its target.
         let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
         let temporary = Path::new(&name);
         let written = write_whole(temporary, path, text);
         if written.is_err() {
-            // What is left of the attempt is of no use; the error that counts is the first.
+            // Best-effort cleanup; report the original error.
             let _ = fs::remove_file(temporary);
         }
         written

@@ -16,7 +16,7 @@ use super::shared::{CoreId, Shared};
 pub type Job = Box<dyn FnOnce() -> JobDone + Send>;
 pub type JobDone = Box<dyn Any + Send>;
 
-/// What a thread does from its start to its end.
+/// A thread's body.
 type Work = Box<dyn FnOnce() + Send>;
 
 pub struct Jobs {
@@ -25,7 +25,7 @@ pub struct Jobs {
     under_way: usize,
     /// Jobs without a thread yet, in order.
     waiting: VecDeque<Job>,
-    /// When a thread is asked for again.
+    /// When to retry spawning a thread.
     retry_ns: Option<u64>,
 }
 
@@ -44,12 +44,11 @@ impl Jobs {
         }
     }
 
-    /// When threads are to be asked for again.
     pub fn retry_ns(&self) -> Option<u64> {
         self.retry_ns
     }
 
-    /// Asks again if it is time.
+    /// Retries spawning threads, if due.
     pub fn retry(&mut self, core: CoreId, shared: &Arc<Shared>, now_ns: u64) {
         if self.retry_ns.is_some_and(|at| at <= now_ns) {
             self.start_waiting(core, shared, now_ns);
@@ -82,7 +81,7 @@ impl Jobs {
     /// Starts queued jobs until a spawn fails, and returns that error.
     fn give_threads(&mut self, spawn: impl Fn(Job) -> io::Result<()>) -> Option<io::Error> {
         while let Some(job) = self.waiting.pop_front() {
-            // A refused thread drops what it was to do.
+            // A failed spawn drops its closure, so keep the job outside it.
             let place = Arc::new(Mutex::new(Some(job)));
             let taker = place.clone();
             match spawn(Box::new(move || take(&taker)())) {
@@ -107,7 +106,7 @@ impl Jobs {
     }
 }
 
-/// A thread of `scope`. Waits until there is one to be had: for threads that block anyway.
+/// Spawns a scoped thread, retrying until it succeeds. Blocks the caller.
 pub fn spawn_scoped<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     work: impl FnOnce() -> T + Send + 'scope,

@@ -23,7 +23,7 @@ pub struct Listeners {
     list: Vec<Listener>,
     /// Ports on which only this core accepts.
     own_ports: Vec<u16>,
-    /// When accepting, given up for lack of descriptors, is tried again.
+    /// When to retry accepting after running out of descriptors.
     retry_ns: Option<u64>,
 }
 
@@ -46,7 +46,7 @@ impl Listeners {
         self.own_ports.contains(&port)
     }
 
-    /// Opens the port for nodes of a server that had none. Clients are served without it, too.
+    /// Opens the peer port if it is not open yet. A failure does not affect clients.
     pub fn listen_to_nodes(&mut self, addresses: &[SocketAddr]) {
         if self.list.iter().any(|listener| listener.port == Port::Peer) {
             return;
@@ -67,7 +67,7 @@ impl Listeners {
         }
     }
 
-    /// Accepts on every listener that does not yet.
+    /// Starts accepting on each idle listener.
     pub fn arm(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for (index, listener) in self.list.iter_mut().enumerate() {
             if std::mem::replace(&mut listener.armed, true) {
@@ -89,7 +89,7 @@ impl Listeners {
         Ok(())
     }
 
-    /// Of clients that are accepted from now on.
+    /// Applies to clients accepted from now on.
     pub fn set_keepalive(&self, seconds: u32) {
         for listener in self.list.iter().filter(|listener| listener.port == Port::Client) {
             if let Err(error) = socket::set_keepalive_of_clients(&listener.fd, seconds) {
@@ -102,12 +102,11 @@ impl Listeners {
         self.list.iter().any(|listener| listener.armed)
     }
 
-    /// When accepting wants to be tried again.
     pub fn retry_ns(&self) -> Option<u64> {
         self.retry_ns
     }
 
-    /// Whether it is to be tried again now.
+    /// Whether a retry is due; clears it if so.
     pub fn take_due(&mut self) -> bool {
         self.retry_ns.take_if(|at| *at <= timer::monotonic_ns()).is_some()
     }
@@ -117,7 +116,7 @@ impl Listeners {
         self.retry_ns.is_none()
     }
 
-    /// An accept completed: a new connection, or none after a failure that passes.
+    /// An accept completed: a new connection, or none after a transient failure.
     pub fn on_accept(
         &mut self,
         index: usize,

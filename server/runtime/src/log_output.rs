@@ -11,11 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// Bytes of a line that are written, before escapes: far more than any that this server words
-/// itself.
+/// Maximum line length before escaping: far above any of the server's own messages.
 const LINE_BYTES_MAX: usize = 8 * 1024;
 
-/// Takes one line a write.
+/// Expects one line per write.
 #[derive(Default)]
 pub struct LogOutput;
 
@@ -30,8 +29,8 @@ impl Write for LogOutput {
     }
 }
 
-/// The same text in one line. ESC and characters beyond ASCII are escaped where a message is put
-/// together; what is left of ESC here are the colours that a terminal gets.
+/// Truncates a line and escapes control characters. ESC and non-ASCII characters are escaped during
+/// formatting, so any ESC left here is a terminal colour.
 fn plain(line: &[u8]) -> Cow<'_, [u8]> {
     let text = line.strip_suffix(b"\n").unwrap_or(line);
     let is_control = |byte: &u8| byte.is_ascii_control() && *byte != 0x1b;
@@ -55,11 +54,11 @@ fn plain(line: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(plain)
 }
 
-/// Says first how many were lost before, once lines can be written again.
+/// Writes a line, preceded by the count of lost lines, if any.
 fn write_line(out: &mut impl Write, lost: &AtomicU64, line: &[u8]) {
     let lost_before = lost.load(Ordering::Relaxed);
     if lost_before > 0 {
-        // A part of the last one may stand there without its end.
+        // The previous line may be unterminated.
         let said = writeln!(out, "\nquoring: {lost_before} lines could not be written here");
         if said.is_ok() {
             lost.fetch_sub(lost_before, Ordering::Relaxed);
@@ -74,7 +73,7 @@ fn write_line(out: &mut impl Write, lost: &AtomicU64, line: &[u8]) {
 mod tests {
     use super::*;
 
-    /// Has room for so many bytes.
+    /// A writer with limited space.
     struct Disk {
         text: Vec<u8>,
         room: usize,

@@ -10,7 +10,6 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::limits::MESH_SNAPSHOT_TRIES;
 
-/// What travels between cores.
 pub enum Packet<M> {
     Message(M),
     /// A connection that was accepted by one core for another.
@@ -92,8 +91,8 @@ impl<M> Mesh<M> {
                 let pushed = producer.push(packet);
                 assert!(pushed.is_ok(), "only this core fills the ring, and it has room");
             }
-            // A core that drains its ring is not told that there is room: the rest goes along with
-            // the next turn, which a non-empty outbox keeps coming.
+            // The sender is not notified of free space. A non-empty outbox schedules another turn,
+            // which retries.
             self.touched[to] |= room > 0;
             self.waiting[to] = self.outbox[to].len() as u32;
         }

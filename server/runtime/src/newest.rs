@@ -20,28 +20,27 @@ const ENDS_PREFIX: &str = "ends-";
 const REACH_PREFIX: &str = "reach-";
 const REACHED_PREFIX: &str = "reached-";
 
-/// A number of the name, and the one behind it.
+/// The two numbers in a marker's name.
 type Place = (u16, u64);
 
 /// The markers' contents and directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewestFiles {
     directory: PathBuf,
-    /// The start that keeps them up to date.
+    /// The startup that maintains the markers.
     pub incarnation: u64,
     /// Core and segment, ascending.
     pub segments: Vec<Place>,
-    /// Shard and index, ascending, if that start has said so.
+    /// Shard and index, ascending, if that startup recorded them.
     pub ends: Option<Vec<Place>>,
-    /// Core and a record that its log has had, as that start has said, or a core since.
+    /// Core and a record that its log reached, noted at that startup or later.
     pub reached: Vec<Place>,
-    /// There are those of another moment too, which no server leaves: somebody has put files of
-    /// another time beside these.
+    /// Markers from different times coexist, so files were copied into the directory.
     pub mixed: bool,
 }
 
 impl NewestFiles {
-    /// Those of a data directory. Programs that know of none leave them as they are.
+    /// Loads a data directory's markers. Versions without marker support leave them unchanged.
     pub fn load(data: &Path) -> io::Result<Option<NewestFiles>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(data)? {
@@ -116,7 +115,7 @@ impl NewestFiles {
     }
 }
 
-/// Until the directory has the incarnation's name too, they count for nothing.
+/// Rewrites the end and reach markers. They take effect once the directory is renamed.
 fn renew_others(
     directory: &Path,
     incarnation: u64,
@@ -140,8 +139,8 @@ fn renew_others(
     create(format!("{ENDS_PREFIX}{incarnation:016x}"))
 }
 
-/// The log of a core of a running server has this record on stable storage. Where there is no name
-/// for that yet, and no space for one, it stays unsaid.
+/// Records that a running core's log is durable up to `record`. Creating the first marker may fail
+/// on a full disk.
 pub fn note_reach(data: &Path, core: u16, record: u64) -> io::Result<()> {
     let Some(found) = NewestFiles::load(data)? else { return Ok(()) };
     let path = |record| found.directory.join(name_of(REACH_PREFIX, (core, record)));
@@ -151,7 +150,7 @@ pub fn note_reach(data: &Path, core: u16, record: u64) -> io::Result<()> {
     }
 }
 
-/// The file of one core, which renames it.
+/// One core's newest-segment marker.
 #[derive(Debug)]
 pub struct NewestFile {
     directory: PathBuf,
@@ -160,7 +159,7 @@ pub struct NewestFile {
 }
 
 impl NewestFile {
-    /// `None` where there was no space for it.
+    /// `None` if a full disk prevented creating the marker.
     pub fn find(data: &Path, core: u16) -> io::Result<Option<NewestFile>> {
         let Some(found) = NewestFiles::load(data)? else { return Ok(None) };
         let own = found.segments.iter().rfind(|(other, _)| *other == core);
@@ -171,7 +170,7 @@ impl NewestFile {
         }))
     }
 
-    /// Its name, and the one that it has once this segment is there.
+    /// The marker's current path, and its path for `segment`.
     pub fn paths_to(&self, segment: u64) -> (PathBuf, PathBuf) {
         let path = |segment| self.directory.join(name_of(CORE_PREFIX, (self.core, segment)));
         (path(self.segment), path(segment))
@@ -246,7 +245,7 @@ mod tests {
         assert_eq!(load(), None);
     }
 
-    /// A program that knows of no ends renames the directory and leaves the rest.
+    /// A version without end markers only renames the directory.
     #[test]
     fn ends_count_for_the_start_that_said_them_only() {
         let data = tempfile::tempdir().unwrap();

@@ -10,7 +10,7 @@ use super::error::RuntimeError;
 /// The oldest kernel that has every flag the rings are made with.
 const DEFER_TASKRUN_SINCE: &str = "6.1";
 
-/// Required features and operations of a ring that could be made.
+/// Checks that the ring has the required features and operations.
 pub fn check(ring: &IoUring) -> Result<(), RuntimeError> {
     let params = ring.params();
     let features = [

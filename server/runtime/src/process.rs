@@ -24,8 +24,8 @@ pub fn limit_bytes() -> Option<u64> {
     limits.min().filter(|limit| *limit < machine_bytes())
 }
 
-/// Those of a line of /proc/self/cgroup, `number:controllers:path`, and of the groups above it. In
-/// a container the path may be that outside, and the files stand at the top.
+/// Memory limits of the cgroup in a /proc/self/cgroup line (`number:controllers:path`) and its
+/// ancestors. In a container the path may be the host's, with the files at the root.
 fn limits_of_group(line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { return Vec::new() };
@@ -60,7 +60,7 @@ pub fn give_back() {
     unsafe { allocator::ffi::mi_collect(true) };
 }
 
-/// Bytes of memory that there are for the process: the machine's, or its container's.
+/// The memory of the host, or the container's limit.
 pub fn system_bytes() -> u64 {
     limit_bytes().unwrap_or_else(machine_bytes)
 }

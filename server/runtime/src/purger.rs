@@ -13,14 +13,14 @@ use super::processors::unpin_thread;
 /// `mi_option_arena_purge_mult`, which the bindings lack: the time for which free segments are
 /// kept, in units of 10 ms.
 const KEEPING_OPTION: mi_option_t = 24;
-/// An hour. The thread always comes first.
+/// An hour, so that this thread always purges first.
 const KEEPING: c_long = 360_000;
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// A round also visits the segments of threads that have ended. This bounds the share of its time.
+/// Pause as a multiple of a purge's duration. Bounds CPU use: purges also scan dead threads' heaps.
 const PAUSE_IN_ROUNDS: u32 = 20;
 
-/// Signals must be blocked by then. Without the thread the allocator does as it would by itself.
+/// Call after blocking signals. If the spawn fails, the allocator keeps its default behaviour.
 pub fn start() {
     let _ = std::thread::Builder::new().name("purger".into()).spawn(run);
 }

@@ -20,7 +20,7 @@ pub type Settings = Vec<(String, Vec<u8>)>;
 type Verdict = Arc<OnceLock<Result<(), String>>>;
 
 pub struct Restart {
-    /// Changed since the operator's start, in that order.
+    /// Settings changed at runtime, in order.
     settings: Mutex<Settings>,
     /// The last probe, with its number.
     probe: Mutex<Option<(u64, Verdict)>>,
@@ -39,7 +39,7 @@ impl Restart {
         settings.push((name.into(), value.into()));
     }
 
-    /// `None` while the probe runs. Another number begins another one.
+    /// `None` while the probe runs. A new `number` starts a new probe.
     pub fn probe(&self, number: u64) -> Option<Result<(), String>> {
         let mut probe = lock(&self.probe);
         if let Some((_, verdict)) = probe.as_ref().filter(|(known, _)| *known == number) {
@@ -56,7 +56,7 @@ impl Restart {
         self.command().exec()
     }
 
-    /// The program that runs, even if its file was replaced since.
+    /// Runs the current binary, even if its file was replaced.
     fn command(&self) -> Command {
         let (mut command, mut arguments) = (Command::new("/proc/self/exe"), std::env::args_os());
         command.arg0(arguments.next().unwrap_or_default()).args(arguments);

@@ -33,7 +33,7 @@ pub enum Ring {
     Epoll(Box<Epoll>),
 }
 
-/// The same call, whichever it is.
+/// Dispatches a call to the active backend.
 macro_rules! of_either {
     ($ring:expr, $inner:ident => $call:expr) => {
         match $ring {
@@ -53,7 +53,7 @@ impl Ring {
         })
     }
 
-    /// For operations that spare copies, and that epoll does without.
+    /// For copy-avoiding operations that only io_uring supports.
     pub fn uring(&mut self) -> Option<&mut Uring> {
         if let Ring::Uring(ring) = self { Some(ring) } else { None }
     }
@@ -80,7 +80,7 @@ impl Ring {
         }
     }
 
-    /// Makes them known for writes, by their place in the list.
+    /// Registers write buffers, identified by their index.
     pub fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) if !buffers.is_empty() => ring.register_log_buffers(buffers),
@@ -154,7 +154,7 @@ impl Ring {
         }
     }
 
-    /// Wakes the core of that bell, which sleeps. If it fails, `token` completes.
+    /// Wakes the sleeping core that owns `bell`. On failure, `token` completes.
     pub fn push_wake(&mut self, bell: &Bell, token: Token) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) => ring.push_wake(bell, token),
@@ -172,8 +172,8 @@ impl Ring {
         }
     }
 
-    /// Submits everything pushed and waits as told for at least one completion. A signal, a timeout
-    /// and a kernel short of memory end the wait early: the caller's loop comes back.
+    /// Submits all operations and waits for a completion according to `wait`. May return early on a
+    /// signal, timeout or kernel memory shortage.
     pub fn enter(&mut self, wait: Wait, buffers: &mut Buffers) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) => ring.enter(wait),
@@ -194,7 +194,7 @@ impl Ring {
     pub fn is_settled(&mut self) -> bool {
         match self {
             Ring::Uring(ring) => ring.is_settled(),
-            // What is pushed is submitted with that.
+            // Epoll submits on push.
             Ring::Epoll(ring) => !ring.has_completions(),
         }
     }

@@ -9,7 +9,7 @@ use engine::shared::Spliced;
 
 use super::limits::SEND_AREAS_MAX;
 
-/// Stays in its box while the kernel has it.
+/// Must not move while the send is in flight.
 pub struct Scattered {
     pub bytes: Spliced,
     areas: Vec<libc::iovec>,

@@ -14,7 +14,7 @@ use rustix::process::{
     setrlimit,
 };
 
-/// Devices on top of each other, as LVM on LUKS on RAID.
+/// Maximum depth of stacked devices, such as LVM on LUKS on RAID.
 const DEVICE_DEPTH_MAX: usize = 8;
 
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], String> {
@@ -27,7 +27,7 @@ pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     read_all(File::open(path)?, bytes_max)
 }
 
-/// The standard output of a shell command that succeeds in time. Its errors go to the server's.
+/// Runs a shell command with a timeout, and returns its stdout. It inherits stderr.
 pub fn output_of(line: &str, bytes_max: usize, time_max: Duration) -> Result<Vec<u8>, String> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
@@ -44,7 +44,7 @@ pub fn output_of(line: &str, bytes_max: usize, time_max: Duration) -> Result<Vec
             None => std::thread::sleep(Duration::from_millis(2)),
         }
     }
-    // It may have ended since.
+    // The child may have exited already.
     let _ = (kill_process_group(Pid::from_child(&child), Signal::KILL), child.wait());
     Err(match output {
         Ok(_) => format!("it timed out after {} s", time_max.as_secs()),

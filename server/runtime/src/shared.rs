@@ -8,7 +8,6 @@ use super::wake::Bell;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CoreId(pub u16);
 
-/// What all cores and the starting thread see.
 #[derive(Debug)]
 pub struct Shared {
     pub bells: Vec<Bell>,
@@ -16,7 +15,7 @@ pub struct Shared {
     pub shutdown: AtomicBool,
     /// A core failed: all threads end now.
     pub abort: AtomicBool,
-    /// Cores whose machine has said `Output::Stop`.
+    /// Cores whose machine has emitted `Output::Stop`.
     pub stopped_count: AtomicU32,
 }
 

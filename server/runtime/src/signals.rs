@@ -23,7 +23,7 @@ use super::supervisor;
 /// this time of the first is the same request.
 const SAME_REQUEST_MAX: Duration = Duration::from_secs(1);
 
-/// SIGTERM and SIGINT, heard from [`Signals::listen`] on.
+/// SIGTERM and SIGINT, handled from [`Signals::listen`] on.
 #[derive(Clone, Debug)]
 pub struct Signals {
     /// The cores to stop, once there are any.
@@ -48,29 +48,29 @@ impl Signals {
         Ok(listening)
     }
 
-    /// From now on signals stay pending, for the program that this process runs next. Returns
-    /// whether one has come before.
+    /// Leaves further signals pending for the next `exec`. Returns whether shutdown was already
+    /// requested.
     pub fn leave_pending(&self) -> bool {
         std::mem::forget(self.reading.lock());
         self.cores.get().is_some_and(|cores| cores.shutdown.load(Ordering::Acquire))
     }
 
-    /// From now on these cores are asked to stop.
+    /// Routes shutdown signals to these cores.
     pub(super) fn guide_to(&self, cores: &Arc<Shared>) {
-        // The process has one runtime with signals; a second one would not be heard of.
+        // Only one runtime per process can receive signals.
         let first = self.cores.set(cores.clone()).is_ok();
         assert!(first, "signals were taken by two runtimes");
     }
 }
 
-/// As SIGTERM does. The signal may go to any thread, so it is for the process.
+/// Sends SIGTERM to the whole process.
 pub fn ask_for_end() {
-    // It fails only where there is no such process.
+    // Cannot fail for our own process.
     let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
 }
 
-/// A write beyond the limit of a file's size (RLIMIT_FSIZE) fails with EFBIG from now on, as a
-/// write to a full disk fails: the server says which file it was.
+/// Makes writes beyond RLIMIT_FSIZE fail with EFBIG instead of killing the process, so the server
+/// can report the file.
 pub fn outlive_file_size_limit() -> Result<(), RuntimeError> {
     ignore(libc::SIGXFSZ)
 }
@@ -84,7 +84,7 @@ fn ignore(signal: libc::c_int) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// The thread of the signals. It ends with the process.
+/// The signal thread's main loop.
 fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
     let mut asked: Option<Instant> = None;
     loop {
@@ -119,9 +119,9 @@ fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
     }
 }
 
-/// Like a crash, which every file is safe from: other threads are at work meanwhile.
+/// Exits without cleanup, since other threads are running. All files are crash-safe.
 fn end_process(status: libc::c_int) -> ! {
-    // SAFETY: it runs nothing of this process any more.
+    // SAFETY: `_exit` runs no more code of this process.
     unsafe { libc::_exit(status) }
 }
 

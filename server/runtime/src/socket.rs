@@ -21,7 +21,7 @@ use super::limits::{
 /// All listeners of one core: those of `Config::listen`, of `peer_listen`, then of `core_listen`.
 pub type CoreListeners = Vec<(Port, OwnedFd)>;
 
-/// What is listened on, with the real ports.
+/// The bound addresses, with the actual ports.
 #[derive(Clone, Debug, Default)]
 pub struct Addresses {
     pub clients: Vec<SocketAddr>,
@@ -105,7 +105,7 @@ pub fn listen_all(
             fd.map_err(|error| RuntimeError::Listen { address, error: error.into() })?,
         ));
     }
-    // Only now: a client must not be queued at a core that never comes to be.
+    // Listen last, so that no client is queued for a core that never starts.
     for of_core in &listeners {
         let all = addresses.clients.iter().chain(&addresses.peers);
         for ((_, fd), address) in of_core.iter().zip(all) {
@@ -140,7 +140,7 @@ pub fn to_peer(address: SocketAddr, own: &[SocketAddr]) -> Result<OwnedFd, Errno
         is_like && !from.is_unspecified()
     };
     if let Some(own) = own.iter().find(leads_there) {
-        // Any other will do where that one is gone.
+        // If the address is gone, let the kernel choose.
         let _ = net::bind(&fd, &SocketAddr::new(own.ip(), 0));
     }
     Ok(fd)
@@ -190,7 +190,7 @@ fn bind_one(
     Ok(fd)
 }
 
-/// `keepalive_s` is of clients, 0 for none.
+/// `keepalive_s` applies to clients, 0 for none.
 fn set_options(fd: &OwnedFd, port: Port, keepalive_s: u32) -> Result<(), Errno> {
     sockopt::set_tcp_nodelay(fd, true)?;
     match port {
@@ -202,7 +202,7 @@ fn set_options(fd: &OwnedFd, port: Port, keepalive_s: u32) -> Result<(), Errno> 
     }
 }
 
-/// On a listener it is of those accepted from now on. 0: no probes.
+/// On a listener, applies to future connections. 0 disables probes.
 pub fn set_keepalive_of_clients(fd: &OwnedFd, seconds: u32) -> Result<(), Errno> {
     match seconds {
         0 => sockopt::set_socket_keepalive(fd, false),
@@ -231,9 +231,9 @@ fn local_address(fd: impl AsFd) -> Result<SocketAddr, Errno> {
 /// What to do after accept failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AcceptFailure {
-    /// A client went away in the queue: go on.
+    /// A queued client disconnected: retry now.
     Again,
-    /// Descriptors or memory have run out: go on in a while.
+    /// Out of descriptors or memory: retry later.
     Later,
     /// The listener is broken.
     Fatal,

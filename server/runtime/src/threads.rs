@@ -39,7 +39,7 @@ where
     running.wait()
 }
 
-/// Cores at work.
+/// A handle to the running cores.
 pub struct Running {
     addresses: Addresses,
     clients_max: u32,
@@ -56,7 +56,7 @@ impl Messenger {
         self.0.bells.len()
     }
 
-    /// The core's machine gets this as it gets the result of a job.
+    /// Delivers a message to a core as a job result.
     pub fn send(&self, core: usize, letter: JobDone) {
         self.0.bells[core].post(letter);
     }
@@ -164,7 +164,7 @@ impl Running {
         &self.addresses.peers
     }
 
-    /// Clients there are descriptors for: what was asked, or what the limit of open files leaves.
+    /// The requested client limit, capped by the open file limit.
     pub fn clients_max(&self) -> u32 {
         self.clients_max
     }
@@ -191,7 +191,7 @@ impl Running {
         Ok(())
     }
 
-    /// After a start that failed: why the first core that failed did.
+    /// Returns the first core's error after a failed startup.
     fn first_failure(&mut self) -> RuntimeError {
         let failure = self.ends.iter().find_map(|(_, result)| result.err());
         self.abort(failure.unwrap_or(RuntimeError::Panicked { core: CoreId(0) }))
@@ -221,7 +221,6 @@ impl Drop for Running {
     }
 }
 
-/// What a core's thread is started with.
 struct CoreThread<T> {
     config: Config,
     core: CoreId,
@@ -245,7 +244,7 @@ impl<T: Send> CoreThread<T> {
         if let Some(processor) = processor
             && let Err(error) = processors::pin_thread(processor)
         {
-            // systemd's `SystemCallFilter=~@resources` forbids it.
+            // systemd's `SystemCallFilter=~@resources` forbids pinning.
             tracing::warn!(
                 core = core.0,
                 processor,
@@ -254,7 +253,7 @@ impl<T: Send> CoreThread<T> {
         }
         let machine = make_machine(core).map_err(|error| RuntimeError::Machine { core, error })?;
         let driver = Driver::new(&config, core, machine, mesh, listeners, shared)?;
-        // The starting thread gone, or another core failed: nothing to run for.
+        // Startup was aborted.
         if ready.send(()).is_err() {
             return Ok(());
         }
@@ -267,7 +266,7 @@ impl<T: Send> CoreThread<T> {
     }
 }
 
-/// Reports the end of a thread, whatever it was.
+/// Reports a thread's result, including a panic.
 struct End {
     core: CoreId,
     sender: Sender<(CoreId, Result<(), RuntimeError>)>,

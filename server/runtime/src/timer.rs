@@ -30,7 +30,7 @@ fn nanoseconds(clock: ClockId) -> u64 {
 /// How a core waits for completions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Submit, run what is due, come back.
+    /// Submit and poll without blocking.
     No,
     /// Until a completion, or this many nanoseconds.
     For(u64),

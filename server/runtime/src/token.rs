@@ -28,7 +28,7 @@ pub enum Kind {
     File = 7,
     /// Connect; index and generation are the dial's.
     Connect = 8,
-    /// The time limit of a connect, likewise.
+    /// A connect's timeout; same index and generation.
     ConnectTimeout = 9,
 }
 
@@ -72,13 +72,12 @@ impl Token {
     }
 }
 
-/// Of an operation that goes on: `IORING_CQE_F_MORE`.
+/// `IORING_CQE_F_MORE`: more completions follow.
 const MORE: u32 = 1 << 1;
 
 /// The upper half names a buffer: `IORING_CQE_F_BUFFER`.
 const BUFFER: u32 = 1;
 
-/// A completion as collected.
 #[derive(Clone, Copy, Debug)]
 pub struct Completion {
     pub user_data: u64,
@@ -87,18 +86,18 @@ pub struct Completion {
 }
 
 impl Completion {
-    /// The last one of an operation.
+    /// An operation's final completion.
     pub fn last(token: Token, result: i32) -> Completion {
         Completion { user_data: token.pack(), result, flags: 0 }
     }
 
-    /// One of an operation that goes on, with the buffer that it has filled.
+    /// A non-final multishot completion, with its buffer.
     pub fn one(token: Token, result: i32, buffer: Option<u16>) -> Completion {
         let buffer = buffer.map_or(0, |id| u32::from(id) << 16 | BUFFER);
         Completion { user_data: token.pack(), result, flags: MORE | buffer }
     }
 
-    /// The operation goes on and will complete again.
+    /// Whether more completions follow.
     pub fn more(&self) -> bool {
         cqueue::more(self.flags)
     }
@@ -122,7 +121,7 @@ impl Target {
         Target { address: address.as_any(), limit, limit_ns }
     }
 
-    /// As `connect` takes it.
+    /// The address arguments for `connect`.
     pub fn address(&self) -> (*const libc::sockaddr, libc::socklen_t) {
         (self.address.as_ptr().cast(), self.address.addr_len() as libc::socklen_t)
     }

@@ -31,7 +31,7 @@ const GROUP: u16 = 0;
 
 pub struct Uring {
     ring: IoUring,
-    /// What `enter` is called with: the registered index where the kernel gave one.
+    /// The descriptor for `enter`: the registered index, if any.
     enter_fd: RawFd,
     enter_flags: u32,
     /// Submissions that found the queue full, in order.
@@ -40,7 +40,7 @@ pub struct Uring {
     event_count: Box<u64>,
 }
 
-/// One operation, or one and its time limit: those must be submitted together.
+/// An operation, with its timeout if any: the two must be submitted together.
 enum Queued {
     One(squeue::Entry),
     Pair([squeue::Entry; 2]),
@@ -121,27 +121,27 @@ impl Uring {
             .map_err(|error| RuntimeError::Ring { what: "registering receive buffers", error })
     }
 
-    /// Makes them known for writes, by their place in the list.
+    /// Registers write buffers, identified by their index.
     pub fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
         let areas = buffers.iter().map(|bytes| libc::iovec {
             iov_base: bytes.as_ptr().cast_mut().cast(),
             iov_len: bytes.len(),
         });
         // SAFETY: the kernel pins the pages, so they outlive even their owner; writes only read
-        // from them, and who asks for a write keeps its buffer until it has completed.
+        // from them, and each write owns its buffer until completion.
         unsafe { self.ring.submitter().register_buffers(&areas.collect::<Vec<_>>()) }
             .map_err(|error| RuntimeError::Ring { what: "registering log buffers", error })
     }
 
     pub fn push_accept(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
         let accept = opcode::AcceptMulti::new(types::Fd(fd.as_raw_fd())).flags(libc::SOCK_CLOEXEC);
-        // SAFETY: no address in it.
+        // SAFETY: the entry holds no pointer.
         unsafe { self.push(accept.build().user_data(token.pack())) }
     }
 
     pub fn push_receive(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
         let receive = opcode::RecvMulti::new(types::Fd(fd.as_raw_fd()), GROUP);
-        // SAFETY: no address in it: the kernel picks a registered buffer.
+        // SAFETY: the entry holds no pointer: the kernel picks a registered buffer.
         unsafe { self.push(receive.build().user_data(token.pack())) }
     }
 
@@ -153,7 +153,7 @@ impl Uring {
     ) -> Result<(), RuntimeError> {
         let receive = opcode::Recv::new(types::Fd(fd.as_raw_fd()), std::ptr::null_mut(), 0);
         let entry = receive.buf_group(GROUP).build().flags(squeue::Flags::BUFFER_SELECT);
-        // SAFETY: no address in it: the kernel picks a registered buffer.
+        // SAFETY: the entry holds no pointer: the kernel picks a registered buffer.
         unsafe { self.push(entry.user_data(token.pack())) }
     }
 
@@ -256,13 +256,13 @@ impl Uring {
         unsafe { self.push(entry) }
     }
 
-    /// Submits everything queued and waits as told for at least one completion. A signal, a timeout
-    /// and a kernel short of memory end the wait early: the caller's loop comes back.
+    /// Submits all operations and waits for a completion according to `wait`. May return early on a
+    /// signal, timeout or kernel memory shortage.
     pub fn enter(&mut self, wait: Wait) -> Result<(), RuntimeError> {
         if !self.overflow.is_empty() {
             self.submit_overflow()?;
         }
-        // What could not be submitted must not be slept on.
+        // Do not sleep with unsubmitted entries.
         let wait = if self.overflow.is_empty() { wait } else { Wait::No };
         self.enter_once(wait)
     }
@@ -402,8 +402,8 @@ impl Uring {
     }
 }
 
-/// WAITALL lets the kernel itself go on after a partial send. It also makes a partial one that may
-/// not wait (DONTWAIT) a failure, which is reported where a success is not.
+/// WAITALL makes the kernel resume a partial send. With DONTWAIT it makes a partial send fail,
+/// which yields a completion despite SKIP_SUCCESS.
 fn send_flags(is_quick: bool) -> (i32, squeue::Flags) {
     let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
     match is_quick {

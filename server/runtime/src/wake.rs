@@ -2,17 +2,17 @@
 //!
 //! The rule, on both sides a store, a full fence, a load (Dekker's): a sender pushes its messages,
 //! fences, then reads `sleeping`; a core sets `sleeping`, fences, then looks at its rings once
-//! more.
-//! At least one of them sees the other, so no message is slept on.
+//! more. At least one of them sees the other, so no wakeup is lost.
 //!
-//! The call itself is a message between rings (MSG_RING). Measured with `benches`' `wake` on the
+//! The wakeup is a message between rings (MSG_RING). Measured with `benches`' `wake` on the
 //! 2-processor Zen 4 machine, Linux 6.18, one way, median of five runs: parked 6.44 µs against 6.41
 //! by eventfd, busy 1.43 against 1.37. Eventfd was level or up to 12 % ahead in each of them, and
 //! further ahead in two earlier runs on the loaded machine (parked 24 and 10.8 against 13 and 9.4).
-//! Chosen all the same, because MSG_RING goes along with the `enter` a turn ends with anyway, where
-//! an eventfd costs the sender a system call for each core it wakes and the woken one another read:
+//! Chosen all the same, because MSG_RING goes along with each loop iteration's `enter`, where an
+//! eventfd costs the sender a system call for each core it wakes and the woken one another read:
 //! that is an argument, not a measurement. A run with one core waking several on a quiet machine
-//! should decide it; `ring_event` is all it takes to switch. Cores without io_uring use that.
+//! should decide it; `ring_event` is all it takes to switch. Cores without io_uring use the
+//! eventfd.
 
 use std::any::Any;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
@@ -29,11 +29,11 @@ pub struct Bell {
     sleeping: AtomicBool,
     /// Descriptor of the core's ring, -1 until it has one, and where there is no io_uring.
     ring_fd: AtomicI32,
-    /// Clients of the core, those on their way to it included.
+    /// The core's clients, including those being handed over to it.
     pub clients: AtomicU32,
-    /// For signals and the end, and for cores without io_uring.
+    /// For signals and shutdown, and for cores without io_uring.
     event: OwnedFd,
-    /// From threads beside the cores. The core looks here only when `event` has rung.
+    /// Messages from background threads, read only after `event` fires.
     letters: Mutex<Vec<Box<dyn Any + Send>>>,
 }
 
@@ -66,7 +66,7 @@ impl Bell {
         self.sleeping.store(false, Ordering::Relaxed);
     }
 
-    /// After work has been published for the owner: whether it sleeps and no one else has woken it.
+    /// Call after publishing work. Returns whether the caller must wake the owner.
     pub fn take_sleeper(&self) -> bool {
         fence(Ordering::SeqCst);
         self.sleeping.load(Ordering::Relaxed) && self.sleeping.swap(false, Ordering::AcqRel)
@@ -90,7 +90,7 @@ impl Bell {
 
     /// Wakes the owner by a system call, asleep or not: from a thread without a ring.
     pub fn ring_event(&self) {
-        // A full counter (EAGAIN cannot happen on a blocking one below 2^64) means it is ringing.
+        // A full counter (no EAGAIN on a blocking eventfd below 2^64) is already signalled.
         let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
     }
 }

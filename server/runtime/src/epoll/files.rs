@@ -27,10 +27,10 @@ pub struct FileThreads {
 
 struct Shared {
     calls: Mutex<Calls>,
-    /// There is a call for a thread that waits for one, or they are to end.
+    /// Signals a queued call, or shutdown.
     more: Condvar,
     done: Mutex<Vec<Completion>>,
-    /// Written to whenever `done` has something after it had nothing.
+    /// Signalled when `done` becomes non-empty.
     event: OwnedFd,
 }
 
@@ -62,16 +62,15 @@ impl FileThreads {
         Ok(FileThreads { shared: Arc::new(shared), threads: Vec::new() })
     }
 
-    /// Tells that there are results. It need not be read.
+    /// The eventfd that signals results. It need not be read.
     pub fn event(&self) -> BorrowedFd<'_> {
         self.shared.event.as_fd()
     }
 
-    /// Has a call made. `false`: there is no thread, and none to be had.
+    /// Queues a call. `false` if no thread exists and none can be spawned.
     ///
-    /// # Safety
-    /// What the call points at stays in place, unchanged, until its completion was taken or this
-    /// value was dropped.
+    /// # Safety What the call points at stays in place, unchanged, until its completion was taken
+    /// or this value was dropped.
     pub unsafe fn give(&mut self, call: FileCall, token: Token) -> bool {
         let mut calls = lock(&self.shared.calls);
         calls.waiting.push_back(Order { call, token });
@@ -86,7 +85,7 @@ impl FileThreads {
                 lock(&self.shared.calls).waiting.pop_back();
                 return false;
             }
-            // The next one that is idle makes the call.
+            // The next idle thread runs the call.
             tracing::debug!("cannot start a file I/O thread: {error}");
         }
         true
@@ -120,7 +119,7 @@ impl Drop for FileThreads {
         lock(&self.shared.calls).ending = true;
         self.shared.more.notify_all();
         for thread in self.threads.drain(..) {
-            // Nothing in it panics.
+            // Workers do not panic.
             let _ = thread.join();
         }
     }
@@ -129,7 +128,7 @@ impl Drop for FileThreads {
 impl Shared {
     /// A worker thread's main loop.
     fn make_calls(&self) {
-        // The core's own processor is busy with the core.
+        // Do not compete with the core for its CPU.
         let _ = processors::unpin_thread();
         while let Some(Order { call, token }) = self.next_call() {
             // SAFETY: by the promise given to `give`.
@@ -144,13 +143,13 @@ impl Shared {
             let is_first = done.len() == 1;
             drop(done);
             if is_first {
-                // It fails only where the counter is full: then the core is told already.
+                // Fails only if the counter is full, so the core is already notified.
                 let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
             }
         }
     }
 
-    /// `None`: the core ends.
+    /// `None` at shutdown.
     fn next_call(&self) -> Option<Order> {
         let mut calls = lock(&self.calls);
         loop {

@@ -24,7 +24,7 @@ pub enum FileCall {
         path: *const c_char,
         flags: i32,
     },
-    /// `registered`: the buffer's index among those that the ring knows.
+    /// `registered`: the buffer's index among the ring's registered buffers.
     Write {
         file: RawFd,
         bytes: *const u8,
@@ -39,7 +39,7 @@ pub enum FileCall {
     Sync {
         file: RawFd,
     },
-    /// Of a file's data, and what is needed to find them.
+    /// `fdatasync`.
     SyncData {
         file: RawFd,
     },
@@ -73,7 +73,7 @@ impl FileCall {
         }
     }
 
-    /// A path that is missing becomes an address that the kernel refuses.
+    /// A missing path becomes a null pointer, which the kernel rejects.
     pub fn rename(from: Option<&std::ffi::CString>, to: Option<&std::ffi::CString>) -> FileCall {
         let address = |path: Option<&std::ffi::CString>| path.map_or(null(), |path| path.as_ptr());
         FileCall::Rename { directory: libc::AT_FDCWD, from: address(from), to: address(to) }
@@ -111,10 +111,10 @@ impl FileCall {
         }
     }
 
-    /// What a completion would say of it.
+    /// Runs the call synchronously.
     ///
-    /// # Safety
-    /// All addresses in it are valid: paths up to their zero bytes, bytes for their length.
+    /// # Safety All addresses in the call are valid: paths up to their zero bytes, bytes for their
+    /// length.
     pub unsafe fn perform(self) -> Result<u32, OsError> {
         // SAFETY: the caller's promise; descriptors that are closed are refused by the kernel.
         let result = unsafe {
@@ -142,7 +142,7 @@ impl FileCall {
     }
 }
 
-/// A name within a directory, and in no other.
+/// Converts a file name, rejecting paths.
 pub(super) fn name_for_kernel(name: &str) -> Result<CString, OsError> {
     if matches!(name, "" | "." | "..") || name.contains('/') {
         return Err(OsError(libc::EINVAL));

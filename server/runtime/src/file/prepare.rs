@@ -33,7 +33,7 @@ pub enum Step {
     SyncDirectory,
     /// Updates the newest-segment marker, so that recovery detects the segment's loss.
     Tell,
-    /// Again, now with the flags that log writes need.
+    /// Reopens the file with the flags for log writes.
     OpenFinal,
     Done,
 }
@@ -43,7 +43,7 @@ pub enum Step {
 pub struct Pace {
     size_bytes: u64,
     within_bytes: u64,
-    /// Of writes, when the preparation began.
+    /// Log bytes written before the preparation began.
     written_before: u64,
 }
 
@@ -53,7 +53,7 @@ impl Pace {
         Pace { size_bytes, within_bytes, written_before: written_bytes }
     }
 
-    /// Whether zeros behind `offset` are due once so much has been written.
+    /// Whether zero-filling may continue at `offset`.
     fn allows(self, offset: u64, written_bytes: u64) -> bool {
         let since = u128::from(written_bytes - self.written_before);
         u128::from(offset) * u128::from(self.within_bytes) <= u128::from(self.size_bytes) * since
@@ -68,7 +68,7 @@ pub struct Prepare {
     old_path: Option<CString>,
     temporary_path: CString,
     final_path: CString,
-    /// From and to.
+    /// The marker's old and new paths.
     told_paths: Option<(CString, CString)>,
     is_told: bool,
     direct: bool,
@@ -120,7 +120,7 @@ impl Prepare {
         })
     }
 
-    /// Whether the step is due once so many bytes of the log's writes have been asked for.
+    /// Whether pacing allows the next step after `written_bytes` of log writes.
     pub fn may_go_on(&self, written_bytes: u64) -> bool {
         match self.step {
             Step::Fill { offset } => self.pace.allows(offset, written_bytes),
@@ -128,7 +128,7 @@ impl Prepare {
         }
     }
 
-    /// The step that is due.
+    /// The current step's system call.
     pub fn call(&self, directory: RawFd) -> FileCall {
         let here = libc::AT_FDCWD;
         let file = self.temporary.as_ref().map_or(-1, |fd| fd.as_raw_fd());
@@ -165,11 +165,11 @@ impl Prepare {
         }
     }
 
-    /// Takes the result of the step that was due; gives the next.
+    /// Handles the current step's result, and returns the next step.
     pub fn advance(&mut self, result: Result<u32, OsError>) -> Step {
         let value = match (self.step, result) {
             (_, Err(OsError(libc::EINTR | libc::EAGAIN))) => return self.step,
-            // Filling allocates as well, only less neatly.
+            // Zero-filling allocates too, with more fragmentation.
             (Step::Allocate, Err(OsError(libc::EOPNOTSUPP))) => 0,
             // A failure only weakens the next recovery's checks.
             (Step::Tell, told) => {
@@ -211,12 +211,12 @@ impl Prepare {
         self.step
     }
 
-    /// Whether its file says that the segment is there.
+    /// Whether the newest-segment marker was updated.
     pub fn is_told(&self) -> bool {
         self.is_told
     }
 
-    /// The number, the segment that was used up, and the new one's descriptor.
+    /// Returns the new segment's number, the recycled number, and the descriptor.
     pub fn finish(self) -> (u64, Option<u64>, Result<OwnedFd, OsError>) {
         if self.outcome.is_err() && self.temporary.is_some() {
             // A failed preparation may leave a file of full size on a full disk. If this fails too,
@@ -260,11 +260,11 @@ pub struct PrepareSegment {
     pub header: Vec<u8>,
     /// A multiple of 4 KiB.
     pub size_bytes: u64,
-    /// A segment of the same size that is not needed any more: becomes the new one, header apart
-    /// with its old contents, which the log's chain and incarnation tell from live ones.
+    /// An obsolete segment of the same size to reuse. Only its header is rewritten; the log's
+    /// checksum chain and incarnation identify the stale records.
     pub recycle: Option<u64>,
-    /// Zeros go on in step with the log's writes, so that those have the disk: all are there once
-    /// so many bytes of them have been asked for. 0: at once.
+    /// Spreads zero-filling over this many bytes of log writes, to leave them disk bandwidth. 0: no
+    /// pacing.
     pub within_bytes: u64,
 }
 

@@ -17,16 +17,16 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags, fstatvfs, openat};
 
-/// Freed at once: some milliseconds of a slow disk.
+/// Bytes freed per step: a few milliseconds on a slow disk.
 const STEP_BYTES: u64 = 4 << 20;
-/// Files that wait. Further ones are freed at once.
+/// Queue capacity. Further files are freed at once.
 const WAITING_MAX: usize = 16;
-/// The volume must have so many times the file's size free, so that nobody waits for its blocks.
+/// Required free space, as a multiple of the file's size, so that no write waits for its blocks.
 const FREE_TIMES_MIN: u64 = 4;
-/// The removal of the name is awaited so long.
+/// Timeout for the file to be unlinked.
 const REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
-/// Before the name is removed: the thread keeps the file open, so that this frees nothing.
+/// Call before unlinking: the thread keeps the file open, so the unlink frees nothing.
 pub fn take_over(directory: BorrowedFd<'_>, name: &CStr) {
     static THREAD: LazyLock<SyncSender<File>> = LazyLock::new(|| {
         let (sender, files) = sync_channel(WAITING_MAX);
@@ -34,7 +34,7 @@ pub fn take_over(directory: BorrowedFd<'_>, name: &CStr) {
             let _ = crate::processors::unpin_thread();
             files.iter().for_each(|file| _ = shrink(&file));
         };
-        // Without the thread nothing can be sent.
+        // If the spawn fails, `try_send` fails too.
         let _ = std::thread::Builder::new().name("shrink".into()).spawn(run);
         sender
     });
@@ -50,7 +50,7 @@ fn is_worth_it(file: &File) -> io::Result<bool> {
     Ok(bytes > 2 * STEP_BYTES && volume.f_bavail * volume.f_frsize >= FREE_TIMES_MIN * bytes)
 }
 
-/// A file that has another name, or that somebody reads, stays whole.
+/// Leaves a file intact if it has another link or is open elsewhere.
 fn shrink(file: &File) -> io::Result<()> {
     let began = Instant::now();
     while file.metadata()?.nlink() > 0 {
@@ -59,7 +59,7 @@ fn shrink(file: &File) -> io::Result<()> {
         }
         std::thread::sleep(Duration::from_millis(2));
     }
-    // The kernel gives this lease only to the one who has the file open alone.
+    // A write lease is granted only if the file is not open elsewhere.
     set_lease(file, libc::F_WRLCK)?;
     set_lease(file, libc::F_UNLCK)?;
     for step in (0..file.metadata()?.len().div_ceil(STEP_BYTES)).rev() {

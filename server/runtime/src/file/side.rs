@@ -13,27 +13,25 @@ use base::machine::io::OsError;
 use super::call::{FileCall, LogBuffer, name_for_kernel, own};
 use crate::limits::BLOCK_BYTES;
 
-/// What a machine asks beside its log: one file at a time in `LogConfig::side_directory`, one
-/// operation at a time. Names have no directory in them. An operation that failed leaves the file
-/// closed or as it was: `Remove` is always possible.
+/// A side file request: one file at a time in `LogConfig::side_directory`, one operation at a time.
+/// Names have no directory in them. An operation that failed leaves the file closed or as it was:
+/// `Remove` is always possible.
 pub enum SideOperation<B> {
-    /// Makes the file, empty, whatever was there; past the page cache where the file system takes
-    /// that. It is the open file from now on, and the one before it is closed.
+    /// Closes the previous file, then creates or truncates this one, with O_DIRECT if supported.
     Create { name: String },
     /// The first `len` bytes of `buffer` to `offset` of the open file. Offset, length and, with
     /// O_DIRECT, the buffer's address are multiples of 4 KiB.
     Write { offset: u64, buffer: B, len: u32 },
-    /// Data and length of the open file to stable storage.
+    /// Syncs the open file's data and length.
     Sync,
     /// Closes the open file.
     Rename { from: String, to: String },
-    /// Names to stable storage.
     SyncDirectory,
-    /// Closes the open file. A name that is not there is removed already.
+    /// Closes the open file. A missing name is not an error.
     Remove { name: String },
 }
 
-/// An operation under way: owns what its call points at.
+/// An operation in flight. Owns the memory that its call references.
 pub enum SidePending<B> {
     Create { name: CString },
     Write { file: RawFd, offset: u64, buffer: B, len: u32, done_bytes: u32 },
@@ -57,7 +55,7 @@ impl SideFile {
         Self { directory, direct, file: None, under_way: false }
     }
 
-    /// Takes an operation up. What cannot even start fails at once.
+    /// Starts an operation, or fails at once.
     pub fn begin<B: LogBuffer>(
         &mut self,
         operation: SideOperation<B>,
@@ -83,7 +81,7 @@ impl SideFile {
             }
             SideOperation::SyncDirectory => SidePending::SyncDirectory,
             SideOperation::Remove { name } => {
-                // Closed first: the blocks are then freed with the name, off the loop.
+                // Close first, so that the blocks are freed outside the event loop.
                 self.file = None;
                 let name = name_for_kernel(&name)?;
                 super::shrink::take_over(self.directory.as_fd(), &name);
@@ -117,14 +115,15 @@ impl SideFile {
         }
     }
 
-    /// Takes the result of the call: how the operation ended, or `None` if another is due.
+    /// Handles a call's result. `None` if the operation needs another call.
     pub fn advance<B>(
         &mut self,
         pending: &mut SidePending<B>,
         result: Result<u32, OsError>,
     ) -> Option<Result<(), OsError>> {
         let is_sync = matches!(pending, SidePending::Sync { .. } | SidePending::SyncDirectory);
-        // A sync is not tried again: the kernel tells of an error once, the next one may well pass.
+        // Never retry a sync: the kernel reports an error only once, so a retry may falsely
+        // succeed.
         if matches!(result, Err(OsError(libc::EINTR | libc::EAGAIN))) && !is_sync {
             return None;
         }
@@ -138,7 +137,7 @@ impl SideFile {
                 *done_bytes += bytes;
                 assert!(*done_bytes <= *len);
                 if *done_bytes < *len {
-                    // Past the page cache only whole blocks can follow.
+                    // O_DIRECT can resume only at a block boundary.
                     let aligned = (*done_bytes as usize).is_multiple_of(BLOCK_BYTES);
                     if bytes > 0 && (aligned || !self.direct) {
                         return None;

@@ -21,7 +21,7 @@ use crate::threads::start;
 pub const BLOCK: usize = 4096;
 const SIZE: u64 = 3 << 20;
 
-/// What stands for the number of an operation that has none.
+/// The id for operations without one.
 pub const SIDE: u64 = u64::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -124,7 +124,7 @@ pub fn run_in_order(
     run_and_look(log, order, make, || ()).0
 }
 
-/// The same, and what `look` sees when all of them have ended.
+/// Also returns the result of `look` after all operations finish.
 fn run_and_look<T>(
     log: LogConfig,
     order: Order,
@@ -173,7 +173,7 @@ pub fn prepare(number: u64, recycle: Option<u64>) -> Operation<Block> {
     })
 }
 
-/// One of `SIZE` whose zeros are to be there once so much has been written.
+/// Prepares a segment of `SIZE`, paced over `within_bytes` of writes.
 fn prepare_within(number: u64, within_bytes: u64) -> Operation<Block> {
     match prepare(number, None) {
         Operation::PrepareSegment(asked) => {
@@ -237,8 +237,8 @@ fn check_log(sync: LogSync, direct: bool) {
     assert_eq!(numbers, [6, 7]);
 }
 
-/// The zeros of segment 6 wait for writes to segment 5, and with enough of those it is ready. Of
-/// one that still waits when the core ends nothing is left.
+/// Zero-filling segment 6 is paced by writes to segment 5. A preparation still waiting at shutdown
+/// leaves no file.
 #[test]
 fn zeros_wait_for_writes() {
     let directory = TempDir::new_in(env!("CARGO_MANIFEST_DIR")).unwrap();

@@ -37,8 +37,7 @@ enum Event {
     SendFailed { error: OsError },
 }
 
-/// Dials at its first turn, says something to whom it reaches and tells what comes back; echoes to
-/// who reaches it.
+/// Dials in its first turn, sends a greeting and reports replies. Echoes on accepted connections.
 struct Talker {
     core: CoreId,
     events: Sender<Event>,
@@ -211,7 +210,7 @@ fn next(events: &Receiver<Event>) -> Event {
     events.recv_timeout(WAIT_MAX).expect("an event in time")
 }
 
-/// Where nobody listens, and nobody comes to while the socket lives.
+/// An address without a listener, reserved while the socket lives.
 fn silent_address() -> (SocketAddr, OwnedFd) {
     let fd = net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
     net::bind(&fd, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
@@ -223,7 +222,7 @@ fn full_listener() -> (SocketAddr, OwnedFd, Vec<TcpStream>) {
     let (address, fd) = silent_address();
     net::listen(&fd, 0).unwrap();
     let (mut queued, mut late) = (Vec::new(), 0);
-    // A machine that stands still makes one of them late too.
+    // A stalled host can cause one timeout too.
     while late < 2 {
         match TcpStream::connect_timeout(&address, Duration::from_millis(200)) {
             Ok(stream) => queued.push(stream),
@@ -250,7 +249,7 @@ fn two_nodes_exchange_more_than_their_sockets_hold() {
         }
     }
     assert!(back == greeting, "the echo differs");
-    // The end of one node is an end of the connection at the other.
+    // Stopping one node disconnects the other.
     stop(acceptor);
     assert!(matches!(next(&dialled), Event::Ended { .. }));
     stop(dialler);
@@ -293,14 +292,14 @@ fn a_connect_under_way_does_not_hold_up_the_end() {
     let (address, _listener, _queued) = full_listener();
     let (gone, _silent) = silent_address();
     let (running, events) = start_node(config(1), vec![address, gone], Vec::new());
-    // The other one has failed: this one is under way.
+    // One connect has failed, so the other is in flight.
     assert!(matches!(next(&events), Event::Connected { attempt: 1, result: Err(_) }));
     let began = Instant::now();
     stop(running);
     assert!(began.elapsed() < Duration::from_nanos(CONNECT_NS_MAX), "it was waited for");
 }
 
-/// Also those that find the queue full have their time limits.
+/// Connects that overflow the queue keep their timeouts.
 #[test]
 fn many_connects_through_tiny_queues() {
     const DIALS: usize = 60;
@@ -336,7 +335,7 @@ fn many_connects_through_tiny_queues() {
     stop(acceptor);
 }
 
-/// What is received before, while and after a connection moves comes in order and whole.
+/// Bytes received around a handover arrive complete and in order.
 #[test]
 fn a_connection_moves_to_the_core_that_it_is_for() {
     let (running, events) = start_node(config(2), Vec::new(), Vec::new());
@@ -384,7 +383,6 @@ impl Ringed {
         Ringed { ring, buffers }
     }
 
-    /// What completes next.
     fn completions(&mut self) -> Vec<Completion> {
         let mut completions = Vec::new();
         let until = Instant::now() + WAIT_MAX;

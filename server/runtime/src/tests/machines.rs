@@ -41,7 +41,7 @@ pub enum Event {
     Paused,
 }
 
-/// What asks an [`Echo`] for that many mebibytes (the byte that follows) instead of an echo.
+/// Asks an [`Echo`] for that many mebibytes (the byte that follows) instead of an echo.
 pub const WANTED: &[u8] = b"mebibytes wanted:";
 
 /// Sends back what it gets, in whole; reads no more while too much is waiting.

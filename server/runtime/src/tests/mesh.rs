@@ -22,7 +22,7 @@ struct PingPong {
     received: u64,
     waiting_max: u32,
     to_send: Vec<u64>,
-    /// Told how much waited in the outbox at most, when all have come back.
+    /// Receives the peak outbox length once all messages have returned.
     finished: Sender<(CoreId, u32)>,
     stopping: bool,
 }

@@ -57,10 +57,10 @@ fn sends_all_to_a_slow_reader() {
     stream.write_all(&[WANTED, &[32]].concat()).unwrap();
     let wanted = pattern(32 << 20, 1);
     let mut got = vec![0; wanted.len()];
-    // Not `read`, which a process that was stopped and goes on is told of.
+    // A plain `read` fails with EINTR after SIGSTOP and SIGCONT.
     let (begun, rest) = got.split_at_mut(16 << 20);
     begun.chunks_mut(10_000).for_each(|piece| stream.read_exact(piece).unwrap());
-    // It is told that the client reads long before the whole is out.
+    // Progress is reported long before the send completes.
     await_event(&events, |event| *event == Event::SentPart);
     rest.chunks_mut(10_000).for_each(|piece| stream.read_exact(piece).unwrap());
     assert!(got == wanted);
@@ -121,7 +121,7 @@ fn client_resets_in_mid_send() {
         let linger = libc::linger { l_onoff: 1, l_linger: 0 };
         set_option(&stream, libc::SO_LINGER, &linger);
         drop(stream);
-        // The kernel tells the reset once, to the send or to the receive; the other sees an end.
+        // The kernel reports the reset once, to the send or to the receive; the other sees EOF.
         let failed = await_event(&events, |event| {
             matches!(event, Event::SendFailed { .. } | Event::ReceiveEnded { error: Some(_) })
         });

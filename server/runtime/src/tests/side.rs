@@ -72,7 +72,7 @@ fn read_side(directory: &Path, name: &str) -> Vec<u8> {
 
 fn check_checkpoint(direct: bool) {
     let directory = directory();
-    // What was there under the temporary name is gone, however long it was.
+    // An existing temporary file is truncated.
     std::fs::create_dir(directory.path().join("checkpoints")).unwrap();
     let old = directory.path().join("checkpoints/a.new");
     std::fs::write(&old, vec![7; 100 * BLOCK]).unwrap();
@@ -85,7 +85,7 @@ fn check_checkpoint(direct: bool) {
             sync(),
             rename("a.new", "a"),
             sync_directory(),
-            // The file was closed with its name: nothing is open.
+            // The rename closed the file.
             sync(),
             create("b.new"),
             write_side(0, BLOCK, 4),

@@ -26,7 +26,7 @@ pub struct Acceptor {
     figures: Mutex<TlsFigures>,
 }
 
-/// Settings with the contents of their files.
+/// TLS settings with their loaded certificates and keys.
 pub(super) struct Policy {
     pub settings: TlsSettings,
     identity: Arc<CertifiedKey>,
@@ -41,7 +41,7 @@ impl Acceptor {
     /// Reads the files, and starts the thread that watches them.
     pub fn start(settings: TlsSettings) -> Result<Arc<Acceptor>, TlsError> {
         let policy = Policy::load(settings)?;
-        // A node that refused to restart would be missing from its cluster too.
+        // Only warn: refusing to restart would also take the node out of its cluster.
         if let Err(why) = policy.check_dates() {
             tracing::warn!("{why}");
         }
@@ -99,7 +99,7 @@ impl Acceptor {
                 return Ok(());
             }
             let mut present = lock(&self.policy);
-            // Otherwise another thread was quicker, and its change must not be lost.
+            // Retry after a concurrent change, so that it is not lost.
             if Arc::ptr_eq(&present, &old) {
                 *present = Arc::new(new);
                 break;
@@ -115,10 +115,11 @@ impl Policy {
         Session::accept(self.config.clone())
     }
 
-    /// The last check of an established session. Returns the names of its user.
+    /// Validates an established session. Returns the user names in its certificate.
     pub fn admit(&self, session: &Session) -> Result<Vec<Vec<u8>>, TlsError> {
         let Some((own, others)) = session.peer_chain().split_first() else { return Ok(Vec::new()) };
-        // Each resumption yields a new ticket, so a row of them would outlive the certificate.
+        // Each resumption yields a new ticket, so repeated resumptions could outlive the
+        // certificate.
         if session.is_resumed() {
             let verified = self.verifier.verify_client_cert(own, others, UnixTime::now());
             verified.map_err(|error| explain(&error, "client"))?;
@@ -139,7 +140,7 @@ impl Policy {
         let identity = Arc::new(read_identity(cert_file, key_file, key_password)?);
         let authorities = Arc::new(read_authorities(ca_file, ca_directory)?);
         let provider = Arc::new(provider(&settings)?);
-        // As Redis, it does not list its CAs to clients.
+        // As in Redis, do not send the CA list to clients.
         let asks =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone())
                 .clear_root_hint_subjects();
@@ -185,7 +186,7 @@ impl Policy {
     }
 }
 
-/// `tls-auto-reload-interval`, which may itself change at any time.
+/// Reloads the files every `tls-auto-reload-interval`, which may change at any time.
 fn watch(acceptor: &Weak<Acceptor>) {
     let mut last = Instant::now();
     while let Some(acceptor) = acceptor.upgrade() {

@@ -104,7 +104,7 @@ impl Drop for Secured {
     fn drop(&mut self) {
         let StreamOwned { conn, sock } = &mut self.0;
         conn.send_close_notify();
-        // The server may be gone, or not read.
+        // Best effort: the server may be disconnected or not reading.
         let _ = sock.set_nonblocking(true).and_then(|()| conn.write_tls(sock));
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn explain(error: &Error, peer: &str) -> TlsError {
     })
 }
 
-/// Of a connection with another node.
+/// Explains a TLS error on a peer connection.
 pub(super) fn explain_of_node(error: &Error) -> TlsError {
     TlsError(match error {
         Error::DecryptError | Error::AlertReceived(Alert::BadRecordMac) => {
@@ -95,7 +95,7 @@ fn explain_certificate(error: &CertificateError) -> String {
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
             "has an extendedKeyUsage that excludes this use".into()
         }
-        // `rustls` passes these on from its verifier without a type of its own.
+        // `rustls` has no typed variants for these verifier errors.
         other => match format!("{other:?}") {
             name if name.contains("UnsupportedCertVersion") => "is of X.509 version 1".into(),
             name if name.contains("CaUsedAsEndEntity") => "is that of a CA (CA:TRUE)".into(),

@@ -26,7 +26,7 @@ pub fn read_identity(cert: &str, key: &str, password: &str) -> Result<CertifiedK
              Ed25519: make one with `{MAKE_KEY}`"
         ))
     })?;
-    // The same check of `rustls` refuses X.509 version 1, which many clients accept.
+    // The key check of `rustls` would reject X.509 version 1, which many clients accept.
     let fields = Fields::of(&chain[0]).ok_or_else(|| damaged(cert))?;
     if signer.public_key().is_none_or(|public| *public != *fields.public_key) {
         return Err(TlsError(format!(
@@ -52,7 +52,7 @@ pub fn read_authorities(file: &str, directory: &str) -> Result<RootCertStore, Tl
     paths.retain(|path| is_hash_link(path));
     paths.sort();
     for path in paths {
-        // A link may outlive its certificate.
+        // Ignore dangling symlinks.
         store.add_parsable_certificates(read_certificates(&path).unwrap_or_default());
     }
     match store.is_empty() {
@@ -71,7 +71,7 @@ fn is_hash_link(path: &Path) -> bool {
     })
 }
 
-/// At least one.
+/// Fails if the file has no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let (text, path) = (read_pem(path)?, path.display());
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
@@ -116,7 +116,7 @@ pub fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, T
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
 
-/// `pkcs8` spends any time and memory that a file asks for, and panics where scrypt's cost is 0.
+/// Bounds the key derivation cost: `pkcs8` has no limit, and panics on an scrypt cost of 0.
 fn is_affordable(derivation: &Kdf) -> bool {
     if let Some(scrypt) = derivation.scrypt() {
         let factor = u64::from(scrypt.block_size) * u64::from(scrypt.parallelization);
@@ -128,14 +128,14 @@ fn is_affordable(derivation: &Kdf) -> bool {
 /// The ASCII of a file, without indentation. So byte order marks and UTF-16 make no difference.
 fn read_pem(path: &Path) -> Result<String, TlsError> {
     let file = std::fs::metadata(path).map_err(|error| unreadable(path.display(), error))?;
-    // A pipe or a device would hold its reader for ever.
+    // Reading a pipe or device could block forever.
     if !file.is_file() || file.len() > PEM_FILE_BYTES_MAX {
         let why = format!("it is not a regular file of at most {PEM_FILE_BYTES_MAX} bytes");
         return Err(unreadable(path.display(), why));
     }
     let mut bytes = std::fs::read(path).map_err(|error| unreadable(path.display(), error))?;
     bytes.retain(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-    // Files without a last line end may have been joined.
+    // Handle files concatenated without a trailing newline.
     let text = String::from_utf8_lossy(&bytes).replace("----------BEGIN", "-----\n-----BEGIN");
     Ok(text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())
 }

@@ -1,4 +1,4 @@
-//! TLS for the HTTP client of the archive.
+//! TLS for the HTTP client of archive stores, key services and token issuers.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::error::TlsError;
 use super::files::read_certificates;
 use super::suites::provider;
 
-/// Trusts the CAs of a file, else those of the system. Only `needs_ca` makes their lack an error.
+/// Trusts the CAs in `ca_file`, or else the system's. Finding none fails only with `needs_ca`.
 pub fn config(ca_file: Option<&str>, needs_ca: bool) -> Result<TlsConfig, TlsError> {
     const NO_CA: &str = "this system has no CAs: install ca-certificates or give --archive-ca-file";
     let authorities = match ca_file.or(system_bundle()) {
@@ -25,7 +25,7 @@ pub fn config(ca_file: Option<&str>, needs_ca: bool) -> Result<TlsConfig, TlsErr
         .build())
 }
 
-/// The words behind the host's name, if TLS has failed. They never have the present time.
+/// Describes a TLS failure, as text to follow the host name. Never includes the current time.
 pub fn explain(error: &ureq::Error) -> Option<String> {
     use CertificateError as E;
     let error = match error {

@@ -27,18 +27,18 @@ pub struct Layer<M: Machine> {
     ports: Vec<u16>,
     wires: Wires,
     handshakes: Handshakes,
-    /// In line for the sealing budget.
+    /// Connections waiting for encryption budget.
     sendable: VecDeque<ConnId>,
-    /// For the driver at the next end of a turn, ahead of the machine's outputs.
+    /// This layer's outputs, emitted before the machine's at the next end of a turn.
     orders: Outputs<M>,
-    /// Empty between turns.
+    /// The machine's outputs; empty between turns.
     of_machine: Outputs<M>,
     told: LineRate<(IpAddr, TlsError)>,
     now_ns: u64,
     turn: u64,
 }
 
-/// By the index of the connection.
+/// TLS connections by connection index.
 #[derive(Default)]
 struct Wires(Vec<Option<Box<Wire>>>);
 
@@ -46,7 +46,7 @@ struct Wires(Vec<Option<Box<Wire>>>);
 #[derive(Default)]
 struct Handshakes {
     by_deadline: BTreeSet<(u64, ConnId)>,
-    /// Those with unread bytes.
+    /// Handshakes with unprocessed bytes.
     ready: VecDeque<ConnId>,
     received_bytes: usize,
     count_max: usize,
@@ -123,7 +123,7 @@ impl<M: Machine> Machine for Layer<M> {
 }
 
 impl<M: Machine> Layer<M> {
-    /// Clients of `ports` speak TLS. At most `handshakes_max` of them are in their handshake.
+    /// Enables TLS on `ports`, with at most `handshakes_max` pending handshakes.
     pub fn new(
         machine: M,
         acceptor: Arc<Acceptor>,
@@ -172,7 +172,7 @@ impl<M: Machine> Layer<M> {
                 handshake.unread.extend_from_slice(bytes);
                 handshake.received_bytes += bytes.len();
                 self.handshakes.received_bytes += bytes.len();
-                // Commands may follow the last message at once.
+                // Only pause: the excess may be commands after the handshake.
                 if handshake.received_bytes > HANDSHAKE_BYTES_MAX && !handshake.is_paused {
                     handshake.is_paused = true;
                     self.orders.push(Output::PauseReceive { conn });
@@ -237,7 +237,7 @@ impl<M: Machine> Layer<M> {
         }
     }
 
-    /// The oldest handshakes give way, so that silent connections keep nobody out.
+    /// Drops expired or excess handshakes, oldest first, so idle connections cannot block others.
     fn bound_handshakes(&mut self) {
         while let Some(&(deadline_ns, conn)) = self.handshakes.by_deadline.first() {
             let Handshakes { by_deadline, received_bytes, count_max, .. } = &self.handshakes;
@@ -261,7 +261,7 @@ impl<M: Machine> Layer<M> {
             figures.resumed += u64::from(wire.session.is_resumed());
         });
         self.orders.extend(handshake.is_paused.then_some(Output::ResumeReceive { conn }));
-        // The ticket leaves together with the first reply, if this turn has one.
+        // The session ticket is sent with the first reply, if this turn has one.
         self.sendable.push_back(conn);
         let (peer, local) = (wire.peer, handshake.local);
         self.machine.on_input(Input::Accepted { conn, port: Port::Client, peer, local });
@@ -277,7 +277,7 @@ impl<M: Machine> Layer<M> {
         }
     }
 
-    /// The socket stays until the client closes it. A reset could overtake the alert.
+    /// Sends an alert and lets the client close, since a reset could overtake the alert.
     fn refuse(&mut self, conn: ConnId, why: TlsError) {
         let Some(wire) = self.wires.get(conn).filter(|wire| !wire.is_broken) else { return };
         wire.shut();
@@ -289,7 +289,7 @@ impl<M: Machine> Layer<M> {
         self.tell(peer, why);
     }
 
-    /// Closes a connection, unless the machine has heard of it.
+    /// Closes a connection if its handshake is still pending.
     fn abandon(&mut self, conn: ConnId) {
         if let Some(wire) = self.wires.get(conn)
             && self.handshakes.remove(wire).is_some()
@@ -317,7 +317,7 @@ impl<M: Machine> Layer<M> {
                 return None;
             }
         } else {
-            // The socket has until the next turn to take `close_notify`.
+            // Close in the next turn, so that `close_notify` can be sent.
             wire.shut();
             self.orders.push(Output::Close { conn });
         }

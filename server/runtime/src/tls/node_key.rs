@@ -18,7 +18,7 @@ use super::files::read_key;
 
 const FILE: &str = "node.key";
 
-/// Makes the key if the directory has none. The public key stands in place of a certificate.
+/// Creates the key if missing. Its raw public key is used instead of a certificate.
 pub fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerprint), TlsError> {
     let path = directory.join(FILE);
     let shown = path.display();
@@ -42,7 +42,7 @@ pub fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerprint), T
     Ok((CertifiedKey::new(vec![CertificateDer::from(public)], signer), fingerprint))
 }
 
-/// Whole or absent, durable before anybody sees the key, and for its owner alone.
+/// Writes a new key atomically and durably, readable only by its owner.
 fn create(directory: &Path) -> io::Result<()> {
     let key = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1());
     let key = STANDARD.encode(key.map_err(|_| io::Error::other("no key could be made"))?);

@@ -27,32 +27,32 @@ use crate::limits::{
 type Out<M> = Output<<M as Machine>::Message, <M as Machine>::LogOperation>;
 type In<'a, M> = Input<'a, <M as Machine>::Message, <M as Machine>::LogDone>;
 
-/// The bytes of a socket from another core begin with it. Its session's binding follows.
+/// Prefix of a socket's handover data. The session's channel binding follows.
 const PARKED: &[u8; 8] = b"QUORPARK";
 
 pub struct NodeLayer<M: Machine> {
     machine: M,
     /// `None`: the layer does nothing.
     tls: Option<Arc<NodeTls>>,
-    /// By the index of the connection. Empty until another node has come.
+    /// By connection index. Empty until the first peer connection.
     lines: Vec<Option<Box<Line>>>,
-    /// Connects under way, by their attempts.
+    /// Connects in flight, with their attempt ids.
     dials: Vec<(u64, SocketAddr)>,
-    /// Handshakes with work to do, and sends in line for the sealing budget.
+    /// Handshakes with work to do, and sends waiting for encryption budget.
     ready: VecDeque<ConnId>,
     sendable: VecDeque<ConnId>,
-    /// For the driver at the next end of a turn, ahead of the machine's outputs.
+    /// This layer's outputs, emitted before the machine's at the next end of a turn.
     orders: Vec<Out<M>>,
-    /// Empty between turns.
+    /// The machine's outputs; empty between turns.
     of_machine: Vec<Out<M>>,
     told: LineRate<(IpAddr, TlsError)>,
     now_ns: u64,
     turn: u64,
-    /// In this turn.
+    /// Bytes encrypted in this turn.
     sealed_bytes: usize,
 }
 
-/// One connection with another node.
+/// A peer connection.
 struct Line {
     conn: ConnId,
     peer: SocketAddr,
@@ -66,7 +66,7 @@ struct Line {
 
 struct Handshake {
     rules: Arc<Rules>,
-    /// Bytes that wait for a turn with room.
+    /// Received bytes waiting for handshake budget.
     unread: Vec<u8>,
     received_bytes: usize,
 }
@@ -164,7 +164,7 @@ impl<M: Machine> NodeLayer<M> {
             Input::Received { conn, bytes } => self.on_received(conn, bytes),
             Input::Sent { conn, buffer } => self.on_sent(conn, buffer),
             Input::ReceiveEnded { conn, .. } => {
-                // An alert says why.
+                // Unread bytes may hold an alert with the reason.
                 self.step_handshake(conn);
                 self.machine.on_input(input);
             }
@@ -271,7 +271,7 @@ impl<M: Machine> NodeLayer<M> {
             Err(why) => return self.fail(conn, why),
             Ok(None) => wire.flush(),
             Ok(Some(channel)) => {
-                // The last messages leave with the first bytes of the machine.
+                // The final handshake messages go out with the first data.
                 (line.handshake, line.channel) = (None, Some(channel));
                 self.machine.on_secured(conn, channel);
                 if !plain.is_empty() {
@@ -282,7 +282,7 @@ impl<M: Machine> NodeLayer<M> {
         self.sendable.push_back(conn);
     }
 
-    /// The machine hears that the socket has failed, and closes it.
+    /// Reports a socket failure to the machine, which closes the connection.
     fn fail(&mut self, conn: ConnId, why: TlsError) {
         let Some(line) = line_of(&mut self.lines, conn) else { return };
         line.handshake = None;
@@ -346,7 +346,7 @@ impl<M: Machine> NodeLayer<M> {
         let Some(line) = line_of(&mut self.lines, conn) else { return outputs.push(output) };
         match (output.into_send(), &mut line.wire) {
             (Ok((bytes, await_sent)), Some(wire)) => {
-                // In its place among the outputs, so that entries leave ahead of replies.
+                // Keep the output order, so that log entries are sent before replies.
                 let has_room = self.sealed_bytes < SEAL_TURN_BYTES_MAX && self.sendable.is_empty();
                 let goes_now = has_room || bytes.len() <= SEAL_AT_ONCE_BYTES_MAX;
                 wire.begin_send(bytes, await_sent, self.turn);
@@ -355,7 +355,7 @@ impl<M: Machine> NodeLayer<M> {
                     false => self.sendable.push_back(conn),
                 }
             }
-            // Nothing leaves in the clear where no session could be begun.
+            // Without a session, drop the bytes: never send plaintext.
             (Ok(_), None) => {}
             (Err(Output::EndSend { .. }), _) => {
                 line.ends_send = true;
@@ -365,7 +365,7 @@ impl<M: Machine> NodeLayer<M> {
                 outputs.push(self.park(conn, to, bytes))
             }
             (Err(close), wire) => {
-                // The socket has until the next turn to take an alert.
+                // Close a failed session in the next turn, after its alert is sent.
                 let is_broken = wire.as_ref().is_some_and(|wire| wire.is_broken);
                 self.lines[conn.index as usize] = None;
                 if is_broken { self.orders.push(close) } else { outputs.push(close) }
@@ -373,7 +373,7 @@ impl<M: Machine> NodeLayer<M> {
         }
     }
 
-    /// The session waits for the other core, which finds it by the first bytes of the socket.
+    /// Stores the session for the target core, which looks it up by the handover data.
     fn park(&mut self, conn: ConnId, to: u16, plain: Vec<u8>) -> Out<M> {
         let line = self.lines[conn.index as usize].take();
         let session = line.and_then(|line| line.wire.zip(line.channel));
@@ -387,7 +387,7 @@ impl<M: Machine> NodeLayer<M> {
 }
 
 impl Line {
-    /// Gives the socket what is next, if it is free. Returns how many bytes were sealed.
+    /// Starts the next send if the socket is idle. Returns the number of bytes encrypted.
     fn send<M, L>(&mut self, turn: u64, outputs: &mut Vec<Output<M, L>>) -> usize {
         let Some(wire) = self.wire.as_mut().filter(|wire| !wire.is_sending || self.ends_send)
         else {

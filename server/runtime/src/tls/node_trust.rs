@@ -35,7 +35,7 @@ use super::session::Session;
 use super::tickets::Tickets;
 use crate::limits::{NODE_TICKET_ADDRESSES_MAX, NODE_TICKET_S, NODE_TICKETS_MAX};
 
-/// One way to meet other nodes: by node keys, or by certificates.
+/// A peer TLS configuration, using either node keys or certificates.
 pub struct Rules {
     pub own: Credential,
     verifier: Arc<Verifier>,
@@ -68,19 +68,19 @@ impl Rules {
     }
 
     pub fn connect(&self, address: SocketAddr) -> Result<Session, TlsError> {
-        // The name is never sent. It says whose tickets to use, and nodes may share an IP address.
+        // The name is never sent. It keys the ticket cache, and nodes may share an IP address.
         let ip = address.ip().to_string().replace([':', '.'], "-");
         let name = ServerName::try_from(format!("at{ip}p{}", address.port()));
         let name = name.unwrap_or_else(|_| address.ip().into());
         Session::of_node(ClientConnection::new(self.client.clone(), name).map(Into::into))
     }
 
-    /// The last check of an established session.
+    /// Validates an established session.
     pub fn admit(&self, session: &Session) -> Result<Channel, TlsError> {
         let shown = session.peer_chain().split_first();
         let (own, others) =
             shown.ok_or_else(|| explain_of_node(&Error::NoCertificatesPresented))?;
-        // Each resumption yields new tickets, so a row of them would outlive a certificate.
+        // Each resumption yields new tickets, so repeated resumptions could outlive a certificate.
         if session.is_resumed() {
             let verified = self.verifier.verify(own, others, UnixTime::now());
             verified.map_err(|error| explain_of_node(&error))?;
@@ -121,7 +121,7 @@ impl Rules {
         };
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.ticketer = Arc::new(Tickets::new(NODE_TICKET_S)?);
-        // More than a connection uses up, so that the stock grows to those that are made at once.
+        // A connection consumes one ticket, so the cache grows to cover concurrent connects.
         server.send_tls13_tickets = 2;
         client.resumption = Resumption::store(Arc::new(Stock::default()));
         client.enable_sni = false;
@@ -129,7 +129,7 @@ impl Rules {
     }
 }
 
-/// The same for both directions: a node shows its server's certificate also where it connects.
+/// Verifies peers in both directions: a node uses its server certificate as a client too.
 #[derive(Debug)]
 struct Verifier {
     /// `None`: raw keys.
@@ -227,8 +227,8 @@ impl ClientCertVerifier for Verifier {
     signatures!();
 }
 
-/// Tickets of other nodes, for all cores. The store of `rustls` keeps eight of each: too few for
-/// the tunnels after a failover.
+/// Peer session tickets, shared by all cores. `rustls` keeps only eight per server: too few for the
+/// proxy connections after a failover.
 #[derive(Default)]
 struct Stock(Mutex<HashMap<ServerName<'static>, VecDeque<Tls13ClientSessionValue>>>);
 
@@ -249,7 +249,7 @@ impl ClientSessionStore for Stock {
         tickets.push_front(ticket);
     }
 
-    /// The newest: the others may be of a process that has ended.
+    /// Takes the newest ticket: older ones may predate a peer restart.
     fn take_tls13_ticket(&self, name: &ServerName<'static>) -> Option<Tls13ClientSessionValue> {
         lock(&self.0).get_mut(name)?.pop_front()
     }

@@ -16,9 +16,9 @@ use crate::limits::PARKED_NS_MAX;
 
 pub struct NodeTls {
     directory: PathBuf,
-    /// Has the operator's certificate, and the settings as they are by now.
+    /// Holds the configured certificate and the current settings.
     acceptor: Option<Arc<Acceptor>>,
-    /// Certificates were asked for at the start, and none was named.
+    /// Peer certificates were required at startup, but none was configured.
     lacks_certificate: bool,
     of_key: OnceLock<Arc<Rules>>,
     parked: Mutex<HashMap<Binding, Parked>>,
@@ -28,7 +28,7 @@ pub struct NodeTls {
 pub(super) struct Parked {
     pub wire: Wire,
     pub channel: Channel,
-    /// What the first core gives along.
+    /// Plaintext already received by the source core.
     pub plain: Vec<u8>,
     pub since_ns: u64,
 }
@@ -77,7 +77,7 @@ impl NodeTls {
         of_certificate.unwrap_or_else(of_key)
     }
 
-    /// A socket that fails on its way never claims its session.
+    /// Also drops expired sessions: a socket that fails in transit never claims its own.
     pub(super) fn park(&self, parked: Parked) {
         let mut all = lock(&self.parked);
         all.retain(|_, other| other.since_ns + PARKED_NS_MAX > parked.since_ns);

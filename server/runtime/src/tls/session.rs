@@ -1,4 +1,4 @@
-//! One TLS connection without I/O: records in, plaintext out, and the way back.
+//! One TLS connection without I/O: converts between records and plaintext.
 
 use std::io::{BufRead, Write};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::error::{TlsError, explain, explain_of_node};
 /// Sent in the clear, so that a client without TLS can show it.
 const USE_TLS: &[u8] = b"-ERR This port speaks TLS. Connect with rediss:// or --tls\r\n";
 
-/// The label of the secret that is exported for the proofs of the token (RFC 8446, section 7.5).
+/// Exporter label that binds cluster token proofs to the session (RFC 8446, section 7.5).
 const BINDING: &[u8] = b"EXPORTER-quoring-link";
 
 pub struct Session {
@@ -24,7 +24,7 @@ pub struct Session {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// No byte has come.
+    /// Nothing received yet.
     New,
     Open,
     /// The other side has sent `close_notify`.
@@ -119,7 +119,7 @@ impl Session {
         self.connection.handshake_kind() == Some(HandshakeKind::Resumed)
     }
 
-    /// The other side's certificate comes first. Empty if it has shown none.
+    /// The remote certificate chain, leaf first. Empty if none was presented.
     pub(super) fn peer_chain(&self) -> &[CertificateDer<'static>] {
         self.connection.peer_certificates().unwrap_or_default()
     }

@@ -45,7 +45,7 @@ static OF_TLS12: &[Row] = &[
 
 const KEYWORDS_OF_ALL: &str = "ALL DEFAULT HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
 
-/// The algorithms that the settings allow. A version without a suite is not spoken.
+/// The algorithms that the settings allow. A version without a suite is disabled.
 pub fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
     let protocols = Some(settings.protocols.trim()).filter(|text| !text.is_empty());
     let unknown = || TlsError("tls-protocols must name TLSv1.2, TLSv1.3 or both".into());

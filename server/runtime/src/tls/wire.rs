@@ -11,7 +11,7 @@ use super::error::TlsError;
 use super::session::Session;
 use crate::limits::{HANDSHAKE_BYTES_MAX, SEAL_SLICE_BYTES, SEALED_SPARE_BYTES_MAX};
 
-/// Plaintext of a full record, and the most that sealing adds to it.
+/// Plaintext size of a full record, and its maximum encryption overhead.
 const RECORD_BYTES: usize = 16 << 10;
 const RECORD_MORE_BYTES: usize = 29;
 
@@ -19,17 +19,17 @@ pub struct Wire {
     pub conn: ConnId,
     pub peer: SocketAddr,
     pub session: Session,
-    /// There until the machine hears of the client.
+    /// Set until the client is reported to the core.
     pub handshake: Option<Box<Handshake>>,
     /// Nothing more is received.
     pub has_ended: bool,
-    /// Nothing more is sealed either.
+    /// Nothing more is encrypted.
     pub is_broken: bool,
-    /// The socket has a send under way.
+    /// A send is in flight.
     pub is_sending: bool,
     /// Records that wait for the socket.
     sealed: Vec<u8>,
-    /// The machine's send. Empty if there is none.
+    /// The pending plaintext send, if any.
     plain: Spliced,
     plain_used: usize,
     await_sent: bool,
@@ -40,7 +40,7 @@ pub struct Handshake {
     pub policy: Arc<Policy>,
     pub local: SocketAddr,
     pub deadline_ns: u64,
-    /// Bytes that wait for a turn with room.
+    /// Received bytes waiting for handshake budget.
     pub unread: Vec<u8>,
     pub received_bytes: usize,
     pub is_paused: bool,
@@ -69,7 +69,7 @@ impl Wire {
         }))
     }
 
-    /// Its owner leads the handshake.
+    /// The caller drives the handshake.
     pub fn new(conn: ConnId, peer: SocketAddr, session: Session) -> Wire {
         Wire {
             conn,
@@ -87,7 +87,7 @@ impl Wire {
         }
     }
 
-    /// Works on the unread bytes of the handshake. `None`: it needs more.
+    /// Processes received handshake bytes. `None` if more are needed.
     pub fn step(&mut self) -> Result<Option<Admitted>, TlsError> {
         let Some(handshake) = &mut self.handshake else { return Ok(None) };
         let (unread, mut plain) = (std::mem::take(&mut handshake.unread), Vec::new());
@@ -103,7 +103,7 @@ impl Wire {
         Ok(admitted)
     }
 
-    /// The messages of the handshake so far wait for the socket.
+    /// Queues pending handshake messages for sending.
     pub fn flush(&mut self) {
         self.session.flush(&mut self.sealed);
     }
@@ -116,12 +116,12 @@ impl Wire {
         }
     }
 
-    /// The machine may have more replies by a later turn, and then waits for the end of this send.
+    /// Requests a completion for a delayed send, since newer replies may be waiting for it.
     pub fn await_if_late(&mut self, turn: u64) {
         self.await_sent |= turn != self.begun_turn && !self.plain.is_empty();
     }
 
-    /// Plaintext that the next send would seal. It waits for the end of the handshake.
+    /// Plaintext bytes that the next send would encrypt; 0 during the handshake.
     pub fn slice_bytes(&self) -> usize {
         if !self.session.is_established() {
             return 0;
@@ -133,7 +133,7 @@ impl Wire {
         self.slice_bytes() > 0 || !self.sealed.is_empty()
     }
 
-    /// Seals a slice, if the socket is free.
+    /// Encrypts the next slice, unless a send is in flight.
     pub fn next_send<M, L>(&mut self) -> Option<Output<M, L>> {
         if self.is_sending || !self.has_unsent() {
             return None;
@@ -154,7 +154,7 @@ impl Wire {
         self.is_sending.then_some(Output::Send { conn: self.conn, bytes, await_sent })
     }
 
-    /// Returns the machine's buffer, once all of it is out.
+    /// Returns the plaintext buffer once it is fully sent.
     pub fn on_sent(&mut self, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
         self.is_sending = false;
         let goes_on = self.plain_used < self.plain.len();
@@ -169,7 +169,7 @@ impl Wire {
         Some(std::mem::take(&mut self.plain).buffer)
     }
 
-    /// Drops the machine's send. An alert or `close_notify` takes its place.
+    /// Replaces the pending plaintext with an alert or `close_notify`.
     pub fn shut(&mut self) {
         (self.plain, self.plain_used, self.await_sent) = (Spliced::default(), 0, false);
         if !std::mem::replace(&mut self.is_broken, true) {

@@ -33,7 +33,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// The first one, as in Redis.
+    /// The first common name, as in Redis.
     pub fn common_name(&self) -> Option<&'a [u8]> {
         let mut subject = self.parsed.tbs_certificate().subject().iter();
         let name = &subject.find(|attribute| attribute.oid == COMMON_NAME)?.value;

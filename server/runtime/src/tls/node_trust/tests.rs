@@ -10,8 +10,8 @@ fn node() -> Rules {
     Rules::of_key(key, own).unwrap()
 }
 
-/// Each side says a word. `change` has each flight, by its number. Returns the two sessions, and
-/// what the called side has heard.
+/// Exchanges one message each way; `change` may alter each numbered flight. Returns both sessions
+/// and the server's received bytes.
 fn talk(
     [caller, called]: [&Rules; 2],
     mut change: impl FnMut(usize, &mut Vec<u8>),
