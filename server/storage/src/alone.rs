@@ -59,7 +59,7 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     identity.met.clear();
     (identity.keys, identity.encrypted_keys) = (None, None);
     identity.addresses.retain(|node, _| *node == identity.node);
-    // Older programs, which take it for a survivor, are refused by the nodes that it left.
+    // Older versions treat this as a forced quorum; the new epoch makes former peers reject them.
     identity.epoch = identity.epoch.saturating_add(1);
     identity.origin = Origin { detached: true, ..Origin::default() };
     copies::mark(directory)?;
@@ -68,7 +68,7 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     Ok(was)
 }
 
-/// The directory was moved here, and nobody will start the original again: an operator says so.
+/// Accepts a moved directory. The operator asserts that the original will never start again.
 pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
     let mut lock = DataLock::acquire(directory)?;
     let identity = Identity::load(directory)?;
@@ -80,7 +80,7 @@ pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
             "the data directory is stale: it lacks acknowledged writes and cannot rejoin".into()
         );
     }
-    // Written here, the file is the original.
+    // Rewriting the file marks it as the original.
     if identity.is_member() {
         identity.create(directory)?;
     }
@@ -89,8 +89,8 @@ pub fn adopt_moved(directory: &Path) -> Result<Identity, StartError> {
     Ok(identity)
 }
 
-/// The node has this token from its next start on. Until all others have it too, the one before
-/// holds as well, for this node and those that link with it. Returns what the directory has now.
+/// Sets the cluster token for the next startup. The previous token stays valid until all nodes have
+/// the new one. Returns the new identity.
 pub fn replace_token(
     directory: &Path,
     token: &str,
@@ -103,7 +103,7 @@ pub fn replace_token(
     if !identity.is_member() {
         return Err("the directory belongs to a standalone server: it needs no token".into());
     }
-    // Written anew, a copy would pass for the original.
+    // Check first: once rewritten, a copy would pass for the original.
     identity.check_origin(directory)?;
     identity.unlock(keyring)?;
     if identity.keys.is_none() && id_of_token(token)? == identity.cluster {

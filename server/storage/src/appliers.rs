@@ -12,7 +12,7 @@ use runtime::jobs::spawn_scoped;
 use super::error::StartError;
 use super::replay::{Applier, Decided, Failed, Replayed};
 
-/// Entries and bytes that are handed over at once, and such batches that may wait.
+/// Batch size limits, and the queue length in batches.
 const BATCH_ENTRIES: usize = 4 << 10;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCHES_MAX: usize = 4;

@@ -15,13 +15,13 @@ use std::time::Duration;
 use base::config::access::Audit;
 use base::machine::audit::{AuditQueue, Line};
 
-/// Between two tries to write the count of dropped lines, if no other line comes.
+/// Retry interval for writing the count of dropped lines while idle.
 const RETRY_PERIOD: Duration = Duration::from_secs(5);
 
-/// A stop waits so long for a disk that hangs.
+/// Shutdown timeout, in case the disk hangs.
 const STOP_MAX: Duration = Duration::from_secs(2);
 
-/// Its end writes the last line, and waits for it.
+/// Dropping this writes the final line and waits for the thread.
 pub struct AuditLog {
     pub queue: Arc<AuditQueue>,
     /// Disconnected when the thread ends.
@@ -107,7 +107,7 @@ impl Writer {
         }
     }
 
-    /// Leaves in `lines` those that it has not written.
+    /// Leaves the unwritten lines in `lines`.
     fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
         while !lines.is_empty() {
             let own = self.file.metadata()?;
@@ -116,7 +116,7 @@ impl Writer {
                 *lines = &[];
                 break;
             }
-            // Somebody else may have moved or removed it.
+            // Reopen the file if it was moved or removed.
             if !fs::metadata(&self.path).is_ok_and(|named| named.ino() == own.ino()) {
                 self.file = open(&self.path)?;
             }

@@ -25,7 +25,7 @@ use super::orders::{Piece, PieceOrder, VerifyOrder};
 use super::progress::Progress;
 use super::replay::Bases;
 
-/// Where checkpoints lie in a data directory.
+/// The checkpoint subdirectory of a data directory.
 pub const DIRECTORY: &str = "checkpoints";
 
 pub struct Directory<'p> {
@@ -58,7 +58,7 @@ impl CheckpointSource for File<'_> {
     }
 }
 
-/// A file whose reading is not counted.
+/// A file read without progress reporting.
 pub struct FileSource(FileReader);
 
 impl FileSource {
@@ -77,17 +77,17 @@ impl CheckpointSource for FileSource {
     }
 }
 
-/// The shards of a directory as their checkpoints have them.
+/// The shards loaded from checkpoints.
 pub struct Loaded {
     pub shards: Shards,
-    /// By shard, those that are there.
+    /// Checkpoint files by shard.
     pub files: Vec<Files>,
     pub bases: Bases,
-    /// Files that are of no use any more: to be removed once it is known that the logs fit.
+    /// Obsolete files, to remove once the logs are validated.
     pub outdated: Vec<PathBuf>,
 }
 
-/// Loads every shard from its newest sound checkpoint, or empty.
+/// Loads every shard from its newest valid checkpoint, or empty.
 pub fn load_checkpoints(
     data: &Path,
     identity: &Identity,
@@ -124,7 +124,7 @@ pub fn load_checkpoints(
     Ok(Loaded { shards, files, bases, outdated })
 }
 
-/// Gives `read` the directory's checkpoints and the names and sizes there.
+/// Calls `read` with the checkpoint directory, and its file names and sizes.
 pub fn with_checkpoints<T>(
     data: &Path,
     read: impl FnOnce(&Directory<'_>, &[(String, u64)]) -> Result<T, StartError>,
@@ -138,7 +138,7 @@ pub fn with_checkpoints<T>(
 /// More than the kernel's largest unit of cache, which it drops only as a whole.
 const CACHED_BEHIND_BYTES: u64 = 4 << 20;
 
-/// A piece of a checkpoint's file. Blocks.
+/// Reads a chunk of a checkpoint file. Blocks.
 pub fn read_piece(order: &PieceOrder) -> Result<Piece, StartError> {
     let file = FileSource::open(&order.directory.join(DIRECTORY).join(&order.name))?;
     // Else a transfer would fill the page cache with gigabytes that nobody reads again.
@@ -155,7 +155,7 @@ pub fn verify_checkpoint(order: &VerifyOrder) -> Result<(), StartError> {
     Ok(order.verify(File { reader, progress }).map_err(|error| error.to_string())?)
 }
 
-/// The checkpoints of a directory, by shard: each is read, none is kept in memory. Changes nothing.
+/// Validates each shard's checkpoint without keeping its data. Read-only.
 pub fn inspect_checkpoints(
     data: &Path,
     identity: &Identity,
@@ -163,7 +163,7 @@ pub fn inspect_checkpoints(
     inspect_checkpoints_but(data, identity, &[])
 }
 
-/// The same as if some files were not there.
+/// Like `inspect_checkpoints`, ignoring the `absent` files.
 pub fn inspect_checkpoints_but(
     data: &Path,
     identity: &Identity,

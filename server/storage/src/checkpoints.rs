@@ -18,16 +18,15 @@ use super::catalogue::Files;
 use super::error::StartError;
 use super::identity::Identity;
 
-/// Where checkpoint files are read from.
 pub trait CheckpointDirectory: Sync {
     type Source: CheckpointSource;
 
     fn open(&self, name: &str) -> Result<Self::Source, String>;
 }
 
-/// A shard as its newest sound checkpoint has it.
+/// A shard loaded from its newest valid checkpoint.
 pub struct LoadedShard {
-    /// `None`: there is none, the shard begins empty.
+    /// `None` without a checkpoint: the shard starts empty.
     pub shard: Option<Box<Shard>>,
     /// The log position of the checkpoint.
     pub base: Base,
@@ -36,7 +35,6 @@ pub struct LoadedShard {
     pub decision: Decision,
 }
 
-/// What a shard is loaded with.
 #[derive(Clone, Copy)]
 pub struct LoadPlan<'a> {
     pub identity: &'a Identity,
@@ -49,7 +47,7 @@ pub struct LoadPlan<'a> {
 }
 
 impl LoadPlan<'_> {
-    /// Loads one shard. An error refuses the start: a newer program's file.
+    /// Loads one shard. An error, such as a file from a newer version, aborts startup.
     pub fn load<D: CheckpointDirectory>(
         &self,
         directory: &D,
@@ -93,7 +91,7 @@ impl LoadPlan<'_> {
         Ok(LoadedShard { shard, base, files: Files::found(there), decision })
     }
 
-    /// What a shard without a checkpoint begins with.
+    /// The initial state of a shard without a checkpoint.
     fn first_base(&self) -> Base {
         let members = self.identity.cluster(None).map(|cluster| cluster.members());
         Base { members: members.unwrap_or_default(), ..Base::default() }
@@ -108,7 +106,7 @@ impl LoadPlan<'_> {
         let reader =
             CheckpointReader::open(directory.open(name).map_err(read)?, &self.identity.keyring)?;
         let found = &reader.summary().identity;
-        // A replica may have been sent another node's.
+        // A cluster node may have received a peer's checkpoint.
         let node = if self.identity.is_grouped() { found.node } else { self.identity.node };
         check_identity(name, found, self.identity.cluster, node)?;
         let version = reader.summary().group.members.roster.version;
@@ -140,7 +138,7 @@ impl LoadPlan<'_> {
         let shard = shard.map_err(|error| reader.contents_error(error.to_string()))?;
         let OfGroup { mut members, ended } = summary.group;
         if members.voters.is_empty() {
-            // A standalone server wrote it, which may have grown since.
+            // Written by a standalone server, which may since have become a cluster.
             members = self.first_base().members;
         }
         Ok((shard, Base { index, term, members, ended }))

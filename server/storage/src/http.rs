@@ -1,4 +1,4 @@
-//! HTTP with timeouts and retries. It follows no redirection, which would pass a token on.
+//! HTTP with timeouts and retries. Redirects are not followed, since they could leak a token.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,16 +11,16 @@ use runtime::tls::https;
 use ureq::http::Uri;
 use ureq::{Agent, Error};
 
-/// For a name's address, and again for the connection.
+/// Timeout for DNS resolution, and again for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// Without a byte in either direction.
+/// Idle timeout in either direction.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
-/// A whole request: 16 MiB at 10 kB/s, or an entry of 1 GiB at 600 kB/s.
+/// Request timeout: 16 MiB at 10 kB/s, or an entry of 1 GiB at 600 kB/s.
 const REQUEST_MAX: Duration = Duration::from_secs(1800);
 
-/// A whole request for credentials.
+/// Request timeout for credential sources, key services and issuers.
 const QUESTION_MAX: Duration = Duration::from_secs(10);
 
 /// S3 takes no larger object in one request.
@@ -29,7 +29,7 @@ const OBJECT_BYTES_MAX: u64 = 5 << 30;
 /// Any other reply. A page has 1,000 names of at most 1 KiB, each byte escaped as six at worst.
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 
-/// A page has some 40 for each name. Each takes some 80 bytes of memory, and 4 of a document.
+/// A page has about 40 nodes per name. Each takes about 80 bytes of memory, from 4 bytes of XML.
 const XML_NODES_MAX: u32 = 400_000;
 
 /// A larger body waits for `100 Continue`, or a refusal would show as a broken pipe.
@@ -40,7 +40,7 @@ const RETRY_PAUSES_MS: [u64; 3] = [50, 200, 800];
 #[derive(Clone)]
 pub struct Url {
     pub is_secure: bool,
-    /// With its port, unless that is the scheme's.
+    /// Includes the port, unless it is the scheme's default.
     pub host: String,
     pub address: Option<IpAddr>,
     pub path: String,
@@ -97,7 +97,7 @@ pub struct Request<'a> {
     /// Names are in lower case.
     pub headers: BTreeMap<&'static str, String>,
     pub body: &'a [u8],
-    /// It goes to an agent of this machine, so never through a proxy.
+    /// The target is a local agent, so bypass any proxy.
     pub is_local: bool,
 }
 
@@ -118,7 +118,7 @@ impl Request<'_> {
 
 pub struct Reply {
     pub status: u16,
-    /// The bucket's, where the store names it.
+    /// The bucket's region, if reported.
     pub region: String,
     pub body: Vec<u8>,
 }
@@ -139,7 +139,7 @@ impl Reply {
         roxmltree::Document::parse_with_options(text, options).ok().map(Xml)
     }
 
-    /// An error's name. The rest of its document may repeat a token or a signature.
+    /// The error code only: the rest of the reply may echo a token or a signature.
     pub fn code(&self) -> String {
         first_word(&self.xml().and_then(|xml| xml.texts("Code").next()).unwrap_or_default())
     }
@@ -149,7 +149,7 @@ impl Reply {
         let name = if code.is_empty() { "an unexpected reply" } else { &code };
         let colon = if remedy.is_empty() { "" } else { ": " };
         let text = format!("{name} (HTTP {status}){colon}{remedy}");
-        // 409: two conditional writes have met, and neither need have won.
+        // 409: two conditional writes conflicted, and both may have failed.
         let passes = matches!(status, 408 | 409 | 429 | 500 | 502..=504)
             || matches!(
                 name,
@@ -199,14 +199,14 @@ impl Client {
         Ok(Client { usual: config().build().into(), local: config().proxy(None).build().into() })
     }
 
-    /// One try at the store.
+    /// Sends one request to the store, without retries.
     pub fn send(&self, request: &Request<'_>) -> Attempt<Reply> {
         let is_object = request.method == "GET" && request.url.query.is_empty();
         let most = if is_object { OBJECT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
         self.exchange(request, REQUEST_MAX, most).map_err(|error| explain(error, &request.url))
     }
 
-    /// The successful reply of a source of credentials.
+    /// Sends a request with retries, and requires status 200.
     pub fn ask(&self, request: &Request<'_>) -> Result<Reply> {
         retry(|| match self.exchange(request, QUESTION_MAX, DOCUMENT_BYTES_MAX) {
             Ok(reply) if reply.status == 200 => Ok(reply),
@@ -215,7 +215,7 @@ impl Client {
         })
     }
 
-    /// The reply of a key service, also where it refuses. Each try makes its request anew.
+    /// Returns a key service's reply, even a rejection. Each attempt builds a new request.
     pub fn ask_service<'a>(&self, make: impl Fn() -> Result<Request<'a>>) -> Result<Reply> {
         retry(|| {
             let request = make().map_err(Failure::Lasting)?;

@@ -16,20 +16,20 @@ use serde_json::Value;
 
 use crate::http::{Client, Request, Url};
 
-/// Between two readings of a file.
+/// Poll interval for files.
 const FILE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The pause after a failed fetch doubles from the first to the second.
+/// Bounds of the exponential backoff after a failed fetch.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// A failed fetch stands in the audit log with each refused login, so an issuer's texts are short.
+/// Bounds on issuer-supplied text: each rejected login repeats a fetch error in the audit log.
 const URL_BYTES_MAX: usize = 2_000;
 const SHOWN_CHARS_MAX: usize = 200;
 
 const NO_KEYS: &str = "an issuer has no usable key: RSA from 2,048 bits, P-256, P-384 or Ed25519";
 
-/// Reads the file, and follows its changes from then on. It waits for no issuer.
+/// Loads the issuers file and watches it. Does not wait for any issuer.
 pub fn start(path: &Path) -> Result<Arc<Keyring>, String> {
     let (path, keyring) = (path.to_owned(), Arc::new(Keyring::default()));
     let mut known = read_file(&path);
@@ -75,7 +75,7 @@ fn load(path: &Path, bytes: &[u8], keyring: &Keyring) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts an issuer's thread, which ends once nobody else has the cache.
+/// Starts an issuer's thread, which exits once it holds the last reference to the cache.
 fn follow(
     name: &str,
     issuer: Issuer,
@@ -86,7 +86,7 @@ fn follow(
     let (keys, period) = match source {
         Source::File(_) => (Arc::new(source.fetch()?), FILE_PERIOD),
         Source::Remote(_) => {
-            // The issuer may be away just when its audience or its leeway is changed.
+            // Keep the keys across a change of audience or leeway: the issuer may be unreachable.
             let place =
                 |it: &Issuer| (it.issuer.clone(), it.keys_url.clone(), it.keys_file.clone());
             let kept = earlier.filter(|it| place(&it.issuer) == place(&issuer)).map(KeyCache::keys);
@@ -130,7 +130,7 @@ enum Source {
 
 struct Remote {
     url: Url,
-    /// If `url` is that of OpenID Connect's discovery: the issuer that it must name.
+    /// The expected issuer, if `url` is an OpenID Connect discovery endpoint.
     discovered: Option<String>,
     ca_file: Option<String>,
     bearer_file: Option<PathBuf>,
@@ -154,7 +154,7 @@ impl Source {
             ca_file: path(&issuer.ca_file).map(|path| path.display().to_string()),
             bearer_file: path(&issuer.bearer_file),
         };
-        // A wrong name of a file shows at the start.
+        // Detect wrong file names at startup.
         remote.client().map_err(in_own_words)?;
         remote.bearer()?;
         Ok(Source::Remote(Box::new(remote)))
@@ -220,7 +220,7 @@ pub fn keys_url_in(document: &[u8], issuer: &str, asked: &Url) -> Result<Url, St
     }
 }
 
-/// Whoever can change keys on their way can log in as anybody.
+/// Requires HTTPS except on loopback: altering keys in transit would allow any login.
 fn secure_url(what: &str, text: &str) -> Result<Url, String> {
     let url = Url::parse(what, text)?;
     match url.is_secure || url.is_loopback() {
@@ -229,7 +229,7 @@ fn secure_url(what: &str, text: &str) -> Result<Url, String> {
     }
 }
 
-/// The HTTP client names the archive's setting for CAs.
+/// Replaces the archive's CA flag in an HTTP client error.
 fn in_own_words(error: String) -> String {
     error.replace("--archive-ca-file", "ca-file")
 }

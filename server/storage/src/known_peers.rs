@@ -19,14 +19,14 @@ pub struct Noted {
     directory: PathBuf,
     identity: Mutex<Identity>,
     announced: Announced,
-    /// The memory of the process: its data take no more in files.
+    /// The process's memory use: an upper bound on its data's size on disk.
     pub memory_bytes: fn() -> u64,
-    /// It is left once the node needs one.
+    /// The membership marker, written once the node needs one.
     pub marker: Option<Marker>,
 }
 
 impl Noted {
-    /// `identity` is what the directory's file says.
+    /// `identity` must match the directory's `node.toml`.
     pub fn new(directory: PathBuf, identity: Identity) -> Noted {
         Noted {
             directory,
@@ -140,7 +140,7 @@ impl KnownPeers for Noted {
     }
 
     fn end_token_before(&self) -> io::Result<()> {
-        // Each core comes to know it by itself.
+        // Each core calls this independently.
         let Some(keys) = self.identity().keys.filter(Keys::is_being_replaced) else {
             return Ok(());
         };
@@ -174,7 +174,7 @@ mod tests {
         let elsewhere = tempfile::tempdir().unwrap();
         let other = Identity::load_or_create(elsewhere.path(), 1, None).unwrap();
         assert_ne!(other.directory, again.own());
-        // What cannot be written down is not known either.
+        // A peer that cannot be persisted stays unknown.
         let gone = Noted::new(folder.path().join("none"), load());
         assert!(gone.meet(3, first, start(1)).is_err() && gone.known(3).is_none());
     }

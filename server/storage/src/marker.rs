@@ -8,7 +8,7 @@ use replication::fault::{Fault, is_planted};
 use super::identity::Identity;
 use super::origin::write_whole;
 
-/// Inside an empty directory for whose node a cluster has asked.
+/// Marks an empty directory whose node a cluster has tried to contact.
 const INNER_FILE: &str = "lost.cluster";
 
 /// Whether a node that does not join would, with an empty directory, found a cluster without
@@ -27,7 +27,7 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// From the settings of a start. `None` with `--join`, which founds nothing by itself.
+    /// `None` with `--join`, which never creates a cluster by itself.
     pub fn of(config: &Config) -> Option<Marker> {
         let absolute = |path: &Path| std::path::absolute(path).ok();
         let directory: PathBuf = absolute(&config.dir)?.components().collect();
@@ -64,7 +64,7 @@ impl Marker {
         }
     }
 
-    /// Later starts of this empty directory wait too, even if the cluster cannot reach them.
+    /// Makes later startups on this empty directory wait too, even if the cluster cannot connect.
     pub fn leave_inside(&self) -> Result<(), String> {
         self.write(&self.directory.join(INNER_FILE))
     }

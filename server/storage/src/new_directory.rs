@@ -21,13 +21,13 @@ use super::error::StartError;
 use super::identity::{Identity, new_directory, random};
 use super::segments::create_first_segment;
 
-/// One line about the source of the data, which their next archive repeats.
+/// One line naming the data's source, which the next archive records.
 pub(super) const PARENT_FILE: &str = "restored-from";
 
-/// A folder that is there until the directory is whole.
+/// A subdirectory that exists until the directory is complete.
 const UNFINISHED: &str = "unfinished";
 
-/// For a start: the source of a directory's data, or nothing.
+/// The source of a directory's data, or an empty string.
 pub fn parent_of(directory: &Path) -> Result<String, StartError> {
     if directory.join(UNFINISHED).exists() && !Identity::exists(directory) {
         let shown = directory.display();
@@ -44,7 +44,7 @@ pub struct NewDirectory {
 }
 
 impl NewDirectory {
-    /// It must be absent, empty, or left by an attempt that was interrupted.
+    /// The directory must be absent, empty, or left by an attempt that was interrupted.
     pub fn check(path: &Path) -> Result<(), StartError> {
         let is_used = |entry: fs::DirEntry| {
             !["LOCK", "lost+found"].contains(&&*entry.file_name().to_string_lossy())
@@ -77,7 +77,7 @@ impl NewDirectory {
         self.keyring.is_on()
     }
 
-    /// A folder for what a further attempt can use. It goes at the end.
+    /// Scratch space that a retry can reuse. Removed on completion.
     pub fn scratch(&self) -> PathBuf {
         self.path.join(UNFINISHED)
     }

@@ -15,18 +15,18 @@ use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
 use super::identity::Identity;
 
-/// Which segment of each core's log was made last, as of a start.
+/// The markers of each core's newest log segment, as of one startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Newest {
     pub incarnation: u64,
     /// Core and segment.
     pub segments: Vec<(u16, u64)>,
-    /// Up to where shards had entries in logs that are no more, if that was noted: of a cluster's
-    /// node it is not, which may be sent checkpoints.
+    /// Each shard's last index in removed logs. Not recorded for a cluster node, which may receive
+    /// checkpoints.
     pub ends: Option<Vec<(ShardId, Index)>>,
-    /// Core, and a record that its log has had.
+    /// Core, and a record that its log has reached.
     pub reached: Vec<(u16, Lsn)>,
-    /// Files of several moments lie beside each other.
+    /// Markers from different times coexist.
     pub mixed: bool,
 }
 
@@ -41,13 +41,12 @@ impl Newest {
         Ok(Newest { incarnation, segments, ends, reached, mixed })
     }
 
-    /// A server that has grown since its last start may have been sent checkpoints.
+    /// A server that became a cluster since its last startup may have received checkpoints.
     pub fn for_node(self, identity: &Identity) -> Newest {
         Newest { ends: self.ends.filter(|_| !identity.grown), ..self }
     }
 
-    /// Refuses a backup that was copied over the directory that it was made of: its shards would be
-    /// of different days.
+    /// Rejects a backup copied over its source directory: shards would be from different times.
     pub fn check_unmixed(&self, directory: &Path) -> Result<(), StartError> {
         if !self.mixed {
             return Ok(());
@@ -61,8 +60,7 @@ impl Newest {
         .into())
     }
 
-    /// What is missing, if anything is. `newest`: of each core's log, the last segment that is
-    /// there and was not only being made.
+    /// Describes a missing segment, if any. `newest` gives each core's last fully created segment.
     pub fn missing(&self, newest: impl Fn(u16) -> u64) -> Option<String> {
         let gone = |(core, segment): &&(u16, u64)| newest(*core) < *segment;
         let (core, segment) = self.segments.iter().find(gone)?;
@@ -76,7 +74,7 @@ impl Newest {
         ))
     }
 
-    /// The same of logs that were read.
+    /// Checks recovered logs for missing segments and records.
     pub fn check(&self, tails: &[Tail]) -> Result<(), String> {
         if is_planted(Fault::SegmentsUnmissed) {
             return Ok(());
@@ -99,7 +97,7 @@ impl Newest {
         ))
     }
 
-    /// Cores whose logs end before a record that they have had, and that record.
+    /// Cores whose logs end before a record that they once reached, and that record.
     pub fn shortened(&self, tails: &[Tail]) -> Vec<(u16, Lsn)> {
         let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let is_short = |(core, record): &&(u16, Lsn)| {
@@ -111,8 +109,8 @@ impl Newest {
         }
     }
 
-    /// Refuses checkpoints that were put beside older logs, or logs in the place of newer ones: the
-    /// shards would be of different times. `covered`: up to where a checkpoint has each shard.
+    /// Rejects checkpoints that are newer than the logs: shards would be from different times.
+    /// `covered`: each shard's checkpoint index.
     pub fn check_checkpoints(&self, tails: &[Tail], covered: &[Index]) -> Result<(), String> {
         let Some(shard) = self.shards_beyond(tails, covered).first().copied() else {
             return Ok(());
@@ -131,7 +129,7 @@ impl Newest {
         ))
     }
 
-    /// Shards whose checkpoints have what no log ever had.
+    /// Shards whose checkpoints are ahead of anything ever logged.
     pub fn shards_beyond(&self, tails: &[Tail], covered: &[Index]) -> Vec<ShardId> {
         let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let Some(ends) = self.ends.as_ref().filter(|_| latest <= self.incarnation) else {
@@ -192,8 +190,7 @@ fn beyond_logs(tails: &[Tail], covered: &[Index]) -> Vec<(ShardId, Index)> {
     ends.filter(|(shard, end)| *end > lasts[usize::from(shard.0)]).collect()
 }
 
-/// The last entry of each shard that is in these logs, or was. One whose segments are to go has
-/// none.
+/// Each shard's last index in these logs, including removed entries. Skips retired logs.
 fn lasts_in(tails: &[Tail], shards: usize) -> Vec<Index> {
     let mut lasts = vec![Index(0); shards];
     for tail in tails.iter().filter(|tail| tail.newest > 0) {

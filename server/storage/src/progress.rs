@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Between two lines.
+/// Interval between log lines.
 const TOLD_EVERY: Duration = Duration::from_secs(2);
 
-/// What is being read, for [`text`] and [`info`]: the process has one start.
+/// The current phase, for [`text`] and [`info`]. Global, since a process starts once.
 static CURRENT: Mutex<Weak<Amount>> = Mutex::new(Weak::new());
 
 struct Amount {
@@ -17,7 +17,7 @@ struct Amount {
     total_bytes: u64,
 }
 
-/// A part of a start that reads so many bytes, by any number of threads.
+/// The progress of one recovery phase, shared by its threads.
 pub struct Progress {
     amount: Arc<Amount>,
     /// Milliseconds from the beginning to the last line.
@@ -32,7 +32,6 @@ impl Progress {
         Progress { amount, told_ms: AtomicU64::new(0) }
     }
 
-    /// So many bytes more were read.
     pub fn add(&self, bytes: u64) {
         let Amount { what, begun, read_bytes, total_bytes } = &*self.amount;
         let read_bytes = read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -54,7 +53,7 @@ impl Progress {
         }
     }
 
-    /// It is done; `came_to` says what of it there is now.
+    /// Logs the end of the phase; `came_to` describes the result.
     pub fn end(&self, came_to: &str) {
         let Amount { what, begun, read_bytes, .. } = &*self.amount;
         let (read_bytes, elapsed) = (read_bytes.load(Ordering::Relaxed), begun.elapsed());
@@ -84,7 +83,7 @@ pub fn text() -> String {
     )
 }
 
-/// The same in INFO's fields.
+/// The recovery status as INFO fields.
 pub fn info() -> String {
     let Some(amount) = current() else { return String::new() };
     let read_bytes = amount.read_bytes.load(Ordering::Relaxed);

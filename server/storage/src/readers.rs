@@ -17,8 +17,8 @@ use super::progress::Progress;
 use super::replay::{Bases, EntryStream, Replayed, place};
 use super::segments::SegmentFiles;
 
-/// Payload bytes and entries that a reading thread hands over at once, and such batches that may
-/// wait: together the most that a log's reader is ahead, but for one entry that is longer.
+/// Batch size limits, and the queue length in batches. They bound read-ahead, except for one
+/// oversized entry.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_ENTRIES: usize = 8 << 10;
 const BATCHES_MAX: usize = 4;
@@ -44,7 +44,6 @@ impl Deref for Payload {
     }
 }
 
-/// What logs are read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
     /// For recovery: the end of each log is validated.
@@ -77,7 +76,7 @@ pub fn read_logs(
             logs.push(Log { receiver, batch: None });
         }
         let taken = take(&mut logs);
-        // Readers that wait for a place end when nobody receives.
+        // Dropping the receivers unblocks the readers.
         drop(logs);
         let mut tails = Vec::new();
         for thread in threads {
@@ -93,7 +92,7 @@ pub fn read_logs(
     })
 }
 
-/// `None` if nobody takes its entries any more, because replay has failed and says why.
+/// `None` if replay stopped receiving; replay reports its own error.
 fn read_log(
     directory: &Path,
     mut source: Counted<'_>,
@@ -154,7 +153,7 @@ impl Filling {
     }
 }
 
-/// What a log's reader hands over.
+/// The stream of entries from one reader thread.
 pub struct Log {
     receiver: Receiver<Batch>,
     batch: Option<Batch>,
@@ -182,7 +181,7 @@ impl EntryStream for Log {
     }
 }
 
-/// Segments whose reading is counted.
+/// Segments read with progress reporting.
 struct Counted<'p> {
     source: SegmentFiles,
     progress: &'p Progress,

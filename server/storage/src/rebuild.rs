@@ -14,7 +14,7 @@ use super::error::StartError;
 use super::orders::{RebuildOrder, Rebuilt};
 use super::replay::{Applier, Decided, EntryStream};
 
-/// The shard as its newest sound checkpoint has it, and what that is as of.
+/// Loads the shard's newest valid checkpoint, with its log position.
 pub fn load_checkpoint<D: CheckpointDirectory>(
     order: &RebuildOrder,
     directory: &D,
@@ -61,8 +61,7 @@ pub fn apply_logs<L: EntryStream>(
             while log.peek() == Some(start)
                 && let Some(mut entry) = log.next()
             {
-                // The log goes on meanwhile, and knows of more than memory is to have: of entries
-                // that are decided, or of a checkpoint of another node that came.
+                // The log keeps growing: ignore commits and received checkpoints beyond `through`.
                 counts &= entry.shard != *id || entry.index <= *through || !is_installed(&entry);
                 if entry.shard == *id && counts {
                     entry.decided = entry.decided.min(*through);
@@ -85,7 +84,7 @@ pub fn apply_logs<L: EntryStream>(
     Ok((Rebuilt { shard, ended: restart.ended(*id) }, number))
 }
 
-/// Whether a record says that a checkpoint of another node is the shard's state from there on.
+/// Whether a record marks the installation of a peer's checkpoint.
 fn is_installed<P>(placed: &Placed<P>) -> bool {
     matches!(placed.content, Content::Members { installed: true, .. })
 }

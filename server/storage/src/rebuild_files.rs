@@ -10,11 +10,10 @@ use super::rebuild::{apply_logs, load_checkpoint};
 use super::replay::{Bases, Replayed};
 use super::segments::core_directories;
 
-/// A segment that is not needed any more may go, or become another, while the logs are listed and
-/// opened: then they are listed again.
+/// Retries are needed because obsolete segments may be removed or recycled during the read.
 const ATTEMPTS: usize = 5;
 
-/// Reads a shard again. Blocks: for a thread of its own.
+/// Reloads a shard. Blocks, so it needs a background thread.
 pub fn rebuild_shard(order: &RebuildOrder) -> Result<Rebuilt, StartError> {
     let mut last = None;
     for _ in 0..ATTEMPTS {

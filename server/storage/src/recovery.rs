@@ -24,7 +24,7 @@ use super::segments::{core_directories, lacks_logs};
 
 pub struct Recovered {
     pub shards: Shards,
-    /// Where each core directory's log goes on.
+    /// The end of each core's log.
     pub tails: Vec<Tail>,
     pub replayed: Replayed,
     /// Checkpoint files by shard.
@@ -64,8 +64,7 @@ pub fn recover_directory(
     Ok(Recovered { shards, tails, replayed, files })
 }
 
-/// Whether the transactions of a directory whose logs are sound are whole or cut: what a start
-/// would find behind these checkpoints. Changes nothing.
+/// Replays the logs after these checkpoints as a dry run, to find incomplete transactions.
 pub fn check_transactions(
     directory: &Path,
     identity: &Identity,
@@ -76,7 +75,7 @@ pub fn check_transactions(
     Ok(read_whole(directory, identity, &directories, bases, read)?.0)
 }
 
-/// The same, whatever may be missing at the logs' ends.
+/// Like `check_transactions`, but tolerates missing log tails.
 pub fn check_what_is_there(
     cores: &[PathBuf],
     identity: &Identity,
@@ -89,8 +88,8 @@ pub fn check_what_is_there(
     Ok((replayed, tails))
 }
 
-/// Refuses logs of another time than what lies beside them, and those that are gone, whole or their
-/// newest segments. Where a transaction lacks what was there, that is the reason.
+/// Rejects stale logs, missing logs and missing newest segments. Such a loss is reported in
+/// preference to the transaction error that it causes.
 fn read_whole(
     directory: &Path,
     identity: &Identity,
@@ -168,8 +167,8 @@ fn make_durable(directory: &Path, tail: &Tail) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Whether logs that were copied one after the other may have been written to meanwhile. Those that
-/// the last start did not use, having fewer cores, were not.
+/// Whether the logs may have been copied during writes. Ignores logs that the last run, with fewer
+/// cores, did not use.
 pub fn may_be_torn(tails: &[Tail]) -> bool {
     let last = tails.iter().map(|tail| tail.incarnation).max();
     let used = |tail: &&Tail| tail.last_lsn.0 > 0 && Some(tail.incarnation) == last;

@@ -33,14 +33,13 @@ use super::recovery::check_what_is_there;
 use super::replay::Bases;
 use super::segments::{core_directories, create_first_segment, lacks_logs};
 
-/// What was done.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
-    /// Files that have their full length again.
+    /// Files extended to their full length.
     pub lengthened: Vec<PathBuf>,
     /// Files that are missing and held nothing.
     pub unneeded: Vec<String>,
-    /// What is lost for good.
+    /// Descriptions of permanently lost data.
     pub costs: Vec<String>,
 }
 
@@ -125,7 +124,7 @@ impl Damaged<'_> {
         };
         let (mut costs, unneeded) = self.find_losses(&newest, &tails, salvage.as_ref())?;
         if !costs.is_empty() && !is_member && salvage.is_none() {
-            // Checkpoints may have a part of what is lost.
+            // Checkpoints may hold parts of lost transactions.
             salvage = Some(Salvage::plan(directory, identity, cores).map_err(cannot)?);
         }
         costs.extend(salvage.iter().flat_map(Salvage::costs));
@@ -163,7 +162,7 @@ impl Damaged<'_> {
         Ok(Repaired { lengthened, unneeded, costs })
     }
 
-    /// Checkpoints that go further than the logs ever did, if what is there without them is whole.
+    /// Finds checkpoints ahead of the logs, provided that the data is consistent without them.
     fn find_of_another_time(&self, newest: &Newest) -> Result<Vec<String>, StartError> {
         let mut absent = Vec::new();
         while self.short.is_empty() {
@@ -186,7 +185,7 @@ impl Damaged<'_> {
         Ok(Vec::new())
     }
 
-    /// Up to where checkpoints have each shard, if some of them are not there.
+    /// Each shard's checkpoint position, ignoring the `absent` files.
     fn bases_without(&self, absent: &[String]) -> Result<Bases, StartError> {
         let checkpoints = inspect_checkpoints_but(self.directory, self.identity, absent)?;
         let bases = checkpoints.into_iter().map(|shard| shard.base);
@@ -213,7 +212,7 @@ impl Damaged<'_> {
         for (core, segment) in newest.lost(tails) {
             let file = file_name(segment);
             if salvage.is_some_and(|salvage| salvage.is_cut(core)) {
-                // That says what is lost.
+                // The salvage reports this loss.
                 continue;
             }
             if tails.get(usize::from(core)).is_some_and(|tail| is_before(tail, segment)) {
@@ -232,7 +231,7 @@ impl Damaged<'_> {
     }
 }
 
-/// Whether a log had not gone on to this segment: it does where a write does not fit.
+/// Whether the log never reached this segment. It advances only when a write does not fit.
 fn is_before(tail: &Tail, segment: u64) -> bool {
     let fits = tail.offset + WRITE_BUFFER_BYTES as u64 <= tail.segment_bytes;
     segment == tail.segment + 1 && tail.last_lsn.0 > 0 && (fits || tail.sealed)
@@ -258,7 +257,7 @@ fn check_accepted(costs: &[String], is_member: bool, accepts_loss: bool) -> Resu
     Ok(())
 }
 
-/// A segment of which the end is gone.
+/// A truncated segment.
 struct Short {
     core: usize,
     number: u64,
@@ -276,7 +275,7 @@ fn find_short(cores: &[PathBuf]) -> Result<Vec<Short>, StartError> {
             }
             let mut block = vec![0; BLOCK_BYTES];
             FileReader::open(&path)?.read_at(0, &mut block)?;
-            // What is wrong with a header is said by whoever reads the log.
+            // The log reader reports a bad header.
             let Ok(header) = SegmentHeader::decode(&block) else { continue };
             let whole_bytes = header.size_bytes;
             if there_bytes < whole_bytes {
@@ -297,15 +296,14 @@ impl Short {
         resized.map_err(|error| format!("cannot write {}: {error}", self.path.display()).into())
     }
 
-    /// Records follow each other: where a whole block of zeros stands behind the last one, nothing
-    /// was written further on.
+    /// Records are contiguous, so a zero block after the last one proves that nothing was lost.
     fn may_have_ended_later(&self, tails: &[Tail]) -> Result<bool, StartError> {
         let Some(tail) = tails.get(self.core) else { return Ok(true) };
         let next = match self.number.cmp(&tail.segment) {
-            // The log goes on in a later one, and is whole.
+            // The log continues intact in a later segment.
             Ordering::Less => return Ok(false),
             Ordering::Equal => tail.offset,
-            // Made ahead, or all that it had is gone: the first record stands behind the header.
+            // Preallocated, or all records are lost: check the block after the header.
             Ordering::Greater => BLOCK_BYTES as u64,
         };
         if next + BLOCK_BYTES as u64 > self.there_bytes {

@@ -16,11 +16,11 @@ use replication::version::Versions;
 use super::error::StartError;
 use super::identity::Identity;
 
-/// A log's entries, and voids, in their order.
+/// A log's entries and voids (discarded ranges), in order.
 pub trait EntryStream {
     type Payload: Deref<Target = [u8]>;
 
-    /// The start that wrote the next one.
+    /// The incarnation (startup number) of the next entry.
     fn peek(&mut self) -> Option<Incarnation>;
 
     fn next(&mut self) -> Option<Placed<Self::Payload>>;
@@ -31,16 +31,16 @@ pub trait EntryStream {
 pub struct Replayed {
     /// Entries read that no checkpoint has.
     pub entries: u64,
-    /// How each shard goes on.
+    /// Where each shard resumes.
     pub endings: Vec<Ending>,
     /// Bytes of each shard's entries after its checkpoint.
     pub bytes: Vec<u64>,
-    /// How each group goes on, but for its vote; none where the node has no peers.
+    /// Each Raft group's restart state, except its vote. Empty for a standalone server.
     pub groups: Vec<GroupStart>,
 }
 
 impl Replayed {
-    /// Entries that are cut because their transactions are not whole.
+    /// Counts entries discarded because of incomplete transactions.
     pub fn entries_cut(&self) -> u64 {
         let cut = |ending: &Ending| ending.void_from.map_or(0, |from| ending.used.0 + 1 - from.0);
         self.endings.iter().map(cut).sum()
@@ -77,12 +77,11 @@ pub enum Bases {
     Alone(Vec<Index>),
     /// For a cluster node, with the cluster versions that this binary supports.
     Grouped(Vec<Base>, Versions),
-    /// The same before a split: all that the logs have is decided.
+    /// For a cluster node before a split: all logged entries are decided.
     Final(Vec<Base>, Versions),
 }
 
 impl Bases {
-    /// Those of a directory whose shards begin with these.
     pub fn new(identity: &Identity, applied: Versions, bases: impl Iterator<Item = Base>) -> Bases {
         if identity.decided_split().is_some() {
             Bases::Final(bases.collect(), applied)
@@ -100,12 +99,12 @@ impl Bases {
         }
     }
 
-    /// Those of all shards.
+    /// Each shard's checkpoint index.
     pub fn indexes(&self) -> Vec<Index> {
         (0..self.count() as u16).map(|shard| self.index(ShardId(shard))).collect()
     }
 
-    /// 0 for a shard that there is none of.
+    /// 0 for an unknown shard.
     pub fn index(&self, shard: ShardId) -> Index {
         let place = usize::from(shard.0);
         match self {
@@ -117,7 +116,7 @@ impl Bases {
     }
 }
 
-/// The bases of a node without peers.
+/// The bases of a standalone server.
 pub fn bases_of(shards: &Shards) -> Bases {
     Bases::Alone(shards.held().map(|shard| Index(shard.released())).collect())
 }
@@ -148,7 +147,7 @@ pub fn apply_in_order<L: EntryStream>(
 
 /// An entry that is to take effect.
 pub struct Decided<P> {
-    /// Its number among all of them.
+    /// The position in replay order.
     pub order: u64,
     pub shard: ShardId,
     pub index: Index,
@@ -164,7 +163,7 @@ pub struct Applier<'s> {
 
 /// An entry that could not be applied.
 pub struct Failed {
-    /// Its number among all that are to take effect.
+    /// The position in replay order.
     pub order: u64,
     pub message: String,
 }
@@ -193,16 +192,16 @@ impl<'s> Applier<'s> {
     }
 }
 
-/// Payload bytes, and some for each entry, that are taken from a log before the next one's turn:
-/// so the readers of all logs have something to do.
+/// Bytes taken from one log before switching to the next, and the overhead counted per entry. Keeps
+/// all readers busy.
 const TURN_BYTES: usize = 1 << 20;
 const ENTRY_BYTES: usize = 128;
 
 /// Which entries take effect.
 enum Rules<P> {
-    /// No other node has them: what the logs have of a transaction decides.
+    /// Standalone server: a transaction takes effect if it is complete in the logs.
     Alone(Resolver<P>),
-    /// What is not known to be decided is for the groups to settle.
+    /// Cluster node: undecided entries are left to the Raft groups.
     Grouped(Restart<P>),
 }
 
@@ -241,7 +240,7 @@ pub fn take_in_order<L: EntryStream>(
                 entries += 1;
                 let in_log = |error: StartError| format!("the log of core {core}: {error}");
                 match &mut rules {
-                    // A checkpoint has what is covered.
+                    // Already covered by a checkpoint.
                     Rules::Alone(_) if entry.index <= bases.index(shard) => entries -= 1,
                     Rules::Alone(resolver) => resolver.take(entry, &mut take_effect)?,
                     Rules::Grouped(restart) => {

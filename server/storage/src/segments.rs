@@ -48,7 +48,7 @@ pub fn lacks_logs(directory: &Path, cores: &[PathBuf]) -> Result<bool, StartErro
     Ok(files.iter().any(|(name, _)| parse_name(name).is_some()))
 }
 
-/// The first segment of a core's log: nothing but its header.
+/// Creates a core's first segment, with only its header.
 pub fn create_first_segment(
     directory: &Path,
     identity: LogIdentity,
@@ -60,7 +60,7 @@ pub fn create_first_segment(
     Ok(block.len())
 }
 
-/// A piece of a core's log while that is written. Blocks.
+/// Reads a chunk of a running core's log. Blocks.
 pub fn read_log_piece(order: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
     let directory = order.directory.join(format!("core-{}", order.core));
     let path = segment_path(&directory, order.segment);
@@ -82,7 +82,7 @@ impl SegmentFiles {
         Ok(SegmentFiles { files: list_segments(directory)?, open: None })
     }
 
-    /// These, wherever they lie, ascending.
+    /// `files` must be in ascending order.
     pub fn of(files: Vec<SegmentFile>) -> SegmentFiles {
         SegmentFiles { files, open: None }
     }

@@ -42,7 +42,7 @@ struct Made {
     next: Vec<u64>,
     /// The log in which each shard's entries lie now.
     home: Vec<usize>,
-    /// Goes up when they change.
+    /// The incarnation; incremented when shards move.
     start: u64,
     transactions: u64,
 }
@@ -132,7 +132,7 @@ impl Made {
         self.logs.iter().map(|log| Entries(log.iter().map(copy).collect())).collect()
     }
 
-    /// What one thread and several make of the logs.
+    /// The results of sequential and parallel replay.
     fn both(&self) -> [Result<Outcome, String>; 2] {
         let settings = Settings::default();
         let mut shards = empty();
@@ -193,7 +193,7 @@ fn what_one_thread_refuses_first_several_refuse_too() {
                 payload.truncate(3);
             }
         }
-        // What is decided later does not hide what could not be applied before.
+        // A later replay error does not hide an earlier apply error.
         made.logs[0].pop();
         let [one, several] = made.both();
         assert!(one.as_ref().is_err_and(|error| error.contains("malformed")), "{case}: {one:?}");

@@ -21,14 +21,14 @@ pub fn id_of(directory: &Path) -> Result<String, StartError> {
     }
 }
 
-/// From now on the directory continues only archives that it has begun.
+/// Marks the directory as a copy, which may continue only archives that it created.
 pub fn mark(directory: &Path) -> Result<(), StartError> {
     let id: u128 = random()?;
     write_whole(directory, FILE, |_| Ok(format!("{id:032x}\n")))
         .map_err(|error| format!("cannot write {FILE} of {}: {error}", directory.display()).into())
 }
 
-/// The directory replaces its original.
+/// Removes the copy mark, so the directory replaces its original.
 pub fn unmark(directory: &Path) -> Result<(), StartError> {
     match fs::remove_file(directory.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

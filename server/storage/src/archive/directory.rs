@@ -1,6 +1,6 @@
 //! An object store in a directory, which several machines may share.
 //!
-//! Invariant: a file has its name only when it is whole and on stable storage.
+//! Invariant: a file gets its final name only once it is complete and durable.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::hash::{BuildHasher, RandomState};
@@ -14,11 +14,10 @@ use std::time::Duration;
 use archive::Result;
 use archive::store::ObjectStore;
 
-/// The folder of files that are being written. Only `open` makes it, so nothing is written below a
-/// mount point that has lost its volume.
+/// Holds temporary files. Only `open` creates it, so writes fail if the volume is unmounted.
 const DRAFTS: &str = "drafts";
 
-/// An older draft has lost its writer.
+/// Older temporary files are considered abandoned.
 const DRAFT_AGE_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Directory(PathBuf);
@@ -47,13 +46,13 @@ impl Directory {
     fn link(&self, draft: &Path, name: &str, bytes: &[u8]) -> io::Result<bool> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
         let (path, drafts) = (self.0.join(name), fs::metadata(self.0.join(DRAFTS))?);
-        // The server must be able to use what a tool writes as root.
+        // Files written by a tool running as root must stay accessible to the server.
         let owner = (file.metadata()?.uid() == 0 && drafts.uid() != 0)
             .then_some((Some(drafts.uid()), Some(drafts.gid())));
         owner.map_or(Ok(()), |(user, group)| fchown(&file, user, group))?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        // One by one: a root that has gone meanwhile is not made anew.
+        // Create each level separately, so that a vanished root is not recreated.
         let mut folder = self.0.clone();
         for part in Path::new(name).parent().into_iter().flatten() {
             folder.push(part);
@@ -84,7 +83,7 @@ impl Directory {
         Ok(())
     }
 
-    /// A name may come from a manifest.
+    /// Validates the name, which may come from an untrusted manifest.
     fn path(&self, name: &str) -> Result<PathBuf> {
         match name.split('/').any(|part| matches!(part, "" | "..")) {
             true => Err(format!("invalid object name {name:?}")),
@@ -97,7 +96,7 @@ impl ObjectStore for Directory {
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
         let draft = self.0.join(DRAFTS).join(format!("{:016x}", RandomState::new().hash_one(name)));
         let (path, linked) = (self.path(name)?, self.link(&draft, name, bytes));
-        // A later `open` removes one that stays.
+        // On failure, a later `open` removes the file.
         let _ = fs::remove_file(draft);
         linked.map_err(failure("write", &path)).map_err(|error| {
             match self.0.join(DRAFTS).exists() {
@@ -132,7 +131,7 @@ impl ObjectStore for Directory {
         except(ErrorKind::NotFound, fs::remove_file(&path)).map_err(failure("remove", &path))?;
         if let Some((folder, _)) = name.rsplit_once('/').filter(|(folder, _)| folder.contains('/'))
         {
-            // It fails until the base's last part is gone.
+            // Fails until the base backup's last part is deleted.
             let _ = fs::remove_dir(self.0.join(folder));
         }
         Ok(())

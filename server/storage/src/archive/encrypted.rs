@@ -27,22 +27,22 @@ const KEY_OBJECTS_MAX: usize = 100_000;
 /// AWS KMS gives at most 6 KiB.
 const KEY_OBJECT_BYTES_MAX: u64 = 16 << 10;
 
-/// Between two tries to follow a new key-encrypting key. A try may hold up the archive's writer.
+/// Retry interval for switching to a new key-encrypting key. Attempts may stall the archiver.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(600);
 
 /// The data keys of one archive.
 pub struct ArchiveKeys {
     store: Arc<dyn ObjectStore>,
     wrapper: Wrapper,
-    /// Those that were unwrapped. Without a node, the last of them encrypts.
+    /// Keys unwrapped from the store. Without `own`, the last one encrypts.
     fetched: Keyring,
     /// A node's keys, and its directory, where the newest is wrapped already.
     own: Option<(Keyring, PathBuf)>,
-    /// The own key that is known to be in the store.
+    /// The node's key that is known to be in the store.
     stored: Mutex<Option<KeyId>>,
     /// The keys that objects are known to need.
     used: Mutex<BTreeSet<KeyId>>,
-    /// The key-encrypting key that was followed last, and the time if that failed.
+    /// The last key-encrypting key switched to, and the time of a failed attempt.
     followed: Mutex<(String, Option<Instant>)>,
 }
 
@@ -63,14 +63,13 @@ impl ArchiveKeys {
         Ok(Some(fetch_wrapped(store, &name).map_or(name, |it| it.by).escape_debug().to_string()))
     }
 
-    /// The objects of `store` under these keys: the archive itself, or a cache of it.
+    /// Adds encryption to `store`: the archive itself, or a cache of it.
     pub fn around(self: &Arc<Self>, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
         Arc::new(Encrypted { store, keys: Arc::clone(self) })
     }
 
-    /// Wraps every key by the key-encrypting key as it is now, and calls `commit`. If either fails,
-    /// nothing changes. All new objects come before any old one goes, so several nodes may do this
-    /// at once.
+    /// Rewraps all keys with the current key-encrypting key, and calls `commit`. If either fails,
+    /// nothing changes. Old objects are deleted last, so nodes may do this concurrently.
     pub fn rewrap(&self, commit: impl FnOnce() -> Result<()>) -> Result<()> {
         let (mut old, mut new) = (Vec::new(), Vec::new());
         let prepare = || {
@@ -86,7 +85,7 @@ impl ArchiveKeys {
             commit()
         };
         if let Err(error) = prepare() {
-            // One that stays is only a second wrapping of its key.
+            // A leftover object is only a redundant copy of its key.
             new.iter().for_each(|name| drop(self.store.delete(name)));
             return Err(format!("{error}. Nothing was changed"));
         }
@@ -95,7 +94,7 @@ impl ArchiveKeys {
         })
     }
 
-    /// Stores the keys again that were deleted while objects need them.
+    /// Restores deleted keys that objects still need.
     fn replace_missing(&self) -> Result<()> {
         let (stored, used) = (self.names_by_key()?, self.used().clone());
         for id in used.into_iter().filter(|id| !stored.contains_key(id)) {
@@ -105,8 +104,8 @@ impl ArchiveKeys {
         Ok(())
     }
 
-    /// A node's directory has got another key-encrypting key, so its operator may soon destroy the
-    /// previous one. Each key gets an object under the new one. None goes: other nodes need them.
+    /// Wraps all keys with the directory's new key-encrypting key, since the operator may soon
+    /// destroy the previous one. Keeps the old objects, which other nodes need.
     fn follow_directory(&self) {
         let Some((_, directory)) = &self.own else { return };
         let Some(by) = KeysFile::load(directory).ok().flatten().map(|file| file.newest.by) else {
@@ -116,7 +115,7 @@ impl ArchiveKeys {
         if followed.0 == by && followed.1.is_none_or(|failed| failed.elapsed() < FOLLOW_PAUSE) {
             return;
         }
-        // A store that is away is reported by the next request.
+        // The next request reports an unreachable store.
         let Ok(mut by_key) = self.names_by_key() else { return };
         by_key.retain(|id, names| !names.iter().any(|name| name.starts_with(&prefix(*id, &by))));
         let errors: Vec<_> = by_key.keys().filter_map(|id| self.wrap_anew(*id).err()).collect();
@@ -170,7 +169,7 @@ impl ArchiveKeys {
         if let Some(Ok(cipher)) = self.own.as_ref().map(|(keyring, _)| of(keyring)) {
             return Ok(cipher);
         }
-        // Of readers side by side, one asks the key service.
+        // Only one of several concurrent readers calls the key service.
         let _alone = self.stored();
         if of(&self.fetched).is_err() {
             self.fetched.add(self.fetch(label.key)?);
@@ -220,7 +219,7 @@ struct Encrypted {
 }
 
 impl ObjectStore for Encrypted {
-    /// Empty objects stay empty: they say all by their names.
+    /// Empty objects stay empty: only their names matter.
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
         let mut stored = Vec::new();
         if !bytes.is_empty() {
@@ -263,7 +262,7 @@ impl ObjectStore for Encrypted {
         Ok(Some(plain))
     }
 
-    /// A writer lists when it begins anew, perhaps in a store that was emptied or swapped.
+    /// A restarting writer lists first. Recheck the key: the store may be emptied or replaced.
     fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
         *self.keys.stored() = None;
         self.store.list(prefix, after, most)
@@ -284,7 +283,7 @@ fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
     serde_json::from_slice(&bytes).map_err(|_| format!("Its data key {name} is corrupt"))
 }
 
-/// A listing tells which key-encrypting key an object needs.
+/// The object name identifies the key-encrypting key, so a listing shows it.
 fn prefix(id: KeyId, wrapped_by: &str) -> String {
     format!("{KEYS}{id}/{:08x}-", crc32c::crc32c(wrapped_by.as_bytes()))
 }

@@ -27,7 +27,7 @@ impl Files {
         self.directory.join(format!("core-{core}"))
     }
 
-    /// Past the page cache, as the log is written. Pages read ahead would slow its writes.
+    /// Reads with O_DIRECT, since cached read-ahead would slow the log's direct writes.
     fn read_directly(&mut self, path: &Path, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path);
         self.buffer.resize(into.len() + BLOCK_BYTES, 0);

@@ -16,7 +16,7 @@ impl Hold {
     pub fn take(store: &Arc<dyn ObjectStore>, base: &Base) -> Result<Hold> {
         let ((sender, ended), own, held) = (channel(), Arc::clone(store), base.clone());
         let mut name = write(&*own, &held)?;
-        // One that cannot be deleted runs out.
+        // A hold that cannot be deleted expires.
         let renewer = std::thread::spawn(move || {
             let pause = Duration::from_millis(HOLD_MS as u64 / 6);
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {

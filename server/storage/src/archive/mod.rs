@@ -32,7 +32,7 @@ use s3::S3;
 use super::keys::wrapper::Wrapper;
 use super::orders::{ArchiveStep, KeysOrder};
 
-/// `may_create`: a new archive may begin there.
+/// `may_create` allows creating a new archive.
 pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>> {
     Ok(match open_url(settings)? {
         Some(store) => Arc::new(store),
@@ -53,7 +53,7 @@ fn open_own(
     Ok(ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?.around(store))
 }
 
-/// Wraps the data keys of a node's own archive anew, together with `commit` or not at all.
+/// Rewraps the data keys of a node's archive, together with `commit` or not at all.
 pub(super) fn rewrap(
     order: &KeysOrder,
     wrapper: Wrapper,
@@ -69,7 +69,7 @@ pub(super) fn rewrap(
     open_keys().map_err(|error: String| format!("{error}. Nothing was changed"))?.rewrap(commit)
 }
 
-/// Refuses settings that can never work. The store itself may be away.
+/// Validates the settings without contacting the store.
 pub fn check(settings: &Archive) -> Result<()> {
     open_url(settings).map(drop)
 }
@@ -84,12 +84,12 @@ pub fn try_read(settings: &Archive, encryption: &Encryption) -> Result<()> {
     Catalogue::fetch(&*store)?.map(drop).ok_or("it is empty here".into())
 }
 
-/// Whether a new archive can begin there. It needs no key, since the names tell.
+/// Whether the location holds no archive. Reads only object names, so it needs no key.
 pub fn is_unused(settings: &Archive) -> Result<bool> {
     Ok(Catalogue::newest_number(&*open(settings, true)?)?.is_none())
 }
 
-/// `None` for a directory. A mistyped URL must not become one.
+/// `None` for a directory. A mistyped URL must not be treated as a path.
 fn open_url(settings: &Archive) -> Result<Option<S3>> {
     let url = settings.location.trim().split_once(':').filter(|(scheme, _)| !scheme.contains('/'));
     let Some((scheme, rest)) = url else { return Ok(None) };
@@ -104,7 +104,7 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
 }
 
 pub fn run(step: &mut ArchiveStep) {
-    // Where that fails, it shares the first core's processor.
+    // On failure, this thread shares the first core's CPU.
     let _ = runtime::processors::unpin_thread();
     let open = || open_own(&step.settings, &step.encryption, &step.directory, true);
     match step.store.take().map_or_else(open, Ok) {

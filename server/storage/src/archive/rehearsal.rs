@@ -1,7 +1,7 @@
-//! A rehearsal: a scratch process restores each shard, and compares it with the node's own.
+//! A restore test: a child process restores each shard, and compares it with the node's own.
 //!
-//! The node's side is a new checkpoint, which is made of its memory and owes nothing to the log.
-//! The process is the server's program with the same flags. It holds one shard at a time.
+//! The reference is a new checkpoint, written from memory and independent of the log. The child
+//! runs the server's binary with the same flags, and holds one shard at a time.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -30,17 +30,17 @@ use rustix::process::{Signal, set_parent_process_death_signal, setpriority_proce
 use super::{Files, Hold, open_own, random_hasher};
 use crate::keys::unlock;
 
-/// Set for the scratch process: the index that each shard's checkpoint must reach. The highest
-/// number stands for a shard that the node does not hold.
+/// Passed to the child: the index that each shard's checkpoint must reach. `u64::MAX` stands for a
+/// shard that the node does not hold.
 pub const VARIABLE: &str = "QUORING_REHEARSAL";
 
-/// Set too: the archive in use, which may differ from the one in the flags. It is JSON.
+/// Passed to the child as JSON: the archive in use, which may differ from the flags.
 const LOCATION_VARIABLE: &str = "QUORING_REHEARSAL_ARCHIVE";
 
 /// The seconds to wait for a checkpoint, and then for the archive to reach it.
 const WAIT_S_MAX: [u32; 2] = [3600, 900];
 
-/// In the server: runs the scratch process to its end.
+/// Runs the child process and waits for it.
 pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
     let _ = runtime::processors::unpin_thread();
     let least: Vec<String> = least.iter().map(u64::to_string).collect();
@@ -57,9 +57,9 @@ pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
     }
 }
 
-/// In the scratch process.
+/// The child process's entry point.
 pub fn run(config: &Config, least: &str) -> Result<()> {
-    // The server comes first, as far as the system lets that be said.
+    // Best effort: yield CPU to the server, and be the OOM killer's first choice.
     let _ = (setpriority_process(None, 19), std::fs::write("/proc/self/oom_score_adj", "1000"));
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     if config.encryption.key.is_some() {

@@ -107,10 +107,9 @@ fn a_whole_file_is_loaded() {
 
 #[test]
 fn what_a_whole_file_holds_wrongly_is_said_with_its_block() {
-    // The first block begins behind the header's page. One of six bytes is stored as it is, behind
-    // a header of 24.
+    // The first block follows the header page. Six bytes are stored raw, after a 24-byte header.
     let (first, second) = (4096, 4096 + 24 + 6);
-    /// Contents, blocks; the block that is wrong, where it begins, and what is said of it.
+    /// Contents, blocks, the bad block, its offset, and the error message.
     type Case<'a> = (&'a [u8], &'a [&'a [u8]], u64, u64, &'a str);
     let cases: [Case<'_>; 5] = [
         (b"\x09", &[], 0, 0, "version 9"),

@@ -31,7 +31,7 @@ use crate::segments::{SegmentFiles, core_directories};
 /// Suffix of a segment's encrypted replacement.
 const SUFFIX: &str = ".encrypted";
 
-/// In a core's directory while all successors are whole and not all have their names.
+/// Marks a core's directory while all replacements are complete but not yet all renamed.
 const COMMITTED: &str = "encryption-committed";
 
 /// Refuses a directory with encrypted files, or with a damaged log.
@@ -52,7 +52,7 @@ pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartErr
         .try_for_each(|(core, path)| read_log(path, identity.log(core), &none).map(drop))
 }
 
-/// Refuses before the first step, since there is no way back from it.
+/// Checks free space first, since the conversion is irreversible.
 pub fn check_space(directory: &Path) -> Result<(), StartError> {
     let folder = directory.join(DIRECTORY);
     let largest = list_files(&folder)?.into_iter().map(|(_, bytes)| bytes).max();
@@ -61,7 +61,7 @@ pub fn check_space(directory: &Path) -> Result<(), StartError> {
         let bytes = list_files(&core)?.into_iter().map(|(_, bytes)| bytes).sum();
         needs.push((core, bytes));
     }
-    // Tags and envelopes add a few in a hundred to all files.
+    // Tags and envelopes add a few percent to all files.
     let growth_bytes = needs.iter().map(|(_, bytes)| bytes / 16).sum::<u64>();
     for (folder, bytes) in needs {
         let (needed, free) = (bytes + growth_bytes, volume_of(&folder)?.available_bytes);
@@ -105,7 +105,7 @@ pub fn encrypt_directory(
     Ok(if folder.exists() { sync(&folder) } else { Ok(()) }?)
 }
 
-/// Byte for byte: a damaged file stays as damaged as it was.
+/// Encrypts the raw bytes, preserving any corruption.
 fn encrypt_checkpoint(path: &Path, keyring: &Keyring) -> Result<(), StartError> {
     if PlainFile::open(FileSource::open(path)?, keyring).is_ok_and(|file| file.is_encrypted()) {
         return Ok(());
@@ -123,7 +123,7 @@ fn encrypt_checkpoint(path: &Path, keyring: &Keyring) -> Result<(), StartError> 
     Ok(fs::rename(successor, path)?)
 }
 
-/// A record names the checksum of the one before, so all segments change at once.
+/// Records are chained by checksum, so all segments are replaced together.
 fn encrypt_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<(), StartError> {
     let committed = path.join(COMMITTED);
     if !committed.exists() {
@@ -150,7 +150,7 @@ fn encrypt_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<(), S
     Ok(sync(path)?)
 }
 
-/// The chain of a log's records, written anew. Whatever else lies in its segments is left out.
+/// An encrypted copy of a log's record chain. Other bytes in the segments are dropped.
 struct LogCopy<'t> {
     log: LogIdentity,
     tail: &'t Tail,
@@ -170,7 +170,7 @@ impl<'t> LogCopy<'t> {
         LogCopy { log, tail, decryptor, encryptor, last: None, record, bytes: Vec::new() }
     }
 
-    /// The copy is longer where its records need that.
+    /// Copies one segment, growing it if needed.
     fn segment(
         &mut self,
         source: &mut SegmentFiles,
@@ -217,7 +217,7 @@ impl<'t> LogCopy<'t> {
         Ok(())
     }
 
-    /// A start of which only a cut tail was left keeps its number: a seal says it.
+    /// Appends a seal to preserve the last incarnation (startup number) if only a torn tail had it.
     fn end(&mut self) -> Result<(), StartError> {
         let (lsn, incarnation) = (self.tail.last_lsn, self.tail.incarnation);
         if self.last.map_or((Lsn(0), 0), |(last, crc, _)| (last.lsn, crc))

@@ -1,5 +1,5 @@
-//! `keys.toml` and its copy. The newest data key is wrapped, and encrypts the list of all. So a
-//! start asks a key service once, however many keys there are.
+//! `keys.toml` and its copy. The newest data key is wrapped, and encrypts the list of all keys. So
+//! startup calls a key service once, however many keys there are.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::wrapper::{KEY_BYTES, Wrapped, Wrapper, decode_key, encode_key};
 use crate::origin::write_whole;
 
-/// All data is lost with this file, so there are two.
+/// Two copies, since losing this file loses all data.
 const NAMES: [&str; 2] = ["keys.toml", "keys.copy.toml"];
 const FORMAT: u32 = 1;
 const PURPOSE: &[&[u8]] = &[b"keys"];
@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: usize = 2 * KEYS_MAX * KEY_BYTES;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysFile {
     format: u32,
-    /// Of two sound copies the one with the higher number counts.
+    /// Of two valid copies, the higher serial wins.
     serial: u64,
     /// Encrypted: whether no plain file is left, then all keys.
     list: String,
@@ -38,7 +38,7 @@ pub struct Opened {
     pub keys: Vec<DataKey>,
     /// Every file of the directory is encrypted.
     pub is_whole: bool,
-    /// It is wrapped by the key that wraps now.
+    /// The newest key is wrapped by the current key-encrypting key.
     pub is_current: bool,
 }
 

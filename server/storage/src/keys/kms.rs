@@ -1,4 +1,4 @@
-//! AWS KMS: Encrypt and Decrypt of its JSON interface, with the credentials that S3 would get.
+//! AWS KMS Encrypt and Decrypt over its JSON API, with the same credential sources as S3.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
@@ -36,8 +36,8 @@ impl Kms {
         Ok(Kms { client, credentials, endpoint, region: region.into(), key: key.into() })
     }
 
-    /// The key is named for Decrypt too, so that no stored text chooses another one.
-    /// Returns the field's bytes, and the key's ARN.
+    /// The key is named for Decrypt too, so that stored data cannot select another key. Returns the
+    /// field's bytes, and the key's ARN.
     fn ask(
         &self,
         act: &str,

@@ -1,4 +1,4 @@
-//! Key-encrypting keys from a file or a command: a key a line. The first wraps, and all unwrap.
+//! Key-encrypting keys from a file or a command: one per line. The first wraps, and all unwrap.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::provider::{Provider, one_line};
 
-/// Some thousand keys.
+/// About a thousand keys.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Enough for a cloud's command-line tool.
@@ -37,7 +37,7 @@ impl LocalKeys {
     }
 
     pub fn parse(bytes: &[u8]) -> Result<LocalKeys, String> {
-        // 32 typed signs are a password, or half a key in hexadecimal digits.
+        // 32 printable characters are a password or half a hex key, not a raw key.
         let is_typed =
             bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
         if let Some(raw) = bytes.try_into().ok().filter(|_| !is_typed) {
@@ -82,7 +82,7 @@ impl Provider for LocalKeys {
     }
 }
 
-/// The name of such a key is its fingerprint.
+/// Uses the key's fingerprint as its id.
 fn named(bytes: [u8; 32]) -> DataKey {
     let digest = Sha256::new_with_prefix(b"fingerprint").chain_update(bytes).finalize();
     DataKey {

@@ -30,16 +30,16 @@ use super::error::StartError;
 use super::identity::Identity;
 use super::orders::KeysOrder;
 
-/// Between two looks at the files of the keys, and at the age of the newest.
+/// Interval between checks of the key files and the newest key's age.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-/// Between two tries at a rotation.
+/// Retry interval for a failed rotation.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// The directory of the running server, and its `keys.toml`. Locked while that is replaced.
 static OWN: Mutex<Option<(DirectoryId, KeysFile)>> = Mutex::new(None);
 
-/// The keys for a start, which has locked the directory. Plain files are encrypted first.
+/// Opens a locked directory's keys at startup, and encrypts any plaintext files.
 pub fn open(
     directory: &Path,
     identity: &Identity,
@@ -69,21 +69,21 @@ pub fn open(
     Ok(keyring)
 }
 
-/// The keys of a directory that has no data yet.
+/// Creates the keys of an empty directory.
 pub fn begin(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
     file::remove(directory)?;
     Wrapper::of(settings)
         .map_or(Ok(Keyring::default()), |wrapper| create(directory, &wrapper, true))
 }
 
-/// The keys with which a new node writes its first `node.toml`. Files of data keep the keys that
-/// they have: the start judges them later.
+/// Creates the keys for a new node's first `node.toml`. A directory with data keeps its keys, which
+/// startup validates later.
 pub fn begin_node(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
     let has_data = ["core-0", DIRECTORY].iter().any(|name| directory.join(name).exists());
     if has_data { Ok(Keyring::default()) } else { begin(directory, settings) }
 }
 
-/// The keys for a reader. Changes nothing.
+/// Unwraps the keys without changing any file.
 pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
     let found = KeysFile::load(directory)?;
     let wrapper = wrapper_for(directory, found.as_ref(), settings)?;
@@ -108,7 +108,7 @@ pub fn obey(order: &KeysOrder) -> Result<(), String> {
     }
 }
 
-/// Keeps the files of the keys in place, and rotates the data key on schedule. Never returns.
+/// Restores deleted key files, and rotates the data key on schedule. Never returns.
 pub fn tend(directory: &Path, settings: &Encryption) {
     let mut failed: Option<(Instant, String)> = None;
     loop {
@@ -133,7 +133,7 @@ pub fn tend(directory: &Path, settings: &Encryption) {
 pub fn put_back(directory: &Path) {
     let own = own();
     let Some((id, file)) = own.as_ref().filter(|_| file::is_missing(directory)) else { return };
-    // A failure is tried again at the next look.
+    // A failure is retried at the next check.
     if let Ok(names) = check_own(directory, *id).and_then(|()| file.complete_copies(directory)) {
         tracing::warn!("{} had been removed, and is rewritten", names.join(" and "));
     }
@@ -143,7 +143,7 @@ fn own() -> MutexGuard<'static, Option<(DirectoryId, KeysFile)>> {
     OWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Another directory may have come to the same path. Its keys must not be overwritten.
+/// Guards against overwriting the keys of another directory now at the same path.
 fn check_own(directory: &Path, id: DirectoryId) -> Result<(), String> {
     match Identity::load(directory)?.directory == id {
         true => Ok(()),
@@ -151,7 +151,7 @@ fn check_own(directory: &Path, id: DirectoryId) -> Result<(), String> {
     }
 }
 
-/// Wraps the keys in memory by the key-encrypting key as it is now.
+/// Stores the keys under the current key-encrypting key, adding a data key if `rotates`.
 fn replace(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(), String> {
     let mut own = own();
     let (id, stored) = own.as_mut().ok_or("the directory is not encrypted")?;

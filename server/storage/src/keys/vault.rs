@@ -14,14 +14,14 @@ const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 pub struct Vault {
     client: Client,
-    /// With the path of the engine.
+    /// The URL of the transit engine's mount.
     mount: Url,
     key: String,
     token: String,
 }
 
 impl Vault {
-    /// `place` is `MOUNT/KEY`, perhaps behind a URL.
+    /// `place` is `MOUNT/KEY`, optionally prefixed by a URL.
     pub fn new(place: &str) -> Result<Vault, String> {
         let (server, path) = if place.contains("://") {
             let url = Url::parse("its address", place)?;
@@ -47,7 +47,7 @@ impl Vault {
         let mut request = Request { body: body.as_bytes(), ..Request::new("POST", url) };
         request.headers.insert("content-type", "application/json".into());
         request.headers.extend(variable("NAMESPACE").map(|name| ("x-vault-namespace", name)));
-        // An agent in front of the server adds its own.
+        // The token is optional: a Vault agent adds its own.
         request
             .headers
             .extend((!self.token.is_empty()).then(|| ("x-vault-token", self.token.clone())));
@@ -87,7 +87,7 @@ fn variable(name: &str) -> Option<String> {
     ["BAO", "VAULT"].into_iter().filter_map(of).find(|value| !value.trim().is_empty())
 }
 
-/// Empty if there is none.
+/// Empty if no token is configured.
 fn read_token() -> Result<String, String> {
     if let Some(token) = variable("TOKEN") {
         return Ok(token.trim().into());

@@ -1,6 +1,6 @@
-//! The key-encrypting key. It is fetched for each use, so a replaced file or token counts at once.
+//! The key-encrypting key. It is fetched for each use, so a replaced file or token applies at once.
 //!
-//! Invariant: only settings choose a file, command or server. Stored text never does.
+//! Invariant: only settings choose a file, command or server. Stored data never does.
 
 use std::path::Path;
 
@@ -16,14 +16,14 @@ use super::provider::Provider;
 use super::vault::Vault;
 pub use super::vault::read_reply as read_vault_reply;
 
-/// Of a data key with its name and time.
+/// Encoded size of a data key with its id and creation time.
 pub(super) const KEY_BYTES: usize = 48;
 
 /// A data key as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wrapped {
     pub id: String,
-    /// The key that unwraps it, for messages.
+    /// The key-encrypting key's name.
     pub by: String,
     /// In Base64.
     pub wrapped: String,
@@ -43,7 +43,7 @@ impl Wrapper {
         Some(Wrapper { key: settings.key.clone()?, previous, instance_metadata })
     }
 
-    /// The result was unwrapped once: a service may allow the one and refuse the other.
+    /// Wraps a key and tests unwrapping it: a service may allow encryption but deny decryption.
     pub fn wrap(&self, key: &DataKey) -> Result<Wrapped, String> {
         let wrap = || {
             let (provider, secret) = (self.provider(&self.key)?, encode_key(key));
@@ -57,7 +57,7 @@ impl Wrapper {
         wrap().map_err(|cause: String| format!("the encryption key {}: {cause}", self.key))
     }
 
-    /// Also says whether it is wrapped by the key that wraps now.
+    /// Also returns whether the current key-encrypting key wrapped it.
     pub fn unwrap(&self, stored: &Wrapped) -> Result<(DataKey, bool), String> {
         let wrapped = BASE64_STANDARD.decode(&stored.wrapped).unwrap_or_default();
         let mut text = format!("It needs the key {}", stored.by.escape_debug());
@@ -77,7 +77,7 @@ impl Wrapper {
         Err(if self.previous.is_none() { text + remedy } else { text })
     }
 
-    /// Of a key file that protects little.
+    /// Warns if the key file is in the data directory or world-readable.
     pub fn warn_of_place(&self, directory: &Path) {
         use std::os::unix::fs::PermissionsExt;
         let KeySource::File(file) = &self.key else { return };

@@ -32,7 +32,7 @@ pub struct CoreLog {
     pub directory: PathBuf,
     identity: LogIdentity,
     keyring: Keyring,
-    /// Those that are read.
+    /// The readable segments.
     files: Vec<SegmentFile>,
     pub tail: Tail,
     /// Why startup would reject this log.
@@ -41,14 +41,14 @@ pub struct CoreLog {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// The log goes no further than it is read, for this reason.
+    /// Why the log is unreadable from here on.
     End(String),
-    /// A segment before those that are read is missing, or else is of no use.
+    /// A segment before the readable ones is missing or unusable.
     Before { file: String, is_missing: bool },
 }
 
 impl CoreLog {
-    /// `bases`: up to where a checkpoint has each shard.
+    /// `bases`: each shard's checkpoint index.
     pub fn read(
         directory: &Path,
         identity: LogIdentity,
@@ -80,7 +80,7 @@ impl CoreLog {
             }
             let mut damage = vec![Damage::End(broken.why())];
             if broken.number < files[0].number {
-                // What was let go is not asked for.
+                // Segments covered by checkpoints are not required.
                 let Broken { file, is_missing, .. } = broken;
                 damage = vec![Damage::Before { file, is_missing }];
                 if let Err(error @ RecoveryError::Corrupt { .. }) =
@@ -98,7 +98,7 @@ impl CoreLog {
         Ok((CoreLog { directory, identity, keyring, files, tail, damage }, Steps::new(Vec::new())))
     }
 
-    /// Where the log ends if no more of it stays than this.
+    /// The log position after the kept steps.
     pub fn end(&self, steps: &Steps) -> Result<End, StartError> {
         if steps.kept == steps.all.len() {
             return Ok(End { segment: self.tail.segment, offset: self.tail.last_end });
@@ -142,8 +142,8 @@ impl CoreLog {
         synced.map_err(|error| format!("cannot sync {}: {error}", self.directory.display()).into())
     }
 
-    /// Says in a new segment which earlier ones are not needed, where the record that did is gone.
-    /// `released`: up to where each shard needs no log.
+    /// Rewrites a lost release record, which marks old segments obsolete, in a new segment.
+    /// `released`: the index up to which each shard needs no log.
     pub fn renew_release(&self, released: &[(ShardId, Index)]) -> Result<(), StartError> {
         let mut source = SegmentFiles::list(&self.directory)?;
         match recover(&mut source, self.identity, &self.keyring, &mut |_| Ok(())) {
@@ -178,7 +178,7 @@ impl CoreLog {
     }
 }
 
-/// A segment at which a start gives up.
+/// A segment at which recovery fails.
 struct Broken {
     file: String,
     number: u64,
@@ -225,9 +225,8 @@ fn goes_on(steps: &[Step], bases: &[Index]) -> bool {
     })
 }
 
-/// The log's segments that can be read, each row without a gap, without those behind the last one
-/// that was written to: a file that was made ahead has no record, or those that it had under an
-/// earlier number. The one that is broken ends its row.
+/// Groups readable segments into contiguous runs; the `broken` one ends its run. Omits preallocated
+/// segments after the last written one, which are empty or hold stale records.
 fn find_rows(
     files: &[SegmentFile],
     identity: LogIdentity,
@@ -264,7 +263,7 @@ fn find_rows(
     Ok(rows)
 }
 
-/// The file keeps its length, with zeros behind the offset.
+/// The file keeps its length, with zeros after the offset.
 fn truncate(path: &Path, offset: u64, size_bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     file.set_len(offset)?;

@@ -9,7 +9,7 @@ use replication::log::recovery::Entry;
 use replication::release::resolve::Content;
 use replication::release::{Participant, Transaction};
 
-/// What a record says of its shard, without its effects.
+/// A log record's metadata, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub incarnation: Incarnation,
@@ -21,16 +21,16 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     Entry(Option<Box<Transaction>>),
-    /// Everything from there up to the index was cut by a start.
+    /// Recovery discarded the entries from `from` to this index.
     Void {
         from: Index,
     },
-    /// The shard's state is a checkpoint as of the index, which another node sent.
+    /// A peer's checkpoint was installed at this index.
     Installed,
 }
 
 impl Step {
-    /// `None`: it is of no account here.
+    /// `None` for a record that does not affect consistency.
     pub fn of(entry: &Entry<'_>) -> Option<Step> {
         let what = match &entry.content {
             Content::Entry { transaction, .. } => What::Entry(transaction.clone().map(Box::new)),
@@ -44,7 +44,7 @@ impl Step {
     }
 }
 
-/// A log, and how much of it stays.
+/// A log, and the length of its kept prefix.
 #[derive(Debug)]
 pub struct Steps {
     pub all: Vec<Step>,
@@ -56,7 +56,7 @@ impl Steps {
         Steps { kept: all.len(), all }
     }
 
-    /// Entries that go and that no checkpoint has.
+    /// Counts the dropped entries that no checkpoint covers.
     pub fn given_up(&self, bases: &[Index]) -> usize {
         let goes = |step: &&Step| step.index > bases[usize::from(step.shard.0)];
         self.all[self.kept..].iter().filter(goes).count()
@@ -68,19 +68,19 @@ impl Steps {
 pub enum Unfit {
     /// The checkpoints of these shards have a part of a transaction of which the rest is lost.
     TooNew(BTreeSet<ShardId>),
-    /// What a shard began with is in no log and in no checkpoint.
+    /// A shard's first entries are in no log or checkpoint.
     Headless { shard: ShardId, first: Index },
 }
 
-/// Where an entry that counts stands.
+/// The position of a live entry.
 struct Place {
     index: Index,
     log: usize,
     at: usize,
 }
 
-/// Cuts the logs until what stays of them is whole. `bases`: up to where a checkpoint has each
-/// shard. `alone`: no index is there twice, as it may be with several nodes.
+/// Truncates the logs until they are consistent. `bases`: each shard's checkpoint index. `alone`: a
+/// standalone server, whose indexes never repeat.
 pub fn fit(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<(), Unfit> {
     loop {
         let before: usize = logs.iter().map(|log| log.kept).sum();
@@ -92,13 +92,13 @@ pub fn fit(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<(), Unfit
     }
 }
 
-/// The entries of each shard that count, ascending, and of those that a checkpoint has also what a
-/// log does not keep. A log ends where an entry does not follow the one before it in its shard.
+/// Lists each shard's live entries in order, including truncated ones that a checkpoint covers.
+/// Truncates a log at an entry that follows a gap in its shard.
 fn line_up(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<Vec<Vec<Place>>, Unfit> {
     let mut lines: Vec<Vec<Place>> = bases.iter().map(|_| Vec::new()).collect();
     let mut next = vec![0; logs.len()];
     loop {
-        // What an earlier start wrote comes first, whichever log it is in.
+        // Process earlier incarnations (startups) first, across all logs.
         let waiting = logs.iter().zip(&next).filter_map(|(log, at)| log.all.get(*at));
         let Some(start) = waiting.map(|step| step.incarnation).min() else { return Ok(lines) };
         for (log, steps) in logs.iter_mut().enumerate() {
@@ -140,8 +140,8 @@ fn line_up(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<Vec<Vec<P
     }
 }
 
-/// Cuts each log before the first entry whose transaction is not whole. Returns the shards whose
-/// checkpoints have such an entry.
+/// Truncates each log before the first entry whose transaction is incomplete. Returns the shards
+/// whose checkpoints have such an entry.
 fn cut_halves(logs: &mut [Steps], lines: &[Vec<Place>], bases: &[Index]) -> BTreeSet<ShardId> {
     let mut too_new = BTreeSet::new();
     for (line, base) in lines.iter().zip(bases) {

@@ -21,9 +21,9 @@ use crate::replay::Bases;
 pub struct Salvage {
     logs: Vec<CoreLog>,
     steps: Vec<Steps>,
-    /// Of the logs that do not stay as they are.
+    /// Each log's truncation point, if any.
     ends: Vec<Option<End>>,
-    /// Up to where a checkpoint has each shard.
+    /// Each shard's checkpoint index.
     covered: Vec<Index>,
     bases: Bases,
     /// Checkpoints that have a part of a transaction of which the rest is lost.
@@ -76,12 +76,12 @@ impl Salvage {
         self.logs.iter().map(|log| log.tail.clone()).collect()
     }
 
-    /// Whether this log ends elsewhere than a start would have it.
+    /// Whether this core's log will be truncated.
     pub fn is_cut(&self, core: u16) -> bool {
         self.ends.get(usize::from(core)).is_some_and(Option::is_some)
     }
 
-    /// What is lost, a sentence's part each.
+    /// Describes each loss in a phrase.
     pub fn costs(&self) -> Vec<String> {
         let too_new = self.too_new.iter().map(|name| {
             format!(
@@ -135,7 +135,7 @@ impl Salvage {
         check_what_is_there(&cores, identity, &self.bases).map(drop)
     }
 
-    /// Up to where each shard needs no log.
+    /// The index up to which each shard needs no log.
     fn released(&self) -> Vec<(ShardId, Index)> {
         let mut released = self.covered.clone();
         for steps in &self.steps {

@@ -15,10 +15,10 @@ pub enum Step {
     /// The file stays open until its `Sync`.
     Create(PathBuf),
     Append(PathBuf, Vec<u8>),
-    /// Brings a file's bytes, or a folder's names, to stable storage.
+    /// Fsyncs a file or directory.
     Sync(PathBuf),
     Rename(PathBuf, PathBuf),
-    /// With all that is in it. It may be absent.
+    /// Recursive; the directory may be absent.
     RemoveFolder(PathBuf),
     /// The `node.toml` of this folder.
     WriteIdentity(PathBuf, Box<Identity>),
@@ -41,7 +41,7 @@ pub struct RealDisk {
 }
 
 impl Step {
-    /// The file or folder that it makes or changes.
+    /// The file or folder that the step creates or changes.
     pub fn path(&self) -> &Path {
         match self {
             Step::MakeFolder(path)

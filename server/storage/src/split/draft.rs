@@ -1,6 +1,6 @@
 //! The new files of a split: a checkpoint of each shard, and a log that needs them all.
 //!
-//! Blocks go to their files as they come. No second copy of the data is in memory.
+//! Blocks are streamed to their files. No second copy of the data is in memory.
 
 use std::io;
 use std::ops::Range;
@@ -30,17 +30,17 @@ use crate::identity::Identity;
 use crate::progress::Progress;
 use crate::recovery::Recovered;
 
-/// The folder of the only log. A start adds those of the other cores.
+/// The folder of the only log. Startup adds those of the other cores.
 pub const LOG: &str = "core-0";
 
-/// Of every new checkpoint.
+/// The log index of every new checkpoint.
 const INDEX: Index = Index(1);
 
 /// Header, trailer and padding of a checkpoint, with room for encryption.
 const FRAME_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 
-/// An estimate of the new files' size. A shard seldom takes more than its checkpoint with the
-/// entries behind it, or than its memory.
+/// An estimate of the new files' size. A shard seldom takes more than its checkpoint plus later
+/// entries, or than its memory.
 pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
     let of_shards = old.shards.held().zip(&old.files).zip(&old.replayed.bytes).map(
         |((shard, files), logged_bytes)| {
@@ -54,7 +54,7 @@ pub fn bytes_beside_data(shard_count: usize) -> u64 {
     shard_count as u64 * FRAME_BYTES + SEGMENT_BYTES_LEAST
 }
 
-/// Deals the keys of `old` out to the shards of `identity`. Those of a cluster have `members`.
+/// Distributes the keys of `old` over the shards of `identity`. `members` is set in a cluster.
 pub fn write_checkpoints(
     disk: &mut dyn Disk,
     draft: &Path,
@@ -139,7 +139,7 @@ fn sources(new: &Range<usize>, new_count: usize, old_count: usize) -> Range<usiz
     shard_of_slot(first, old_count)..shard_of_slot(last, old_count) + 1
 }
 
-/// One checkpoint. It has its final name at once, since nobody reads an unfinished draft.
+/// A new checkpoint. It needs no temporary name, since an unfinished draft is never read.
 struct NewFile {
     path: PathBuf,
     writer: CheckpointWriter,

@@ -37,21 +37,21 @@ use super::segments::core_directories;
 /// The folder of the new files.
 pub const DRAFT: &str = "splitting";
 
-/// The mark, until it replaces `node.toml`.
+/// The split marker's name until it replaces `node.toml`.
 const MARK_FILE: &str = "mark";
 
 /// A split of a locked directory.
 pub struct Split<'a> {
     pub directory: &'a Path,
-    /// With its data keys. That of a cluster's node has a decided split.
+    /// Includes the data keys and, for a cluster node, a decided split.
     pub identity: &'a Identity,
     pub settings: &'a Settings,
     pub shard_count: usize,
 }
 
 impl Split<'_> {
-    /// Returns the directory's new identity and data. `on_freed` is called between the end of the
-    /// old shards and the loading of the new ones.
+    /// Returns the directory's new identity and data. `on_freed` is called between freeing the old
+    /// shards and loading the new ones.
     pub fn run(
         &self,
         disk: &mut dyn Disk,
@@ -64,7 +64,7 @@ impl Split<'_> {
         let (directory, draft) = (self.directory, self.directory.join(DRAFT));
         let prepared = check_folders(directory).and_then(|()| self.prepare(disk, old, on_freed));
         let new = prepared.map_err(|error| {
-            // The next start removes what stays.
+            // The next startup removes any leftovers.
             let _ = disk.run(Step::RemoveFolder(draft.clone()));
             let (shown, has) = (directory.display(), self.identity.shards);
             let way = match is_agreed {
@@ -87,8 +87,8 @@ impl Split<'_> {
     ) -> Result<(Identity, Recovered), StartError> {
         check_room(self.directory, draft::bytes_for(&old, self.shard_count))?;
         let members = self.identity.decided_split().map(|plan| &plan.members);
-        // With another id, no old file and no old archive can pass for one of the new shards. The
-        // nodes of a cluster know each other by theirs.
+        // A new id keeps old files and archives from being mistaken for the new shards'. A cluster
+        // keeps its id, by which its nodes recognize each other.
         let cluster = if members.is_some() { self.identity.cluster } else { random()? };
         let identity =
             Identity { cluster, shards: self.shard_count, split: None, ..self.identity.clone() };
@@ -122,7 +122,7 @@ pub fn check_ahead(directory: &Path, shard_count: usize, memory_bytes: u64) -> R
         check_folders(directory)?;
         let mut stored_bytes = 0;
         for folder in core_directories(directory)?.into_iter().chain([directory.join(DIRECTORY)]) {
-            // Files come and go meanwhile.
+            // Ignore errors: files are created and deleted concurrently.
             let files = fs::read_dir(folder).into_iter().flatten().flatten();
             stored_bytes += files.flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
         }
@@ -141,7 +141,7 @@ fn check_room(directory: &Path, needed_bytes: u64) -> Result<(), StartError> {
     Err(format!("it needs {needed} MiB of free space, and there are {free}. Make room").into())
 }
 
-/// Folders are replaced by their names, which works within one file system only.
+/// Folders are replaced by renaming, which works within one file system only.
 fn check_folders(directory: &Path) -> Result<(), StartError> {
     let device = fs::metadata(directory)?.dev();
     let mut folders = core_directories(directory)?;
@@ -163,7 +163,7 @@ fn check_folders(directory: &Path) -> Result<(), StartError> {
 /// Startup calls it first, with the directory locked.
 pub fn resume(disk: &mut dyn Disk, directory: &Path) -> Result<(), StartError> {
     let draft = directory.join(DRAFT);
-    // A file that cannot be read is reported by the start. It may be the mark, so nothing goes.
+    // Startup reports an unreadable file. It may be the mark, so remove nothing.
     let Ok(text) = fs::read(directory.join(FILE)) else { return Ok(()) };
     if text == SPLIT_MARK.as_bytes() {
         if !Identity::exists(&draft) {
@@ -184,7 +184,7 @@ pub fn resume(disk: &mut dyn Disk, directory: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Any step may be interrupted. The files that are left in the draft tell where it goes on.
+/// Any step may be interrupted. The files that are left in the draft show where to resume.
 fn replace_files(disk: &mut dyn Disk, directory: &Path) -> Result<(), StartError> {
     let draft = directory.join(DRAFT);
     // A process that was killed may have left its last step in the page cache.
@@ -205,7 +205,7 @@ fn replace_files(disk: &mut dyn Disk, directory: &Path) -> Result<(), StartError
     Ok(remove_draft(disk, directory)?)
 }
 
-/// Some may be gone already, so the logs need not be numbered in a row.
+/// Lists the folders to remove. Some may be gone already, so core numbers may have gaps.
 fn old_folders(directory: &Path) -> io::Result<Vec<String>> {
     let is_numbered = |name: &str, prefix| {
         name.strip_prefix(prefix).is_some_and(|digits| u64::from_str_radix(digits, 16).is_ok())

@@ -12,7 +12,7 @@ pub struct Bucket {
     /// Empty, or it ends in `/`.
     pub prefix: String,
     pub region: String,
-    /// With the bucket, and without a last `/`.
+    /// Includes the bucket; no trailing `/`.
     pub endpoint: Url,
 }
 
@@ -43,7 +43,7 @@ impl Bucket {
         let mut endpoint =
             Url::parse("the archive's endpoint", own.unwrap_or(&aws_endpoint("s3", region)))?;
         endpoint.path = endpoint.path.trim_end_matches('/').into();
-        // AWS's certificate covers one label.
+        // AWS's wildcard certificate covers only one DNS label.
         let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         let is_in_path = match settings.path_style {
             PathStyle::Auto => own.is_some() || !is_label,

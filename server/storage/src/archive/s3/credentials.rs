@@ -1,6 +1,6 @@
 //! AWS credential sources, and their renewal.
 //!
-//! Invariant: the first source that is set up decides. Its failure never leads to another identity.
+//! Invariant: only the first configured source is used. There is no fallback to another identity.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -12,13 +12,13 @@ use super::environment::{Environment, read_text};
 use super::signature::{Keys, encode, encode_query};
 use crate::http::{Client, Reply, Request, Url};
 
-/// Keys without an end are read again after so long, since their file may be rewritten.
+/// Reload interval for credentials without an expiry, whose file may change.
 const REREAD_MS: i64 = 60_000;
 
-/// The pause after a renewal that has failed, while the old keys still hold.
+/// Retry interval after a failed renewal, while the old credentials are valid.
 const PAUSE_MS: i64 = 30_000;
 
-/// The agents of ECS and of EKS. Beside loopback, only they get a token without TLS.
+/// The ECS and EKS agents: the only non-loopback hosts that may receive a token without TLS.
 const CONTAINER_AGENTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
 
 const INSTANCE_METADATA: &str = "http://169.254.169.254";
@@ -36,7 +36,7 @@ pub struct Credentials {
     region: String,
     /// `no`, `yes` or a URL.
     instance_metadata: String,
-    /// With the time of their renewal.
+    /// The cached credentials and their renewal time.
     kept: Mutex<Option<(Keys, i64)>>,
 }
 
@@ -45,7 +45,7 @@ impl Credentials {
         Credentials { region: region.into(), instance_metadata, kept: Mutex::default() }
     }
 
-    /// Renews keys after half of their time.
+    /// Returns the credentials, renewed after half of their lifetime.
     pub fn current(&self, client: &Client) -> Result<Keys> {
         let (mut kept, now_ms) = (self.kept(), Timestamp::now().as_millisecond());
         if let Some((keys, _)) = kept.as_ref().filter(|(_, renewal_ms)| now_ms < *renewal_ms) {
@@ -63,7 +63,7 @@ impl Credentials {
         Ok(keys)
     }
 
-    /// The store has refused a request, so the next one asks the source again.
+    /// Forces a renewal at the next request, after the store rejected one.
     pub fn doubt(&self) {
         self.kept().iter_mut().for_each(|(_, renewal_ms)| *renewal_ms = i64::MIN);
     }
@@ -119,7 +119,7 @@ impl Credentials {
     }
 }
 
-/// A value, one that it needs, and one that it may have.
+/// Two values that must be set together, and an optional third.
 type Group = (String, String, Option<String>);
 
 fn group(all: &Environment, names: [&str; 3]) -> Result<Option<Group>> {

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use archive::Result;
 
-/// Far above any file of profiles or token.
+/// Far above the size of any profile or token file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Variables by their names in upper case, the profile's settings by theirs in lower case.
+/// Environment variables (upper-case names) and profile settings (lower-case names).
 #[derive(Default)]
 pub struct Environment(pub BTreeMap<String, String>);
 
@@ -42,7 +42,7 @@ impl Environment {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// The own setting, else the first variable, else the profile's setting.
+    /// The server's setting, else the first variable, else the profile's setting.
     pub fn choose<'a>(&'a self, own: &'a str, variables: &[&str], key: &str) -> Option<&'a str> {
         let usual = variables.iter().find_map(|name| self.get(name)).or(self.get(key));
         if own.is_empty() { usual } else { Some(own) }
@@ -97,7 +97,7 @@ pub fn read_text(path: &Path) -> Result<String> {
     Ok(text.replace('\u{feff}', "").trim().into())
 }
 
-/// A secret may begin with or contain a comment's sign.
+/// Strips a comment. A secret may itself begin with or contain `#` or `;`.
 fn without_comment(line: &str) -> &str {
     let mut starts = line.match_indices(['#', ';']).map(|(at, _)| &line[..at]);
     let is_first_of_value =

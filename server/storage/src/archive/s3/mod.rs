@@ -3,7 +3,7 @@
 //! - `bucket`: the address. `signature`: Signature Version 4.
 //! - `environment`: AWS's variables and profile files. `credentials`: credential sources.
 //!
-//! Invariant: an error has no secret, and nothing that differs from one try to the next.
+//! Invariant: errors contain no secrets, and nothing that varies between attempts.
 
 pub(crate) mod bucket;
 pub mod credentials;
@@ -27,10 +27,10 @@ use signature::{encode_query, sign};
 pub use crate::http;
 use crate::http::{Client, Failure, Reply, Request, retry};
 
-/// The most names that S3 gives at once.
+/// S3's maximum page size for listings.
 const PAGE_NAMES_MAX: usize = 1000;
 
-/// Ends a listing that never ends. Ten million parts of bases would be 160 TiB.
+/// Bounds a runaway listing. Ten million base backup parts would be 160 TiB.
 const PAGES_MAX: usize = 10_000;
 
 pub struct S3 {
@@ -51,7 +51,7 @@ impl S3 {
         Ok(S3 { bucket, checksum: settings.checksum, client, credentials })
     }
 
-    /// `understand` gives `None` for a reply that is a refusal.
+    /// Sends a signed request with retries. `understand` returns `None` for an error reply.
     fn send<T>(
         &self,
         (act, name): (&str, &str),
@@ -67,7 +67,7 @@ impl S3 {
             }
             understand(&mut reply).ok_or_else(|| reply.refusal(&self.remedy(&reply)))
         };
-        // A name may come from a manifest, and a proxy may resolve its dots.
+        // A name may come from a manifest, and a proxy may resolve `..`.
         if name.is_empty() || name.split('/').any(|part| part == "..") {
             return Err(format!("invalid object name {name:?}"));
         }
@@ -139,7 +139,7 @@ impl ObjectStore for S3 {
             query.extend(from.clone());
             let request = self.bucket.listing(encode_query(query));
             let (keys, token) = self.send(("list", prefix), &request, |reply| page(reply))?;
-            // Consoles show folders by objects whose names end in a slash.
+            // Skip folder placeholders, whose names end in a slash.
             let fits =
                 |name: &&str| name.starts_with(prefix) && *name > after && !name.ends_with('/');
             let found = keys.iter().filter_map(|key| key.strip_prefix(root));

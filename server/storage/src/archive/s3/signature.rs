@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::http::Request;
 
-/// Without `Debug`, so that no log can have it.
+/// No `Debug`, to keep the secrets out of logs.
 #[derive(Clone)]
 pub struct Keys {
     pub id: String,
@@ -16,7 +16,7 @@ pub struct Keys {
     pub expires: Option<Timestamp>,
 }
 
-/// For S3, where a body within TLS is not hashed.
+/// Signs an S3 request. The body is not hashed over TLS.
 pub fn sign<'a>(request: &Request<'a>, keys: &Keys, region: &str, now: Timestamp) -> Request<'a> {
     sign_for("s3", request, keys, region, now)
 }

@@ -1,4 +1,4 @@
-//! Texts alone: these tests have no client. `tests/tests/server/s3` sends requests to a mock.
+//! Tests without network I/O. `tests/tests/server/s3` sends requests to a mock.
 
 use base::config::archive::PathStyle;
 

@@ -14,7 +14,7 @@ use crate::repair::fit::fit;
 const IDENTITY: LogIdentity = LogIdentity { cluster: 7, node: 1, core: 0 };
 const SHARD: ShardId = ShardId(0);
 
-/// Does what the log asks for, in the files of a directory.
+/// Executes the log's pending operations in a directory.
 fn carry_out(log: &mut LogWriter, directory: &Path) {
     while let Some(operation) = log.poll_operation() {
         match operation {
@@ -52,7 +52,7 @@ fn append(log: &mut LogWriter, directory: &Path, indexes: std::ops::RangeInclusi
     }
 }
 
-/// Where the log goes on, and its entries.
+/// Recovers the log's tail and entries.
 fn read_back(directory: &Path) -> (Tail, Vec<u64>) {
     let (mut source, mut found) = (SegmentFiles::list(directory).unwrap(), Vec::new());
     let tail = recover(&mut source, IDENTITY, &Keyring::default(), &mut |entry| {
@@ -66,8 +66,8 @@ fn zeros(path: &Path, from: u64) {
     truncate(path, from, SEGMENT_BYTES_MIN).unwrap();
 }
 
-/// Any segment is lost in any way: the log goes on, with all entries up to there at least, and with
-/// all of them where a checkpoint has what is lost.
+/// After any loss of a segment, the log keeps at least the earlier entries, and all entries if a
+/// checkpoint covers the loss.
 #[test]
 fn a_log_that_lost_any_segment_goes_on() {
     const LAST: u64 = 150;

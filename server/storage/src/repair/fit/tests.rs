@@ -24,7 +24,7 @@ fn part(shard: u16, counter: u64, parts: &[(u16, u64)]) -> Step {
     step(1, shard, index.0, What::Entry(Some(Box::new(transaction))))
 }
 
-/// How much of each log stays.
+/// The kept length of each log.
 fn fitted(logs: Vec<Vec<Step>>, bases: &[u64]) -> Result<Vec<usize>, Unfit> {
     let mut logs: Vec<_> = logs.into_iter().map(Steps::new).collect();
     let bases: Vec<_> = bases.iter().copied().map(Index).collect();
@@ -39,7 +39,7 @@ fn whole_logs_stay_as_they_are() {
     assert_eq!(fitted(logs, &[0, 0]), Ok(vec![2, 2]));
 }
 
-/// The end of log 0 is lost: log 1 goes back, which takes another transaction from log 0.
+/// The end of log 0 is lost: log 1 is truncated, which drops another transaction from log 0.
 #[test]
 fn logs_go_back_until_no_transaction_is_half_there() {
     let (early, lost, late) = ([(0, 1), (1, 1)], [(0, 3), (1, 2)], [(0, 2), (1, 3)]);
