@@ -14,13 +14,13 @@ pub fn add_shard(set: &mut ShardSet, shard: u16) {
     }
 }
 
-/// Shards are dealt out in contiguous runs, so that ascending shards lie on ascending cores: the
-/// order in which gatherings travel.
+/// The core that owns a shard. Ascending shards map to ascending cores, the order in which
+/// cross-core commands collect them.
 pub fn home_of(shard: usize, shard_count: usize, cores: usize) -> u16 {
     (shard * cores / shard_count.max(cores).max(1)).min(cores - 1) as u16
 }
 
-/// The shards whose home is this core. With more cores than shards the last ones have none.
+/// The shards that this core owns. With more cores than shards the last cores have none.
 pub fn shards_of(core: u16, shard_count: usize, cores: usize) -> Range<u16> {
     let first = |core: usize| (core * shard_count.max(cores)).div_ceil(cores).min(shard_count);
     first(core.into()) as u16..first(usize::from(core) + 1) as u16
@@ -35,7 +35,7 @@ pub struct CorePorts {
 }
 
 impl CorePorts {
-    /// The start has checked that no port passes the highest one.
+    /// Startup has checked that no port overflows.
     pub fn port_of(self, core: u16, node_port: u16) -> u16 {
         node_port.saturating_add(self.step.saturating_mul(core.saturating_add(1)))
     }

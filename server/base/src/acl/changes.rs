@@ -17,7 +17,7 @@ use crate::limits::{ACL_DELETIONS_KEPT, ACL_USER_BYTES_MAX};
 /// Names with their new records. All are written, or none.
 pub type Changes = Vec<Edit>;
 
-/// The users as a command finds them.
+/// The current users.
 pub struct Present<'a> {
     pub users: &'a Users,
     /// The newest records. `users` reflects them only once they are durable and committed.
@@ -81,7 +81,7 @@ impl Present<'_> {
         for (name, user) in users {
             let mut record = self.record(&name);
             if name == DEFAULT {
-                // A file without a password for `default` does not open a server that has one.
+                // A file without a password for `default` must not disable `requirepass`.
                 record.password_changes += 1;
                 record.replaced_requirepass =
                     self.users.requirepass.filter(|_| user.passwords != Passwords::Any);

@@ -37,7 +37,7 @@ impl Reason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
     pub reason: Reason,
-    /// The position of the word that is refused; 0 for the command itself.
+    /// The position of the denied argument; 0 for the command itself.
     pub at: usize,
 }
 
@@ -81,7 +81,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The sentence for the client.
+    /// The error message for the client.
     pub fn explain(self, user: &User, denial: Denial) -> Vec<u8> {
         match denial.reason {
             Reason::Key => b"No permissions to access a key".into(),
@@ -91,7 +91,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The sentence of ACL DRYRUN.
+    /// The message of ACL DRYRUN.
     pub fn explain_fully(self, user: &User, denial: Denial) -> Vec<u8> {
         let (before, behind): (&[u8], &[u8]) = match denial.reason {
             Reason::Key => (b"access the '", b"' key"),

@@ -1,4 +1,4 @@
-//! The commands of a selector: its rules in their order, and a bit for each row of the table.
+//! A selector's command permissions: ordered rules, and one bit per command table row.
 
 use std::sync::LazyLock;
 
@@ -42,14 +42,14 @@ pub fn categories(spec: &CommandSpec) -> Vec<&'static str> {
 fn is_in(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bool {
     match *name {
         "slow" => !spec.has(FAST),
-        // The right to read keys gives no scripts, exports or lists of slots.
+        // `@read` excludes scripts, exports and slot listings.
         "read" if spec.has(ADMIN) || spec.group == "scripting" => false,
         "read" if spec.full_name.starts_with("cluster|") => false,
         _ => spec.categories & categories != 0 || spec.has(*flags),
     }
 }
 
-/// Every row with its container, or with itself. Sorted by address: a row's place is its bit.
+/// Each command with its container (or itself), sorted by address. The index is its bit.
 static ROWS: LazyLock<Vec<(&CommandSpec, &CommandSpec)>> = LazyLock::new(|| {
     let family =
         |top: &'static CommandSpec| top.subcommands.iter().chain([top]).map(move |row| (row, top));
@@ -73,7 +73,7 @@ pub fn name_of(spec: &CommandSpec) -> &'static str {
 pub struct Commands {
     /// The rules begin with `+@all`.
     begins_with_all: bool,
-    /// In lower case, with their signs. None is wholly replaced by a later one of its name.
+    /// Lower-case rules with their `+` or `-`. A later rule removes those that it supersedes.
     rules: Vec<Vec<u8>>,
     allowed: [u64; BIT_WORDS],
     /// Commands that are allowed with this first argument, as by `+select|0`.
@@ -100,7 +100,7 @@ impl Commands {
     }
 
     /// Applies a rule in lower case that begins with `+` or `-`. A stored rule may name a command
-    /// of a newer program: it is kept, and does nothing.
+    /// of a newer version: it is kept, and does nothing.
     pub fn apply(&mut self, rule: &[u8], is_stored: bool) -> Result<(), Why> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         match self.apply_to_rows(name, allows) {
@@ -149,7 +149,7 @@ impl Commands {
         Ok(())
     }
 
-    /// A container takes its subcommands along.
+    /// A container command includes its subcommands.
     fn set(&mut self, allows: bool, is_meant: impl Fn(&CommandSpec) -> bool) {
         for (bit, (row, container)) in ROWS.iter().enumerate() {
             if is_meant(container) || !row.has(PROTECTED) && is_meant(row) {

@@ -2,7 +2,6 @@
 
 use engine::error::{CommandError, c_text};
 
-/// The reason why a rule is refused.
 pub type Why = &'static str;
 
 pub const SYNTAX: Why = "Syntax error";
@@ -33,7 +32,7 @@ pub struct RuleError {
 }
 
 impl RuleError {
-    /// For the server's log. Other rules than these may be mistyped passwords.
+    /// The message for the server log. Omits rules that may be mistyped passwords.
     pub fn without_secrets(&self) -> String {
         match self.rule.first() {
             Some(b'+' | b'-' | b'~' | b'&' | b'%') => {
@@ -54,7 +53,7 @@ impl From<RuleError> for CommandError {
     }
 }
 
-/// An error that repeats a client's word.
+/// An error that quotes a client's argument.
 pub fn quoting(before: &str, word: &[u8], behind: &str) -> CommandError {
     CommandError::from_text([before.as_bytes(), c_text(word), behind.as_bytes()].concat())
 }

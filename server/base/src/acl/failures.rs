@@ -7,7 +7,7 @@ use crate::limits::{LOGIN_ADDRESSES_MAX, LOGIN_FAILURES_FREE, LOGIN_FAILURES_KEP
 
 #[derive(Default)]
 pub struct Failures {
-    /// The count, and the time of the last one.
+    /// The failure count, and the time of the last failure.
     by_source: BTreeMap<IpAddr, (u32, u64)>,
     by_time: BTreeSet<(u64, IpAddr)>,
 }

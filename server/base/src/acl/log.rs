@@ -7,7 +7,7 @@ use engine::reply::Reply;
 
 use super::check::Reason;
 
-/// As in Redis, a refusal is counted with an equal one among the newest ten of the last minute.
+/// As in Redis, a denial merges with an equal one among the newest ten of the last minute.
 const COMPARED_MAX: usize = 10;
 const GROUPED_MS_MAX: i64 = 60_000;
 

@@ -80,7 +80,7 @@ impl Method {
     }
 }
 
-/// Whether a rule can name an issuer so.
+/// Whether this is a valid issuer name.
 pub fn is_name(issuer: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     !issuer.is_empty() && issuer.bytes().all(is_plain)

@@ -35,7 +35,7 @@ impl fmt::Display for Hash {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Passwords {
-    /// `nopass`: any is right.
+    /// `nopass`: accepts any password.
     Any,
     OneOf(Vec<Hash>),
 }

@@ -30,7 +30,7 @@ impl Record {
         str::from_utf8(bytes.strip_suffix(b" 0 -")?).ok()?.parse().ok()
     }
 
-    /// Whether older programs would not understand this edit.
+    /// Whether older versions would not understand this edit.
     pub fn has_login_rule((name, bytes): &Edit) -> bool {
         let user = bytes.as_ref().and_then(|bytes| Record::decode(name, bytes).user);
         user.is_some_and(|user| user.method != Method::Unset)
@@ -44,7 +44,7 @@ impl Record {
         parts.join(&b' ')
     }
 
-    /// A record that this program cannot read is a user who is off and may do nothing.
+    /// An unreadable record yields a disabled user without permissions.
     pub fn decode(name: &[u8], bytes: &[u8]) -> Record {
         Record::try_decode(name, bytes)
             .unwrap_or_else(|| Record::of(User::new(name, Reading::default())))

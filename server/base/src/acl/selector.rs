@@ -14,12 +14,12 @@ use super::error::{
 pub const READ: u8 = 1;
 pub const WRITE: u8 = 2;
 
-/// The circumstances in which rules are read.
+/// Options for parsing rules.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
     /// `acl-pubsub-default allchannels`.
     pub grants_channels: bool,
-    /// The rules were accepted before, perhaps by a newer program.
+    /// The rules were accepted before, perhaps by a newer version.
     pub is_stored: bool,
 }
 
@@ -62,7 +62,7 @@ impl Selector {
         self.has_pattern(access, |pattern| glob::matches(pattern, key))
     }
 
-    /// A pattern of PSUBSCRIBE has to be one of the selector's, letter for letter.
+    /// A PSUBSCRIBE pattern must equal one of the selector's exactly.
     pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |own: &Vec<u8>| if is_pattern { own == name } else { glob::matches(own, name) };
         self.channels.as_ref().is_none_or(|channels| channels.iter().any(fits))

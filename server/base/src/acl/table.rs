@@ -16,7 +16,7 @@ pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or us
 
 #[derive(Clone)]
 pub struct Users {
-    /// This core has had its turn to store the configuration's users.
+    /// Whether this core has already handled storing the configured users.
     pub has_stored_configured: bool,
     configured: BTreeMap<Vec<u8>, Arc<User>>,
     stored: BTreeMap<Bytes, Stored>,
@@ -96,7 +96,7 @@ impl Users {
         named.find(|user| user.passwords.accept(&given) & user.is_enabled)
     }
 
-    /// Only the records that have changed are read anew.
+    /// Decodes only the changed records.
     pub fn set_records(&mut self, records: &Records) {
         let mut before = std::mem::take(&mut self.stored).into_iter().peekable();
         let entry = |(name, record): (&Bytes, &Bytes)| {
@@ -110,7 +110,7 @@ impl Users {
         self.renew_default();
     }
 
-    /// CONFIG SET: it replaces the passwords that `default` has now.
+    /// For CONFIG SET: replaces the current passwords of `default`.
     pub fn set_requirepass(&mut self, password: Option<&[u8]>) {
         self.share_requirepass(
             password.map(Hash::of),
@@ -137,7 +137,7 @@ impl Users {
         new.map(|(name, user)| Record::of(User::clone(user)).edit(name)).collect()
     }
 
-    /// Users whose record says something else than the configuration.
+    /// Users whose stored record differs from the configuration.
     pub fn overruled_names(&self) -> Vec<String> {
         let differs = |user: &&Arc<User>| {
             let stored = self.stored.get(&user.name[..]).map(|stored| stored.user.as_deref());
@@ -159,7 +159,7 @@ impl Users {
         self.configured.keys().map(Vec::as_slice).chain([DEFAULT])
     }
 
-    /// The record in these bytes, or the one that the name has without any.
+    /// Decodes a stored record, or falls back to the configured or default user.
     pub(super) fn record(&self, name: &[u8], bytes: Option<&[u8]>) -> Record {
         match (bytes, self.configured.get(name)) {
             (Some(bytes), _) => Record::decode(name, bytes),
@@ -169,7 +169,7 @@ impl Users {
         }
     }
 
-    /// The user of a record of `default`, as it is on this node.
+    /// Builds the user `default` from its record and this node's `requirepass`.
     pub(super) fn apply_requirepass(&self, record: &Record) -> User {
         let mut user =
             record.user.clone().unwrap_or_else(|| User::new(DEFAULT, Default::default()));

@@ -12,18 +12,18 @@ use super::selector::{Reading, Selector};
 /// The user of a new connection.
 pub const DEFAULT: &[u8] = b"default";
 
-/// The user that `quoring-ctl rescue` leaves, and a generation that no stored user reaches.
+/// The user that `quoring-ctl rescue` creates, and a generation that no stored user reaches.
 pub const RESCUE: &[u8] = b"rescue";
 pub const RESCUE_GENERATION: u64 = i64::MAX as u64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     pub name: Vec<u8>,
-    /// Differs from that of a deleted user of this name, whose logins do not hold for this one.
+    /// Distinguishes a recreated user, so that the deleted user's logins stay invalid.
     pub generation: u64,
     pub is_enabled: bool,
     pub method: Method,
-    /// None, unless the method takes them.
+    /// Empty unless the method uses passwords.
     pub passwords: Passwords,
     /// Only shown: RESTORE checks every payload.
     skips_sanitizing: bool,
@@ -64,7 +64,7 @@ impl User {
         self.is_enabled && self.passwords == Passwords::Any
     }
 
-    /// The user after these rules. A selector may stand in several words.
+    /// Applies rules. A selector may span several words.
     pub fn with_rules<'a>(
         mut self,
         words: impl Iterator<Item = &'a [u8]>,
@@ -154,7 +154,7 @@ impl User {
         let mut selector = Selector::new(reading);
         for rule in words_of(rules) {
             selector.apply(rule, reading)?;
-            // In a line of rules it would end the selector, and give the rest to the root.
+            // When reparsed, `)` would end the selector and apply the rest to the root.
             if rule.ends_with(b")") {
                 return Err(SYNTAX);
             }

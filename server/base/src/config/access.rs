@@ -10,13 +10,13 @@ use crate::acl::password::Hash;
 use crate::acl::selector::Reading;
 use crate::acl::user::User;
 
-/// The name of the setting that may stand many times, once for each user.
+/// The setting that is repeated once per user.
 pub const USER: &str = "user";
 
 /// The file of the data directory in which `quoring-ctl rescue` leaves the hash of a password.
 pub const RESCUE_FILE: &str = "RESCUE";
 
-/// That file is encrypted where the data is. Else whoever can write the disk could log in.
+/// The rescue file is encrypted if the data is, so that disk access alone grants no login.
 pub const RESCUE_PURPOSE: &[&[u8]] = &[b"rescue"];
 
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ impl Access {
         Ok(())
     }
 
-    /// Takes the password that `quoring-ctl rescue` has left. It holds for this start alone.
+    /// Consumes the password from `quoring-ctl rescue`. It is valid for this run only.
     pub fn take_rescue(&mut self, directory: &Path, keyring: &Keyring) -> Result<(), String> {
         let path = directory.join(RESCUE_FILE);
         let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());

@@ -49,7 +49,7 @@ impl Archive {
     }
 }
 
-/// The way to a store in S3. An empty text leaves the choice to AWS's variables and profile.
+/// S3 connection settings. Empty values fall back to AWS's variables and profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Settings {
     pub endpoint: String,

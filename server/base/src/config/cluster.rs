@@ -9,14 +9,14 @@ use replication::link::hello::DirectoryId;
 use replication::link::proof::{Key, Keys};
 use replication::version::Version;
 
-/// Most nodes of a cluster: a group has one replica on each.
+/// Maximum cluster size. Each Raft group has one replica per node.
 pub const NODES_MAX: usize = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// Random, chosen when the cluster formed. Older versions used a hash of the token.
     pub id: u128,
-    /// From the token that its nodes share; `None` where the id is a hash of that.
+    /// Derived from the cluster token; `None` if the id is the token's hash.
     pub keys: Option<Keys>,
     pub node: NodeId,
     /// The known nodes with their peer addresses, sorted by id.
@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// Nodes whose names had no address when they were looked up last.
+    /// Nodes whose names did not resolve at the last lookup.
     pub fn nameless(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let has_address = |node: &NodeId| self.nodes.iter().any(|(known, _)| known == node);
         let names = self.names.iter().filter(move |(node, _)| !has_address(node));
@@ -163,7 +163,7 @@ impl Cluster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
     pub key: Key,
-    /// The id that older programs gave to a cluster with it; 0: it is too short for any.
+    /// The cluster id that older versions derived from the token; 0 if it is too short.
     pub hashed_id: u128,
 }
 
@@ -173,13 +173,13 @@ impl Token {
         Token { key: Key::of_token(text.as_bytes()), hashed_id }
     }
 
-    /// Whether it is the newest of a cluster with this id, and these keys if it has any.
+    /// Whether this is the newest token of the cluster with this id and these keys.
     pub fn is_of(&self, id: u128, keys: Option<Keys>) -> bool {
         keys.map_or(self.hashed_id == id, |keys| self.key == keys.newest)
     }
 }
 
-/// The id that older programs gave to the cluster whose nodes share this secret.
+/// The cluster id that older versions derived from the token.
 pub fn id_of_token(token: &str) -> Result<u128, String> {
     match token.len() < 8 {
         true => Err("cluster-token must have 8 characters or more".into()),
@@ -187,8 +187,7 @@ pub fn id_of_token(token: &str) -> Result<u128, String> {
     }
 }
 
-/// `1=10.0.0.1:16379,2=db-2.example:16379,…`: those that have an address, and those that have a
-/// name.
+/// Parses `1=10.0.0.1:16379,2=db-2.example:16379,…` into resolved addresses and host names.
 fn parse_nodes(text: &str) -> Result<(Addresses, Names), String> {
     let (mut nodes, mut names) = (Addresses::new(), Names::new());
     let mut ids = Vec::new();
@@ -233,7 +232,6 @@ pub fn address_of(name: &str) -> Option<SocketAddr> {
     name.to_socket_addrs().ok()?.next()
 }
 
-/// Fowler, Noll, Vo.
 fn fnv1a_128(bytes: &[u8]) -> u128 {
     let start = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128;
     let prime = 0x0000_0000_0100_0000_0000_0000_0000_013b_u128;
@@ -272,7 +270,7 @@ mod tests {
         assert!(Cluster::parse(Some("short"), Some(1), Some("1=127.0.0.1:7")).is_err());
     }
 
-    /// The top-level domain never has an address.
+    /// Names in `.invalid` never resolve.
     #[test]
     fn names_may_have_no_address_yet() {
         let mut cluster = parse(2, "1=db1.invalid:7, 2=db-2.invalid:8, 3=127.0.0.1:9").unwrap();

@@ -3,7 +3,7 @@
 use super::Config;
 use crate::placement::CorePorts;
 
-/// The longest name that the DNS has.
+/// The maximum DNS name length.
 const NAME_BYTES_MAX: usize = 253;
 
 #[derive(Clone, Debug)]
@@ -14,15 +14,15 @@ pub struct Discovery {
     pub port_step: u16,
     /// Empty: none.
     pub zone: String,
-    /// Clients ask for them by default, and node-redis gets errors from some.
+    /// Off by default: clients request these notices unprompted, and some break node-redis.
     pub has_move_notices: bool,
-    /// The address that clients are told. Empty or 0: the node's own.
+    /// The address announced to clients. Empty or 0: the node's own.
     pub announced_host: String,
     pub announced_port: u16,
     /// 0: none.
     pub sentinel_port: u16,
     pub master_name: String,
-    /// Whether `requirepass` holds on the Sentinel port.
+    /// Whether `requirepass` applies on the Sentinel port.
     pub sentinel_auth: bool,
 }
 
@@ -44,7 +44,7 @@ impl Default for Discovery {
 }
 
 impl Discovery {
-    /// As INFO and HELLO name it on the port of clients.
+    /// The mode reported by INFO and HELLO on the client port.
     pub fn mode(&self) -> &'static str {
         if self.cluster_enabled { "cluster" } else { "standalone" }
     }
@@ -68,7 +68,7 @@ impl Config {
         self.core_ports().filter(|_| node_port != 0).into_iter().flat_map(all)
     }
 
-    /// The same for the plain port and the TLS port.
+    /// The per-core ports of both the plain and the TLS port.
     pub fn all_ports_of_cores(&self) -> impl Iterator<Item = (u16, u16)> {
         self.client_ports().flat_map(|port| self.ports_of_cores(port))
     }
@@ -114,7 +114,7 @@ pub fn parse_endpoint(text: &str) -> Result<bool, String> {
     }
 }
 
-/// A name that can stand as one word in a line of a reply.
+/// Validates a name for use as one word in a reply line.
 pub fn parse_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
     match text.len() <= NAME_BYTES_MAX && text.chars().all(is_allowed) {

@@ -11,7 +11,7 @@ const FORMS: &str = "argument must be the place of a key, not the key itself: fi
 pub struct Encryption {
     /// The key-encrypting key. `None`: nothing is encrypted.
     pub key: Option<KeySource>,
-    /// It only unwraps.
+    /// Used only to unwrap.
     pub previous_key: Option<KeySource>,
     /// `encryption-required`; `None` for `auto`.
     pub required: Option<bool>,
@@ -58,13 +58,12 @@ impl Encryption {
     }
 }
 
-/// The place of a key-encrypting key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySource {
     File(String),
-    /// It prints what a file would hold.
+    /// A command that prints the contents of a key file.
     Command(String),
-    /// `MOUNT/KEY` of the transit engine of Vault or OpenBao, perhaps behind the server's URL.
+    /// `MOUNT/KEY` of the transit engine of Vault or OpenBao, optionally after the server's URL.
     Vault(String),
     /// An id, an alias or an ARN.
     AwsKms(String),
@@ -88,7 +87,7 @@ impl KeySource {
         }
     }
 
-    /// An empty text is none.
+    /// An empty string gives `None`.
     pub fn parse_setting(text: &str) -> Result<Option<KeySource>, String> {
         (!text.trim().is_empty()).then(|| KeySource::parse(text)).transpose()
     }

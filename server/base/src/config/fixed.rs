@@ -10,7 +10,7 @@ pub struct Fixed {
 }
 
 impl Fixed {
-    /// Why a value is not taken.
+    /// The error message for any other value.
     fn refusal(&self) -> String {
         match self.instead {
             "" => format!("this server has '{}' only", self.value),
@@ -40,7 +40,7 @@ pub const IMMUTABLE: &[&str] = &[
     "unixsocketperm",
 ];
 
-/// Whatever the case of the name.
+/// Case-insensitive.
 pub fn find(name: &str) -> Option<&'static Fixed> {
     FIXED.iter().find(|fixed| fixed.name.eq_ignore_ascii_case(name))
 }

@@ -51,7 +51,7 @@ impl std::fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Flags {
-    /// Reads the command line; where it asks for help or is wrong, says so and ends the process.
+    /// Parses the command line. Prints and exits on `--help` or an error.
     pub fn from_command_line() -> Flags {
         let command = command();
         let (arguments, passed_over) = redis_flags::split(std::env::args_os(), words_of)
@@ -76,7 +76,7 @@ impl Flags {
         Flags { file, named, of_environment, passed_over: Vec::new() }
     }
 
-    /// The settings that hold; `processors` is how many this process may use.
+    /// Builds the effective configuration; `processors` is the number of available CPUs.
     pub fn into_config(self, processors: usize) -> Result<Config, ConfigError> {
         let (cores, fits_segments) = (processors.clamp(1, CORES_MAX), true);
         let mut config = Config { cores, fits_segments, ..Config::default() };
@@ -149,7 +149,7 @@ fn command() -> clap::Command {
 }
 
 fn flag(name: &'static str) -> Arg {
-    // Some take -1 or -2.
+    // Some settings accept -1 or -2.
     Arg::new(name).long(name).value_parser(OsStringValueParser::new()).allow_negative_numbers(true)
 }
 
@@ -162,7 +162,7 @@ fn words_of(name: &str) -> Option<Words> {
     }
 }
 
-/// Whether a start takes a setting of this name.
+/// Whether this setting can be given at startup.
 fn is_told(name: &str) -> bool {
     settings::find(name).is_some_and(Setting::is_told)
 }
@@ -202,7 +202,7 @@ fn text_of(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// Comments may be in an older encoding: nobody reads them here.
+/// Decodes UTF-8, tolerating other encodings in comment lines.
 fn narrow_text(bytes: &[u8]) -> Option<String> {
     let lines =
         bytes.split_inclusive(|byte| *byte == b'\n').map(|line| match str::from_utf8(line) {
@@ -232,7 +232,7 @@ fn parse_redis_conf(text: &str) -> Result<Named, String> {
     Ok(found.settings.into_iter().map(|(name, value)| (name, value.into_bytes())).collect())
 }
 
-/// The files that a line `include` means: one, or those of a folder whose names fit, in order.
+/// Expands an `include` path or glob, in sorted order.
 fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
     let path = Path::new(pattern);
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
@@ -276,8 +276,7 @@ fn parse_file(text: &str) -> Result<Named, String> {
     Ok(named)
 }
 
-/// A value as a flag has it: a number may be in quotes, a switch true or yes, addresses one text or
-/// a list.
+/// Converts a TOML value to flag syntax. Accepts quoted numbers, booleans and address lists.
 fn bytes_of(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
     if name == PASSWORD {
         let bytes = rewrite::bytes_of(value).filter(|_| !value.is_bool());
@@ -317,14 +316,14 @@ impl Config {
         let token = token.as_deref();
         self.join = Join::parse(token, join.as_deref(), advertise)?;
         self.token_told = token.map(Token::of);
-        // With a token alone the directory says the rest.
+        // With only a token, the data directory supplies the membership.
         if nodes.is_some() || node.is_some() {
             self.set_cluster(Cluster::parse(token, node, nodes.as_deref())?);
         }
         Ok(())
     }
 
-    /// The data directory is that of a node of this cluster, or of none.
+    /// Applies the data directory's cluster membership, if any.
     pub fn take_part(&mut self, cluster: Option<Cluster>) -> Result<(), ConfigError> {
         self.set_cluster(cluster);
         self.fit_to_growth();
@@ -333,7 +332,7 @@ impl Config {
 
     fn set_cluster(&mut self, cluster: Option<Cluster>) {
         let Some(cluster) = cluster else { return };
-        // Where an operator has said both, the port that was named is the one to listen on.
+        // An explicit `peer-port` overrides the port in the member list.
         if self.cluster.is_none() && !self.peer_port_told {
             self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
         }

@@ -23,7 +23,7 @@ impl Config {
             Durability::Interval => {
                 "a cluster has durability sync only. Run CONFIG SET durability sync first".into()
             }
-            // The next start would listen elsewhere.
+            // The next startup would listen on another port.
             _ if self.peer_port_told && port != self.peer_port => {
                 format!("this server was started with --peer-port {}: use that", self.peer_port)
             }
@@ -41,7 +41,7 @@ impl Config {
         self.limit_clients(self.clients_possible.saturating_sub(of_links).max(self.cores));
     }
 
-    /// A server that has grown starts with the settings that it had alone.
+    /// Adjusts settings left over from running as a standalone server.
     pub(super) fn fit_to_growth(&mut self) {
         if self.has_grown() && self.durability == Durability::Interval {
             tracing::warn!(
@@ -51,7 +51,7 @@ impl Config {
         }
     }
 
-    /// Whether this node began as a lone server.
+    /// Whether this node began as a standalone server.
     pub fn has_grown(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.grown)
     }

@@ -10,7 +10,7 @@ pub enum Io {
 }
 
 impl Io {
-    /// As the flag says it.
+    /// The value of `--io`.
     pub fn flag(self) -> &'static str {
         match self {
             Io::Uring => "uring",
@@ -18,7 +18,7 @@ impl Io {
         }
     }
 
-    /// As INFO says it.
+    /// The name in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Io::Uring => "io_uring",

@@ -4,7 +4,6 @@ use super::cluster::{Token, id_of_token};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// Of the token that the nodes share.
     pub token: Token,
     /// Peer addresses to contact, as HOST:PORT.
     pub named: Vec<String>,

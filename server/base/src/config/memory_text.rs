@@ -1,6 +1,6 @@
 //! Sizes as Redis's configuration writes them: `100`, `64k`, `64kb`, `1gb`.
 
-/// The bytes that a text names; units of 1,000 without the `b`, of 1,024 with it.
+/// Parses a size. Units are powers of 1,000 without the `b`, and of 1,024 with it.
 pub fn parse_memory(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);

@@ -107,16 +107,16 @@ pub struct Told {
 pub struct Config {
     /// The configuration file, if there is one.
     pub file: Option<PathBuf>,
-    /// Names and values that the environment has: they stay out of the file.
+    /// Settings from the environment, which CONFIG REWRITE omits.
     pub of_environment: Vec<(String, Vec<u8>)>,
     pub port: u16,
-    /// Port of other nodes, on the same addresses as that of clients.
+    /// The peer port, on the same addresses as the client port.
     pub peer_port: u16,
     /// Whether `peer_port` was set explicitly. The data directory may record another port.
     pub peer_port_told: bool,
     /// Derived from the token given at this startup.
     pub token_told: Option<Token>,
-    /// Only `own` stays once the start has taken it.
+    /// Startup consumes all fields except `own`.
     pub told: Told,
     /// The cluster that the node is part of.
     pub cluster: Option<Cluster>,
@@ -124,12 +124,12 @@ pub struct Config {
     pub join: Option<Join>,
     pub discovery: Discovery,
     pub tls: tls::Tls,
-    /// The same on all nodes of a cluster: their leases rest on it.
+    /// Must be equal on all nodes: leases depend on it.
     pub election_timeout_ms: u64,
-    /// Bytes of a group's entries kept in memory for replicas that lack them; a follower that has
-    /// more to apply keeps its leader waiting.
+    /// Entry bytes cached per Raft group for lagging followers. A follower with more than this to
+    /// apply stalls its leader.
     pub catch_up_memory_bytes: usize,
-    /// Bytes of each core's log kept for such replicas; 0: they get checkpoints.
+    /// Log bytes retained per core for lagging followers; 0: they receive checkpoints.
     pub catch_up_log_bytes: u64,
     /// Each core's read rate limit for follower catch-up; 0: no limit.
     pub catch_up_bytes_per_second: u64,
@@ -144,7 +144,7 @@ pub struct Config {
     pub log_segment_bytes: u64,
     pub fits_segments: bool,
     pub log_writes_in_flight: usize,
-    /// Work on checkpoints by each core; 0: no limit.
+    /// Per core; 0: no limit.
     pub checkpoint_bytes_per_second: u64,
     /// Bytes of entries since its last checkpoint at which a shard's next one is due.
     pub checkpoint_log_bytes: u64,
@@ -175,10 +175,10 @@ pub struct Config {
     pub entry: EntryLimits,
     /// The cluster versions that this binary supports. Not configurable.
     pub applied: Versions,
-    /// Microseconds from which on a command is in SLOWLOG; 0 every command, negative none.
+    /// SLOWLOG threshold; 0 logs every command, negative none.
     pub slowlog_slower_than_us: i64,
     pub slowlog_entries_max: usize,
-    /// Milliseconds from which on LATENCY records an event; 0 none.
+    /// LATENCY event threshold; 0 disables it.
     pub latency_threshold_ms: u64,
     /// Whether every command's time is counted for LATENCY HISTOGRAM.
     pub latency_tracking: bool,
@@ -186,7 +186,7 @@ pub struct Config {
     pub notified: Classes,
     /// `tracking-table-max-keys`; 0 for any number.
     pub tracked_keys_max: usize,
-    /// Those of INFO latencystats.
+    /// The percentiles in INFO latencystats.
     pub latency_percentiles: Vec<f64>,
     pub enable_debug: DebugAccess,
     /// DEBUG SET-ACTIVE-EXPIRE.
@@ -200,13 +200,13 @@ pub struct Config {
     pub serves_stale_data: bool,
     pub archive: archive::Archive,
     pub encryption: encryption::Encryption,
-    /// 40 digits that no two starts share.
+    /// 40 digits, unique per run.
     pub run_id: String,
     /// The address that this node takes while it is the only one of its cluster.
     pub lone_address: Option<std::net::SocketAddr>,
-    /// Keys that the start has recovered.
+    /// Keys recovered at startup.
     pub keys_loaded: usize,
-    /// The clocks at the first turn.
+    /// The time of the first event loop iteration.
     pub started: crate::machine::io::Now,
 }
 
@@ -219,7 +219,7 @@ pub struct Own {
     pub local_settings: Vec<&'static str>,
     /// The cluster has another password, of which this node knows only the hash.
     pub is_password_outdated: bool,
-    /// The most that this machine takes of the cluster's `maxmemory`.
+    /// This host's cap on the cluster's `maxmemory`.
     pub memory_possible_bytes: Option<u64>,
 }
 
@@ -234,7 +234,7 @@ pub struct MetricsPort {
 /// The thresholds for large commands and strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Large {
-    /// 0: no command is.
+    /// 0: no command counts as large.
     pub command_elements: usize,
     /// Only the simulator changes it.
     pub string_bytes: usize,
@@ -347,12 +347,12 @@ impl Config {
         self.query_buffer_bytes_max.min(QUERY_BUFFER_BYTES_POSSIBLE)
     }
 
-    /// The users that there are without any record.
+    /// The configured users, without stored records.
     pub fn users(&self) -> Users {
         Users::new(&self.access.users, self.requirepass.as_deref(), self.access.rescue)
     }
 
-    /// Refuses to listen to a network from which the configuration would let anyone in.
+    /// Rejects a non-loopback bind without authentication, in protected mode.
     pub fn check_protection(&self) -> Result<(), String> {
         match self.bind.iter().find(|address| !address.is_loopback()) {
             Some(address) if self.protected_mode && self.users().is_open() => Err(format!(
@@ -363,13 +363,13 @@ impl Config {
         }
     }
 
-    /// Whether `protected-mode` keeps a client out. The start refuses to listen where it would, and
-    /// the password may be taken away afterwards.
+    /// Whether `protected-mode` rejects a client. Needed because the password may be removed after
+    /// the startup check.
     pub fn is_closed_to(&self, users: &Users, client: IpAddr) -> bool {
         users.is_open() && self.protected_mode && !client.to_canonical().is_loopback()
     }
 
-    /// The name by which an operator has said that this node is reached.
+    /// The configured name by which peers reach this node.
     pub fn advertised_name(&self) -> Option<&str> {
         let advertised = self.join.as_ref().and_then(|join| join.advertise.as_deref());
         advertised.or(self.cluster.as_ref().and_then(Cluster::own_name))
@@ -405,7 +405,7 @@ impl Config {
         }
     }
 
-    /// The time between two ticks of a group.
+    /// The Raft tick interval.
     pub fn group_tick_ns(&self) -> u64 {
         self.election_timeout_ms * 1_000_000 / GROUP_ELECTION_TICKS as u64
     }

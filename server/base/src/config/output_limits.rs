@@ -8,7 +8,7 @@ use crate::limits::CLIENT_MEMORY_BYTES_MIN;
 pub struct OutputLimit {
     pub hard_bytes: u64,
     pub soft_bytes: u64,
-    /// How long the soft limit may be passed.
+    /// How long the soft limit may be exceeded.
     pub soft_s: u64,
 }
 

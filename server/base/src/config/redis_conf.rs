@@ -89,7 +89,7 @@ const INCLUDES_MAX: usize = 16;
 pub struct Found {
     /// Name and value, in the file's order.
     pub settings: Vec<(String, String)>,
-    /// A sentence's part each.
+    /// A phrase for each ignored setting.
     pub passed_over: Vec<String>,
 }
 
@@ -102,12 +102,12 @@ pub fn is_redis_conf(text: &str) -> bool {
     })
 }
 
-/// Whether Redis has a setting of this name which is looked at here.
+/// Whether this is a Redis setting whose value is checked here.
 pub fn is_known(name: &str) -> bool {
     fixed::find(name).is_some() || name == "databases" || RELIED_ON.iter().any(|(n, _)| *n == name)
 }
 
-/// `is_setting`: what this server takes at its start; `read`: the texts of files that are included.
+/// `is_setting` recognizes this server's startup settings; `read` loads included files.
 pub fn parse(
     text: &str,
     is_setting: &dyn Fn(&str) -> bool,
@@ -221,7 +221,7 @@ pub fn take(
     Ok(Some(instead))
 }
 
-/// A line as an error may repeat it.
+/// Redacts a line for an error message.
 fn without_secrets(line: &str) -> &str {
     let name = line.split_whitespace().next().unwrap_or_default();
     let secret = [
@@ -237,8 +237,8 @@ fn without_secrets(line: &str) -> &str {
     if secret.iter().any(|it| it.eq_ignore_ascii_case(name)) { name } else { line }
 }
 
-/// The words of a line as Redis finds them: in double quotes with escapes, in single ones without.
-/// `None`: a quote is open at the end, or something follows one at once.
+/// Splits a line as Redis does, with escapes in double quotes only. `None` if a quote is unclosed
+/// or not followed by whitespace.
 fn split(line: &str) -> Option<Vec<String>> {
     let (mut words, mut rest) = (Vec::new(), line.chars().peekable());
     loop {

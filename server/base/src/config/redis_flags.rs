@@ -12,7 +12,7 @@ pub enum Words {
     Some,
 }
 
-/// The arguments that are flags here, and what was passed over. `words_of`: what this server takes.
+/// Separates supported arguments from ignored flags. `words_of` recognizes supported flags.
 pub fn split(
     arguments: impl IntoIterator<Item = OsString>,
     words_of: impl Fn(&str) -> Option<Words>,
@@ -32,7 +32,7 @@ pub fn split(
             own.push(argument);
             continue;
         };
-        // What begins with one dash is a value, as a password or an address may.
+        // A value, such as a password or an address, may begin with one dash.
         let is_value = |next: &OsString| !next.to_string_lossy().starts_with("--");
         let words = words_of(name);
         let most = if words == Some(Words::One) { 1 } else { usize::MAX };

@@ -59,12 +59,12 @@ pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
     checked.map(|_| text).map_err(|e| format!("the new text would be malformed: {}", e.message()))
 }
 
-/// Second names of a setting are kept where they stand, and not added.
+/// Aliases are updated in place, but never added.
 fn is_alias(name: &str) -> bool {
     settings::find(name).is_some_and(|setting| setting.second_name_of.is_some())
 }
 
-/// What a value of the file stands for; of a list the bytes with these numbers.
+/// Converts a TOML value to bytes. An array lists byte values.
 pub fn bytes_of(value: &toml::Value) -> Option<Vec<u8>> {
     match value {
         toml::Value::String(text) => Some(text.clone().into_bytes()),
@@ -77,7 +77,7 @@ pub fn bytes_of(value: &toml::Value) -> Option<Vec<u8>> {
     }
 }
 
-/// A value as the file has it. A text stays one though it has digits only, as a password may.
+/// Formats a TOML value. A string of digits, such as a password, stays a string.
 fn literal(value: &[u8], is_number: bool) -> String {
     match (number(value), std::str::from_utf8(value)) {
         (Some(number), _) if is_number => number.to_string(),
@@ -86,7 +86,7 @@ fn literal(value: &[u8], is_number: bool) -> String {
     }
 }
 
-/// The number that is written just so.
+/// Parses an integer in canonical form only.
 fn number(value: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(value).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == value).then_some(number)

@@ -1,9 +1,9 @@
 //! Every setting has one row: its name, what it does, its default, how it is read and written. The
-//! command line, the file, CONFIG and the page of settings are made of these rows.
+//! command line, the file, CONFIG and the reference page derive from these rows.
 //!
 //! - [`row`]: the form of a row. [`rows`], [`cluster_rows`], [`tls_rows`]: the rows by topic.
 //! - [`values`]: numbers, sizes and words, with Redis's errors.
-//! - [`page`] keeps `docs/reference/configuration.md` as the rows are.
+//! - [`page`] generates `docs/reference/configuration.md`.
 
 mod archive_rows;
 mod cluster_rows;
@@ -30,7 +30,7 @@ use crate::acl::password::Hash;
 
 pub const PASSWORD: &str = "requirepass";
 pub const PASSPHRASE: &str = "tls-key-file-pass";
-/// A value that is refused may be a key itself.
+/// Never quoted in errors: a rejected value may be a key itself.
 pub const ENCRYPTION_KEY: &str = "encryption-key";
 pub const PREVIOUS_KEY: &str = "encryption-previous-key";
 pub const ENCRYPTION_REQUIRED: &str = "encryption-required";
@@ -47,7 +47,7 @@ pub fn find(name: &str) -> Option<&'static Setting> {
     rows().find(|setting| setting.name.eq_ignore_ascii_case(name))
 }
 
-/// The cluster's settings, each under its first name.
+/// The cluster-wide settings, without aliases.
 pub fn cluster_rows() -> impl Iterator<Item = &'static Setting> {
     rows().filter(|setting| setting.is_cluster_wide && setting.second_name_of.is_none())
 }
@@ -77,7 +77,7 @@ pub fn is_known(name: &str) -> bool {
     find(name).is_some_and(|setting| setting.name != TOKEN) || fixed::find(name).is_some()
 }
 
-/// All settings with the value they have, but the secret of a cluster.
+/// All settings with their values, except the cluster token.
 pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let own = rows().filter(|setting| setting.name != TOKEN).map(|setting| match setting.name {
         PASSWORD => (PASSWORD, config.requirepass.clone().unwrap_or_default()),
@@ -126,7 +126,7 @@ impl Setting {
 }
 
 impl Config {
-    /// None, if it is empty.
+    /// An empty password removes `requirepass`.
     pub fn set_password(&mut self, password: &[u8]) {
         self.requirepass = (!password.is_empty()).then(|| password.to_owned());
         self.told.own.is_password_outdated = false;
@@ -147,7 +147,7 @@ impl Config {
         self.set_bytes(name, value.as_bytes())
     }
 
-    /// The same with bytes, as a client sends them.
+    /// Like `set`, for a binary value.
     pub fn set_bytes(&mut self, name: &str, value: &[u8]) -> Result<(), SetError> {
         let Some(setting) = find(name) else {
             let taken = fixed::take(name, &String::from_utf8_lossy(value));
@@ -186,7 +186,7 @@ mod tests {
         assert!(rows().all(|setting| !setting.help.is_empty() && !setting.help.ends_with('.')));
     }
 
-    /// A place in what a client has sent has 32 bits.
+    /// Query buffer offsets are 32 bits.
     #[test]
     fn a_query_has_no_more_bytes_than_places() {
         let mut config = Config::default();

@@ -20,7 +20,7 @@ pub const RECORD: &[u8] = b"settings";
 
 pub const ARCHIVE: &str = "archive";
 pub const MAXMEMORY: &str = "maxmemory";
-/// The route to the store. A node that names the cluster's archive keeps its own route.
+/// S3 connection settings. A node configured with the cluster's archive keeps its own.
 pub const ARCHIVE_ROUTE: [&str; 4] =
     ["archive-endpoint", "archive-region", "archive-path-style", "archive-checksum"];
 
@@ -58,21 +58,21 @@ struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// From its file, flags and environment, without defaults.
+    /// From the node's file, flags and environment, without defaults.
     #[serde(skip_serializing_if = "Values::is_empty")]
     file: Values,
     /// From a CONFIG SET before the cluster had a value.
     #[serde(skip_serializing_if = "Values::is_empty")]
     changed: Values,
-    /// Its `local-settings`.
+    /// The node's `local-settings`.
     #[serde(skip_serializing_if = "Values::is_empty")]
     pub local: Values,
-    /// Cluster settings that it cannot honour.
+    /// Cluster settings that the node cannot honour.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmet: Vec<String>,
     pub zone: String,
     pub encrypts: bool,
-    /// The id of its last order. An order that is sent twice is applied once.
+    /// The id of the node's last `Order`, so that a resent one is applied once.
     pub order: u64,
 }
 
@@ -103,14 +103,13 @@ impl ClusterSettings {
         self.is_complete
     }
 
-    /// `None` until the cluster has chosen one.
+    /// `None` until the cluster has chosen a value.
     pub fn value(&self, name: &str) -> Option<&str> {
         let default = || DEFAULTS.get(name).filter(|_| self.is_complete);
         self.entries.get(name).map(|entry| &entry.value).or_else(default).map(String::as_str)
     }
 
-    /// Settings for which a node's file names a value that neither holds nor was replaced by
-    /// CONFIG SET.
+    /// Settings whose value in a node's file is neither in effect nor replaced by CONFIG SET.
     pub fn drift(&self, report: &Report) -> Vec<&'static str> {
         let drifts = |name: &&str| {
             self.value(name).is_some_and(|value| value != report.file_value(name))
@@ -131,7 +130,7 @@ impl ClusterSettings {
     ) {
         let last = self.nodes.get(&node).map_or(0, |before| before.order);
         let id = if order.is_empty() { last } else { report.order };
-        // A value that lost against the other files counts again once a file changes to it.
+        // An outvoted value becomes eligible again once a file changes to it.
         for (name, entry) in self.entries.iter_mut().filter(|(_, entry)| !entry.is_ordered) {
             let value = report.file_value(name);
             if self.nodes.get(&node).is_some_and(|before| before.file_value(name) != value) {
@@ -165,7 +164,7 @@ impl ClusterSettings {
         }
     }
 
-    /// Chooses the first values, and adopts those that the files of all voters newly name.
+    /// Chooses the initial values, and adopts new values on which all voters' files agree.
     pub fn reconcile(&mut self, electorate: &Electorate) {
         if !electorate.voters.iter().all(|node| self.nodes.contains_key(node)) {
             return;
@@ -211,7 +210,7 @@ impl ClusterSettings {
         self.nodes.values().map(|report| report.file_value(name).into()).collect()
     }
 
-    /// The reports that have a say in a setting.
+    /// The reports that vote on a setting.
     fn ballots(&self, name: &str, electorate: &Electorate) -> Vec<&Report> {
         let has_say = |report: &&Report| match ARCHIVE_ROUTE.contains(&name) {
             true => report.file_value(ARCHIVE) == self.value(ARCHIVE).unwrap_or_default(),
@@ -226,8 +225,8 @@ impl ClusterSettings {
         ballots.iter().all(|report| report.file_value(name) == first).then(|| first.into())
     }
 
-    /// The value of most voters, or the leader's among equals. A value that keeps data wins over
-    /// both, and so does an earlier CONFIG SET.
+    /// Picks the most common value; the leader breaks ties. A value that preserves data takes
+    /// precedence, as does an earlier CONFIG SET.
     fn choose(&self, name: &str, electorate: &Electorate) -> Entry {
         let ballots = self.ballots(name, electorate);
         let values = ballots.iter().map(|report| match report.changed.get(name) {
@@ -268,7 +267,7 @@ impl Report {
     }
 }
 
-/// A value for logs and operators. It tells nothing of a password.
+/// A value for display, with passwords hidden.
 pub fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     if name == PASSWORD && !value.is_empty() { "(hidden)" } else { value }
 }

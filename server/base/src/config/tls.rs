@@ -15,7 +15,7 @@ pub struct Tls {
 }
 
 impl Config {
-    /// `port 0` means no port beside a TLS port, as in Redis. Alone it means any free port.
+    /// With a TLS port, `port 0` disables the plain port, as in Redis; otherwise it picks one.
     pub fn is_tls_only(&self) -> bool {
         self.port == 0 && self.tls.port != 0
     }
@@ -31,7 +31,7 @@ impl Config {
         if self.is_tls_only() { self.tls.port } else { self.port }
     }
 
-    /// How links between nodes are protected, in words. Those with older programs are not.
+    /// Describes the encryption of peer links. Links to older versions are unencrypted.
     pub fn link_protection(&self) -> &'static str {
         match self.tls.settings.covers_nodes() {
             true => "TLS, with certificates",

@@ -62,7 +62,7 @@ impl Files {
         self.there.iter().any(|(known, _)| *known == index)
     }
 
-    /// Up to here the log is not needed. `is_short`: there is no space for two.
+    /// The index up to which the log is obsolete. `is_short`: no space for two checkpoints.
     pub fn covered(&self, is_short: bool) -> Index {
         if let Some(alone) = self.alone().filter(|_| is_short) {
             return alone;
@@ -88,7 +88,7 @@ impl Files {
         self.there.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// A file that is not needed any more; it is not named again.
+    /// Removes and returns the name of an obsolete file, if any.
     #[inline]
     pub fn take_outdated(&mut self, shard: ShardId, is_short: bool) -> Option<String> {
         let (first, newer) = self.there.split_first()?;
@@ -157,13 +157,13 @@ mod tests {
         assert_eq!(files.take_outdated(ShardId(0), true), None);
         files.add(Index(9), 90);
         assert_eq!((files.covered(true), files.to_read()), (Index(7), Some(Index(9))));
-        // Written again, it is another one.
+        // A rewritten checkpoint must be verified again.
         files.note_sound(Index(9));
         files.add(Index(9), 91);
         assert_eq!(files.covered(true), Index(7));
     }
 
-    /// As a start finds it, or written again for lack of entries since.
+    /// A sole checkpoint may be found at startup, or rewritten at the same index.
     #[test]
     fn the_only_one_is_read_too() {
         let mut files = Files::found(vec![(Index(7), 70)]);

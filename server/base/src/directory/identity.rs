@@ -25,9 +25,9 @@ use crate::limits::ELECTION_TIMEOUT_MS;
 use crate::machine::split::SplitPlan;
 
 pub const FILE: &str = "node.toml";
-/// The text of that file while a split replaces the others. No program takes it for an identity.
+/// The content of `node.toml` while a split replaces files. No version parses it as an identity.
 pub const SPLIT_MARK: &str = "# The shards are being split. A start completes it.\n";
-/// How a token is replaced, said in the log.
+/// Token rotation instructions for log messages.
 const REPLACE: &str = "on each node in turn, stop it, run `quoring-ctl token DIR`, and restart it";
 /// The file that holds the directory's id while the server waits to join a cluster.
 const JOINING_FILE: &str = "joining";
@@ -35,7 +35,7 @@ const JOINING_FILE: &str = "joining";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: u128,
-    /// PBKDF2 of the token, which is not kept itself; `None`: the cluster's id is a hash of that.
+    /// PBKDF2 of the token, which is not stored; `None` if the cluster id is the token's hash.
     pub keys: Option<Keys>,
     /// Stands for `keys` until [`Identity::unlock`]. It is written again as it was read.
     pub encrypted_keys: Option<Vec<u8>>,
@@ -43,15 +43,15 @@ pub struct Identity {
     pub shards: usize,
     /// The initial cluster version. Later versions are recorded in the logs.
     pub founded: Version,
-    /// The nodes that the cluster began with; none where this one has no peers.
+    /// The initial voters; empty for a standalone server.
     pub voters: Vec<u64>,
     /// The node began as a standalone server: logs and checkpoints of that time may be there.
     pub grown: bool,
     /// The directory's id, independent of the node id. Zero in format 1 until the next startup.
     pub directory: DirectoryId,
-    /// The directories that other nodes had when they were first met.
+    /// Each peer's directory id at first contact.
     pub met: BTreeMap<u64, DirectoryId>,
-    /// Where the nodes were when the directory was made; none in one of an older format.
+    /// The nodes' peer addresses; empty in older formats.
     pub addresses: BTreeMap<u64, SocketAddr>,
     /// How many times quorum was forced, and the nodes that this excluded.
     pub epoch: u8,
@@ -99,7 +99,7 @@ impl Identity {
         Identity::load_or_create_with(directory, shards, cluster, || Ok(Keyring::default()))
     }
 
-    /// The same, where `begin_keys` makes the data keys of a new directory.
+    /// Like `load_or_create`; `begin_keys` creates the data keys of a new directory.
     pub fn load_or_create_with(
         directory: &Path,
         shards: usize,
@@ -159,12 +159,11 @@ impl Identity {
         LogIdentity { cluster: self.cluster, node: self.node, core }
     }
 
-    /// Whether a directory has an identity.
     pub fn exists(directory: &Path) -> bool {
         directory.join(FILE).exists()
     }
 
-    /// The identity that a directory will have once it is a node's: the same at each start.
+    /// The id that a directory will have after joining; stable across restarts.
     pub fn directory_to_be(directory: &Path) -> Result<DirectoryId, String> {
         let path = directory.join(JOINING_FILE);
         let shown = path.display();
@@ -180,22 +179,22 @@ impl Identity {
         }
     }
 
-    /// Whether its shards' groups have replicas on other nodes, or had.
+    /// Whether the directory belongs, or once belonged, to a cluster.
     pub fn is_grouped(&self) -> bool {
         !self.voters.is_empty()
     }
 
-    /// The split that the next start carries out.
+    /// The split that the next startupcarries out.
     pub fn decided_split(&self) -> Option<&SplitPlan> {
         self.split.as_ref().filter(|plan| plan.is_decided)
     }
 
-    /// Whether it is of a cluster's node, rather than of a server of its own.
+    /// Whether the directory currently belongs to a cluster.
     pub fn is_member(&self) -> bool {
         self.is_grouped() && !self.origin.detached
     }
 
-    /// The node takes part with this election timeout, from when [`owed_ms`] is over.
+    /// Stores the election timeout. Call once [`owed_ms`] has elapsed.
     pub fn note_election_timeout(&mut self, directory: &Path, ms: u64) -> std::io::Result<()> {
         if self.election_timeout_ms == ms {
             return Ok(());
@@ -225,7 +224,7 @@ impl Identity {
         }
     }
 
-    /// The cluster that the directory is of, if any; `told` at this start, perhaps.
+    /// The directory's cluster, if any, merged with the configured membership `told`.
     pub fn cluster(&self, told: Option<&Cluster>) -> Option<Cluster> {
         if !self.is_grouped() {
             return None;
@@ -300,7 +299,6 @@ impl Identity {
         }
     }
 
-    /// Reads the identity of a directory that has one.
     pub fn load(directory: &Path) -> Result<Identity, String> {
         let path = directory.join(FILE);
         let shown = path.display();
@@ -309,7 +307,7 @@ impl Identity {
         Identity::parse(&text).map_err(|e| format!("{shown}: {e}"))
     }
 
-    /// Whether a directory of this identity is that of this node of this cluster.
+    /// Checks the directory against the configured cluster and node.
     fn check_cluster(&self, cluster: Option<&Cluster>) -> Result<(), String> {
         match cluster {
             Some(_) if self.origin.detached => Err("the directory was detached from its cluster: \

@@ -15,12 +15,12 @@ use sha2::{Digest, Sha256};
 
 pub const SEGMENT_SUFFIX: &str = ".log";
 
-/// Where segment `number` lies: sixteen hexadecimal digits, so that names sort as numbers.
+/// A segment's path: sixteen hexadecimal digits, so that names sort as numbers.
 pub fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:016x}{SEGMENT_SUFFIX}"))
 }
 
-/// The id of the data for clients. The real one seeds the hash of keys and the log's checksums.
+/// The data id shown to clients. The real id is secret: it seeds key hashes and log checksums.
 pub fn public_id(cluster: u128) -> u128 {
     let digest = Sha256::digest(cluster.to_le_bytes());
     if cluster == 0 { 0 } else { u128::from_le_bytes(std::array::from_fn(|at| digest[at])) }

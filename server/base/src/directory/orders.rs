@@ -32,7 +32,7 @@ pub enum StorageOperation {
     Log(LogOperation),
     /// In the node's directory of checkpoints; one at a time.
     Checkpoint(FileOperation),
-    /// Read a shard's memory again; one at a time for each shard.
+    /// Reload a shard from disk; one at a time per shard.
     Rebuild(Box<RebuildOrder>),
     /// Read a piece of a checkpoint's file.
     ReadPiece(Box<PieceOrder>),
@@ -95,7 +95,7 @@ pub struct PieceOrder {
 }
 
 impl PieceOrder {
-    /// Of the plain file, since the other node has other keys.
+    /// Reads decrypted bytes, since the peer has different keys.
     pub fn read(&self, file: impl CheckpointSource, bytes_max: usize) -> Result<Piece, FileError> {
         let mut file = PlainFile::open(file, &self.keyring)?;
         let (size, offset) = (file.size_bytes(), self.offset);
@@ -108,7 +108,7 @@ impl PieceOrder {
     }
 }
 
-/// What was read: a piece, and of which file. Two of one index are not the same.
+/// A checkpoint chunk. `size` and `stamp` distinguish files with the same index.
 #[derive(Debug)]
 pub struct Piece {
     pub size: u64,
@@ -121,7 +121,7 @@ pub struct Piece {
 pub struct VerifyOrder {
     pub shard: ShardId,
     pub index: Index,
-    /// It came from another node and has yet to get its name.
+    /// The file came from a peer and still has its temporary name.
     pub is_received: bool,
     pub cluster: u128,
     pub keyring: Keyring,
@@ -154,7 +154,7 @@ pub struct LogPieceOrder {
     pub segment: u64,
     pub offset: u64,
     pub len: usize,
-    /// Until where the segment's records go on, at least.
+    /// The segment's records reach at least this offset.
     pub end: u64,
     /// The node's data directory.
     pub directory: std::path::PathBuf,
@@ -164,7 +164,7 @@ pub struct LogPieceOrder {
 #[derive(Debug, PartialEq, Eq)]
 pub struct LookUpOrder {
     pub names: Vec<String>,
-    /// Where this node listens for others: it does not look for itself.
+    /// This node's peer addresses, excluded from the results.
     pub own: Vec<SocketAddr>,
 }
 
@@ -177,11 +177,11 @@ pub struct KeysOrder {
     pub archive: Archive,
     /// An error if the archive is known to have another history.
     pub owner: archive::Result<Owner>,
-    /// The core and the ticket of the client's question.
+    /// The core and the ticket of the client's request.
     pub asker: (u16, u64),
 }
 
-/// The archiver on its way to a step, and back.
+/// The archiver's state, moved to a background thread for one step.
 pub struct ArchiveStep {
     pub archiver: Archiver,
     /// Opened by the first step.
@@ -191,8 +191,8 @@ pub struct ArchiveStep {
     pub directory: PathBuf,
     pub situation: Situation,
     pub result: archive::Result<(Need, bool)>,
-    /// By the same test at leaders and followers. An error that only a writer meets, such as a full
-    /// store, would otherwise pass the lead around for ever.
+    /// Tested identically on leaders and followers. Otherwise a write-only error, such as a full
+    /// store, would cause endless leadership transfers.
     pub has_access: bool,
 }
 

@@ -25,9 +25,9 @@ pub struct Origin {
     pub start: Start,
     /// The recent startups, including `start`.
     pub starts: Starts,
-    /// The last starts of other nodes' directories that are known of.
+    /// Each peer's latest known startup.
     pub met: BTreeMap<u64, Start>,
-    /// When the file was made, as it says itself; not known of every file system.
+    /// The creation time recorded in the file, if the file system provides one.
     pub born_ns: Option<i64>,
     /// The directory lacks writes that this node had acknowledged.
     pub outdated: bool,
@@ -47,7 +47,7 @@ pub struct OriginFile {
     outdated: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     detached: bool,
-    /// CRC32C of the others, and of the cluster.
+    /// CRC32C of the other fields and the cluster id.
     check: String,
     /// By peer: counter and random tag of its latest startup.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -98,8 +98,8 @@ impl Origin {
 }
 
 impl Identity {
-    /// Whether the directory is the one that this node had last, as far as it can say itself. A
-    /// server without peers may be started from any copy.
+    /// Rejects a directory that is locally known to be copied or stale. A standalone server may
+    /// start from any copy.
     pub fn check_origin(&self, directory: &Path) -> Result<(), String> {
         if !self.is_member() {
             return Ok(());
@@ -175,14 +175,14 @@ pub fn write_whole(
     File::open(directory)?.sync_all()
 }
 
-/// Older programs let everybody on the machine read the file.
+/// Restricts the file's mode: older versions left it world-readable.
 pub fn keep_secret(directory: &Path) -> io::Result<()> {
     let path = directory.join(FILE);
     let mode = fs::metadata(&path)?.permissions().mode();
     match mode & 0o077 {
         0 => Ok(()),
         _ => match fs::set_permissions(&path, Permissions::from_mode(SECRET_MODE)) {
-            // Some volumes belong to a group, and their files to whoever made them.
+            // On a group-owned volume, another user may own the file.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let file = path.display();
                 tracing::warn!("others on this machine may read the secrets in {file}: {error}");
@@ -213,7 +213,7 @@ mod tests {
         let (moved, copy) = (parent.path().join("moved"), parent.path().join("copy"));
         fs::create_dir(&copy).unwrap();
         let born = |folder: &Path| fs::metadata(folder.join(FILE)).unwrap().created().unwrap();
-        // File systems take the time from a clock that ticks.
+        // File timestamps are coarse.
         while fs::copy(folder.path().join(FILE), copy.join(FILE)).is_ok()
             && born(&copy) == born(folder.path())
         {
@@ -227,7 +227,7 @@ mod tests {
         for way in ["quoring-ctl detach", "quoring-ctl remove-node 1", "quoring-ctl moved"] {
             assert!(why.contains(way), "{why}");
         }
-        // One without peers is what a backup is.
+        // A copy of a standalone directory is a valid backup.
         let alone = Identity { voters: Vec::new(), ..read.clone() };
         assert_eq!(alone.check_origin(&copy), Ok(()));
         let mut outdated = read;

@@ -33,7 +33,7 @@ impl Line {
         Line(format!(r#"{{"time":"{time:.6}","event":"{event}""#))
     }
 
-    /// Any bytes may stand in `value`. A long one is cut, and ends with an ellipsis.
+    /// Accepts any bytes. A long value is truncated with an ellipsis.
     pub fn text(self, name: &str, value: impl AsRef<[u8]>) -> Line {
         let value = value.as_ref();
         let shown = String::from_utf8_lossy(&value[..value.len().min(AUDIT_FIELD_BYTES_MAX)]);
@@ -45,7 +45,7 @@ impl Line {
         self.field(name, value.into())
     }
 
-    /// JSON allows these line breaks of Unicode in a text, and some readers split lines at them.
+    /// Escapes Unicode line breaks: JSON allows them, but some readers split lines at them.
     pub fn finish(self) -> String {
         let escape = |line: String, it: char| line.replace(it, &format!("\\u{:04x}", it as u32));
         match self.0.is_ascii() {
@@ -73,8 +73,7 @@ impl AuditQueue {
         pending.lines.extend_from_slice(line.as_bytes());
     }
 
-    /// Blocks the writer until there are lines, at most for `patience`. Also returns whether they
-    /// are the last.
+    /// Waits up to `patience` for lines. Also returns whether the queue is closed.
     pub fn take(&self, patience: Duration) -> (Vec<u8>, bool) {
         let is_idle = |pending: &mut Pending| pending.lines.is_empty() && !pending.is_closed;
         let waited = self.changed.wait_timeout_while(self.lock(), patience, is_idle);

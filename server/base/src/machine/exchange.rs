@@ -94,7 +94,7 @@ pub struct Exchange {
 pub struct Outcome {
     /// For each command that was answered, whether the answer was OK.
     pub confirmed: Vec<bool>,
-    /// The first one.
+    /// The first failure.
     pub failure: Option<Failure>,
 }
 

@@ -29,7 +29,7 @@ impl std::fmt::Debug for GrowthOrder {
 #[derive(Debug)]
 pub struct Preparation {
     pub order: GrowthOrder,
-    /// The addresses and the port for nodes. `None`: the server is a node already.
+    /// The peer addresses and port. `None` if the server is already a cluster node.
     pub listen: Option<(Vec<IpAddr>, u16)>,
 }
 
@@ -40,7 +40,7 @@ pub struct Prepared {
     pub address: Option<SocketAddr>,
 }
 
-/// Everything that a directory needs to be that of a cluster's only node.
+/// The stored state of a new single-node cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Founding {
     pub key: Key,

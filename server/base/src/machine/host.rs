@@ -13,12 +13,10 @@ use super::known_peers::KnownPeers;
 use super::tls::{TlsFigures, TlsSettings};
 
 pub trait Host: Send {
-    /// The monotonic clock now; `Now` has what it was when the turn began. Some 25 ns: not for
-    /// every command.
+    /// The current monotonic time; `Now` has the turn's start. About 25 ns: too slow per command.
     fn monotonic_ns(&self) -> u64;
 
-    /// What the calling thread has used of a processor, in user and system time. A system call, a
-    /// fraction of a microsecond: not for every turn.
+    /// The thread's user and system CPU time. A sub-microsecond system call: too slow per turn.
     fn thread_cpu_ns(&self) -> u64;
 
     /// The resident memory of the process, and the memory of its machine or container.
@@ -57,14 +55,14 @@ pub trait Host: Send {
     /// Reports that a core's log files have disappeared, or are back.
     fn note_removed(&self, is_removed: bool);
 
-    /// SIGTERM or SHUTDOWN has come: the process does not start again for a split.
+    /// Records SIGTERM or SHUTDOWN, which cancels the restart for a split.
     fn note_stop_asked(&self) {}
 
     /// Records a CONFIG SET, so that it survives the restart for a split.
     fn note_setting(&self, _name: &str, _value: &[u8]) {}
 
-    /// Whether such a start would find its settings, files and keys. `None`: ask again with the
-    /// same number.
+    /// Whether a restart would find its settings, files and keys. `None`: ask again with the same
+    /// number.
     fn probe_start(&self, _number: u64) -> Option<Result<(), String>> {
         Some(Ok(()))
     }
@@ -90,13 +88,13 @@ pub trait Host: Send {
         None
     }
 
-    /// What this node shows to other nodes. `None`: it cannot encrypt. The first call may make its
-    /// key, which takes as long as a small file is written: not for a server that stays alone.
+    /// This node's TLS credential for peers; `None` if it cannot encrypt. The first call may block
+    /// to write a key file, so a standalone server should not call this.
     fn link_credential(&self) -> Result<Option<Credential>, String> {
         Ok(None)
     }
 
-    /// Random bytes that nobody can foresee, unlike those of a core's own generator.
+    /// Cryptographically secure random bytes, unlike those of a core's generator.
     fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()>;
 
     fn read_text(&self, path: &Path) -> io::Result<String>;

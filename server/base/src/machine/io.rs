@@ -8,9 +8,8 @@ use std::net::SocketAddr;
 use engine::shared::Spliced;
 use replication::link::channel::Channel;
 
-/// A connection of one core, with a client or another node. An index is used again only with
-/// another generation, so that a late completion or a late reply is never taken for a newer
-/// connection's.
+/// Identifies a core's client or peer connection. A reused index gets a new generation, so late
+/// completions and replies never reach a newer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
     pub index: u32,
@@ -28,12 +27,11 @@ pub struct Now {
     pub mono_ns: u64,
 }
 
-/// Which of the node's ports a connection came by.
+/// The port on which a connection arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Port {
     #[default]
     Client,
-    /// The port for other nodes.
     Peer,
 }
 
@@ -48,14 +46,13 @@ pub enum Input<'a, M, W> {
     Accepted { conn: ConnId, port: Port, peer: SocketAddr, local: SocketAddr },
     /// The result of an [`Output::Connect`]; exactly one per attempt.
     Connected { attempt: u64, result: Result<ConnId, OsError> },
-    /// Bytes of the other side, valid during the call only.
+    /// Received bytes, valid during the call only.
     Received { conn: ConnId, bytes: &'a [u8] },
     /// The other side closed (`None`) or the socket failed. No more `Received` follows.
     ReceiveEnded { conn: ConnId, error: Option<OsError> },
-    /// All bytes of an [`Output::Send`] were taken by the socket; the buffer comes back for use
-    /// again.
+    /// The socket accepted all of an [`Output::Send`]; returns the buffer for reuse.
     Sent { conn: ConnId, buffer: Vec<u8> },
-    /// The socket has taken a part of an [`Output::Send`]; more of it is under way.
+    /// The socket accepted part of an [`Output::Send`]; the rest is in flight.
     SentPart { conn: ConnId },
     /// The socket takes no more bytes; the unsent ones are lost. The core still has to close it.
     SendFailed { conn: ConnId, error: OsError },
@@ -70,24 +67,24 @@ pub enum Input<'a, M, W> {
     Shutdown,
 }
 
-/// What a core wants done. `M` and `L` are the mesh's message and the log's operation.
+/// A core's request to the runtime. `M` is the inter-core message type, `L` a storage operation.
 pub enum Output<M, L> {
-    /// Send all of `bytes`, which are not empty; at most one send a connection is under way at a
-    /// time (the core sees to it). `await_sent`: the core waits for [`Input::Sent`] to go on, with
-    /// more bytes or by closing. Otherwise `Sent` comes with whatever turn is next, which spares a
-    /// completion and a turn for each reply. So decide in `end_turn`, when the whole turn is known.
+    /// Send non-empty `bytes`. The core must keep at most one send in flight per connection. Set
+    /// `await_sent` if the core needs [`Input::Sent`] to send more or to close. Otherwise `Sent`
+    /// arrives with the next turn, saving a completion and a turn per reply. So decide in
+    /// `end_turn`, when the whole turn is known.
     Send {
         conn: ConnId,
         bytes: Vec<u8>,
         await_sent: bool,
     },
-    /// As [`Output::Send`] for replies with large strings. Their buffer comes back without those.
+    /// As [`Output::Send`], for replies with large strings. Only the main buffer is returned.
     SendSpliced {
         conn: ConnId,
         bytes: Box<Spliced>,
         await_sent: bool,
     },
-    /// Close now: receives and sends under way are cancelled, nothing more is reported for it.
+    /// Close now. I/O in flight is cancelled, and no further events follow.
     Close {
         conn: ConnId,
     },
@@ -103,8 +100,7 @@ pub enum Output<M, L> {
     ResumeReceive {
         conn: ConnId,
     },
-    /// Clients accepted by this core from now on are probed after so many seconds of silence, never
-    /// if it is 0.
+    /// Set the TCP keepalive idle time for this core's future clients; 0 disables it.
     Keepalive {
         seconds: u32,
     },
@@ -130,14 +126,14 @@ pub enum Output<M, L> {
         message: M,
     },
     Log(L),
-    /// This core has drained; its thread ends once every core has said so.
+    /// This core has drained; its thread ends once every core has drained.
     Stop,
     /// Fatal error: stop all cores and exit with this message.
     Fail(String),
 }
 
 impl<M, L> Output<M, L> {
-    /// The bytes of either kind of send, and whether their end is awaited.
+    /// The bytes of either kind of send, and its `await_sent`.
     #[inline]
     pub fn into_send(self) -> Result<(Spliced, bool), Self> {
         match self {
@@ -155,8 +151,8 @@ pub trait Machine {
     type LogDone;
     type LogOperation;
 
-    /// `mesh_waiting` has, for each core, how many messages to it found its ring full and wait on
-    /// this side: back-pressure is the machine's to apply.
+    /// `mesh_waiting` counts, per target core, the messages waiting for queue space. The machine
+    /// must apply back-pressure.
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]);
 
     /// Early notice of a disconnect; [`Input::ReceiveEnded`] follows the last bytes. Called before
@@ -167,8 +163,7 @@ pub trait Machine {
     /// [`Input::Accepted`] and its first bytes.
     fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}
 
-    /// Whether a connection to another node is to do without TLS. Asked right after its
-    /// [`Input::Connected`].
+    /// Whether a peer connection skips TLS. Called right after its [`Input::Connected`].
     fn stays_plain(&self, _conn: ConnId) -> bool {
         false
     }
@@ -177,13 +172,13 @@ pub trait Machine {
     /// core that it is handed over to.
     fn on_secured(&mut self, _conn: ConnId, _channel: Channel) {}
 
-    /// Whether a long word is arriving, for which [`Machine::lend_buffer`] would have a buffer.
+    /// Whether a long argument is arriving, for which [`Machine::lend_buffer`] would have a buffer.
     fn awaits_long_word(&mut self, _conn: ConnId) -> bool {
         false
     }
 
-    /// A buffer with room for the rest of that word, so that it needs no copy; and the number of
-    /// bytes that may collect in it before the machine hears of them.
+    /// A buffer to receive the rest of that argument without a copy, and the number of bytes that
+    /// may accumulate before the machine is notified.
     fn lend_buffer(&mut self, _conn: ConnId) -> Option<(Vec<u8>, usize)> {
         None
     }

@@ -33,7 +33,7 @@ struct State {
     /// The reason why the last fetch has failed.
     failure: Option<String>,
     is_fetching: bool,
-    /// Until then no login causes a fetch.
+    /// Logins trigger no fetch before this time.
     quiet_until_ns: u64,
 }
 
@@ -49,7 +49,7 @@ impl Keyring {
 }
 
 impl KeyCache {
-    /// Its first fetch counts as begun.
+    /// Starts with the first fetch marked as in flight.
     pub fn new(issuer: Issuer, keys: Arc<KeySet>) -> KeyCache {
         let state = Mutex::new(State { keys, is_fetching: true, ..State::default() });
         KeyCache { issuer, state, wanted: Condvar::new() }
@@ -63,7 +63,7 @@ impl KeyCache {
         lock(&self.state).failure.clone()
     }
 
-    /// A login lacks its key. Returns whether a fetch is under way, which may bring it.
+    /// Requests a fetch for an unknown key. Returns whether one is in flight.
     pub fn want_fetch(&self, now_ns: u64) -> bool {
         let mut state = lock(&self.state);
         if !state.is_fetching && now_ns >= state.quiet_until_ns {

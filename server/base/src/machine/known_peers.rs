@@ -22,14 +22,13 @@ pub trait KnownPeers: Send + Sync {
     /// The current startup of this directory.
     fn start(&self) -> Start;
 
-    /// Whether another node knows of a start of this node's directory that this one has not had: it
-    /// is a copy, or an old state.
+    /// Whether a peer knows a startup that this directory lacks, so it is a copy or stale.
     fn lacks_start(&self, known: KnownStart) -> bool;
 
-    /// The directory that a node had when it was first met.
+    /// A peer's directory id at first contact.
     fn known(&self, node: u64) -> Option<DirectoryId>;
 
-    /// The last start of that directory that is known of.
+    /// A peer's latest known startup.
     fn known_start(&self, node: u64) -> Start;
 
     /// Durably records a peer's directory on first contact, and returns the recorded id. If that
@@ -53,7 +52,7 @@ pub trait KnownPeers: Send + Sync {
     /// The split of the cluster's shards that this node has agreed to.
     fn split(&self) -> Option<SplitPlan>;
 
-    /// Keeps that durably. Refuses a new plan that the directory could not carry out.
+    /// Stores the plan durably. Refuses a new plan that the directory could not carry out.
     fn note_split(&self, plan: Option<SplitPlan>) -> io::Result<()>;
 }
 
@@ -76,7 +75,6 @@ impl Announced {
     }
 }
 
-/// A node as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KnownPeer {
     pub directory: DirectoryId,
@@ -117,8 +115,7 @@ impl Remembered {
         }
     }
 
-    /// The directory is started once more. Whoever talks in the name of the start before goes on
-    /// doing so.
+    /// Simulates a restart. Existing handles keep the previous startup.
     pub fn begin(&self, chance: u32) -> Remembered {
         let start = Start { count: self.start.count + 1, chance };
         let mut begun = Remembered { start, announced: Arc::default(), ..self.clone() };
@@ -126,7 +123,7 @@ impl Remembered {
         begun
     }
 
-    /// What a copy of the directory has: what is learned from now on it does not have.
+    /// Simulates a copy of the directory, which misses later updates.
     pub fn copied(&self) -> Remembered {
         let met = Arc::new(Mutex::new(self.met().clone()));
         let outdated = Arc::new(AtomicBool::new(self.is_outdated()));

@@ -21,7 +21,6 @@ use replication::ids::Index;
 use super::exchange::Packed;
 use crate::limits::{LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
 
-/// The work of such a thread.
 #[derive(Debug)]
 pub enum LargeWork {
     Command(Box<LargeCommand>),
@@ -39,12 +38,12 @@ impl LargeWork {
     }
 }
 
-/// A released entry that a follower applies.
+/// A durable, decided entry that a follower applies.
 pub struct LargeEntry {
     pub shard: u16,
     pub index: Index,
     pub effects: Bytes,
-    /// That shard alone.
+    /// Holds only `shard`.
     pub shards: Shards,
     pub settings: Settings,
     pub result: Result<(), ApplyError>,
@@ -82,7 +81,7 @@ impl std::fmt::Debug for LargeUndo {
 }
 
 pub struct LargeCommand {
-    /// The trip that has collected its shards.
+    /// The id of the cross-core gather (trip) that collected the shards.
     pub trip: u64,
     pub spec: &'static CommandSpec,
     pub words: OwnedArgs,
@@ -95,7 +94,7 @@ pub struct LargeCommand {
     pub now_ms: i64,
     pub keeps_expired: bool,
     pub no_touch: bool,
-    /// The bound that it has exceeded.
+    /// The element limit that the command exceeded.
     pub elements_max: usize,
     /// If keys are observed: the client, whether its reads are tracked, and the wanted events.
     pub observer: Option<(Client, bool, Classes)>,
@@ -135,7 +134,7 @@ impl LargeCommand {
         let (is_read, before) = (!spec.has(WRITE), call.space.lookups());
         let mut has_failed = call::run(handler, is_read, &mut call);
         if !is_first {
-            // That has repeated the attempt on the core, whose lookups are counted.
+            // This run repeated the core's attempt, whose lookups are already counted.
             let attempt = call.space.lookups();
             if call.bound.is_exceeded {
                 call.bound = WorkBound::NONE;

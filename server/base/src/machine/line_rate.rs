@@ -18,7 +18,7 @@ impl<K> Default for LineRate<K> {
 }
 
 impl<K: PartialEq> LineRate<K> {
-    /// Whether this event gets a line: the first of its kind in a period, as long as there are few.
+    /// Whether to log this event: once per kind and period, up to the limit.
     pub fn admits(&mut self, event: K, now_ns: u64) -> bool {
         if now_ns >= self.period_began_ns + OUTSIDER_LINES_PERIOD_NS {
             self.told.clear();
@@ -34,7 +34,7 @@ impl<K: PartialEq> LineRate<K> {
         admits
     }
 
-    /// Events without a line since this was last asked, if there were any.
+    /// The number of events suppressed since the last call, if any.
     pub fn take_left_out(&mut self) -> Option<u64> {
         Some(std::mem::take(&mut self.left_out)).filter(|left_out| *left_out > 0)
     }
@@ -49,7 +49,7 @@ mod tests {
         let mut rate = LineRate::default();
         let mut lines = 0;
         for n in 0..1000 {
-            // Two that take turns, then always others.
+            // Two alternating events, then distinct ones.
             let event = if n < 500 { n % 2 } else { n };
             lines += usize::from(rate.admits(event, 7 + n));
             assert!(n >= 500 || lines <= 2);

@@ -3,11 +3,11 @@
 use replication::group::Members;
 use replication::group::roster::take;
 
-/// It is all that a start needs, beside the logs.
+/// All that startup needs for a split, besides the logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SplitPlan {
     pub shards: u16,
-    /// Of every new shard. All nodes have the same.
+    /// The Raft membership of every new shard; identical on all nodes.
     pub members: Members,
     /// If set, the next startup splits. Until then the cluster may abort the split.
     pub is_decided: bool,
@@ -32,7 +32,7 @@ impl SplitPlan {
 /// The memory of a shard without keys, at most.
 const SHARD_BYTES: u64 = 25_000;
 
-/// Shards count against `maxmemory`, so too many would push out the keys. They get a tenth of it.
+/// Shards count against `maxmemory`, so too many would evict keys. They get a tenth of it.
 pub fn check_memory(shard_count: usize, maxmemory_bytes: u64) -> Result<(), String> {
     let most = maxmemory_bytes / 10 / SHARD_BYTES;
     match maxmemory_bytes == 0 || shard_count as u64 <= most {

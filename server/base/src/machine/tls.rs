@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-/// An empty text stands for none, or for the default.
+/// An empty string means none, or the default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     pub cert_file: String,
@@ -13,11 +13,11 @@ pub struct TlsSettings {
     pub client_auth: ClientAuth,
     pub user_field: UserField,
     pub protocols: String,
-    /// Of TLS 1.2.
+    /// For TLS 1.2.
     pub ciphers: String,
-    /// Of TLS 1.3.
+    /// For TLS 1.3.
     pub ciphersuites: String,
-    /// Of the key exchange.
+    /// Key exchange groups.
     pub groups: String,
     pub prefers_own_ciphers: bool,
     pub resumes_sessions: bool,
@@ -26,13 +26,13 @@ pub struct TlsSettings {
     pub reload_interval_s: u32,
     pub handshakes_per_turn: usize,
     pub handshake_timeout_ms: u64,
-    /// `tls-cluster` and `tls-replication`. Each alone makes nodes show certificates.
+    /// `tls-cluster` and `tls-replication`. Either enables peer certificates.
     pub for_cluster: bool,
     pub for_replication: bool,
 }
 
 impl TlsSettings {
-    /// Whether nodes show certificates to each other, in place of their own keys.
+    /// Whether peers authenticate with certificates instead of node keys.
     pub fn covers_nodes(&self) -> bool {
         self.for_cluster || self.for_replication
     }
@@ -56,7 +56,7 @@ pub enum UserField {
     Off,
 }
 
-/// Counts of the whole process, since its start.
+/// Process-wide counters since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsFigures {
     pub expires_unix_s: i64,

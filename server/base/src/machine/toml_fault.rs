@@ -1,4 +1,4 @@
-//! The message for a malformed TOML file. The library's own quotes the line, and so its secret.
+//! Error messages for malformed TOML. The library's quote the line, which may hold a secret.
 
 pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -6,7 +6,7 @@ pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
     let value = text.lines().nth(number - 1).and_then(|line| line.split_once('='));
     let is_bare = value.is_some_and(|(_, it)| it.trim().starts_with(char::is_alphabetic));
     let message = error.message();
-    // serde quotes the value that it has found, in front of what it has expected.
+    // Drop the offending value, which serde quotes first.
     match message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid ")) {
         Some((_, expected)) => format!("line {number}: expected {expected}"),
         None if is_bare => format!("line {number}: {message}; strings must be quoted"),

@@ -11,8 +11,7 @@ use crate::limits::{
     UNAUTHENTICATED_WORDS_MAX, WORDS_MAX,
 };
 
-/// What a client did wrong; it is told so and then disconnected. The text follows
-/// `ERR Protocol error: `.
+/// Sent to the client after `ERR Protocol error: `, before disconnecting it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProtocolError(pub String);
 
@@ -34,14 +33,14 @@ pub struct ParseLimits {
     pub bulk_bytes_max: i64,
 }
 
-/// Progress within the current command. Give it the same bytes again, grown, after `Incomplete`.
+/// Parse state of the current command. After `Incomplete`, pass the same bytes plus new ones.
 #[derive(Debug, Default)]
 pub struct Parser {
     pub ranges: Vec<ArgRange>,
     pub inline_words: Vec<u8>,
-    /// Words still to come; `None` before the head was read.
+    /// Arguments remaining; `None` before the array header.
     words_left: Option<i64>,
-    /// Length of the word being read, once its head was read.
+    /// The current argument's length, once its header is parsed.
     bulk_len: Option<usize>,
     position: usize,
 }
@@ -58,8 +57,7 @@ impl Parser {
             + alloc_size(self.inline_words.capacity())
     }
 
-    /// Forgets the command that was returned, so that the next can be read. What a large one took
-    /// is given back: a client that is idle again holds little.
+    /// Prepares for the next command. Frees large buffers, so idle clients hold little memory.
     pub fn reset(&mut self) {
         self.ranges.clear();
         if self.ranges.capacity() > IDLE_RANGES_MAX {
@@ -73,8 +71,8 @@ impl Parser {
         self.position = 0;
     }
 
-    /// The quick way, for a command that is whole and has short, plain lengths. Appends its words
-    /// to `ranges`, and returns its length. `None`: [`Parser::parse`] goes on with it.
+    /// Fast path for a complete command with short lengths. Appends its arguments to `ranges`, and
+    /// returns its length. On `None`, continue with [`Parser::parse`].
     #[inline(always)]
     pub fn parse_usual(
         &mut self,
@@ -172,7 +170,7 @@ impl Parser {
     /// End of the line at the current position, without its CR LF.
     fn line(&self, buffer: &[u8], too_big: &str) -> Result<Option<usize>, ProtocolError> {
         let rest = &buffer[self.position.min(buffer.len())..];
-        // However the bytes came in: what is too long in one piece is too long in several.
+        // The limit must not depend on how the bytes were split across reads.
         match memchr(b'\r', rest) {
             Some(at) if at > INLINE_BYTES_MAX => Err(error(too_big)),
             Some(at) if at + 1 < rest.len() => Ok(Some(self.position + at)),

@@ -59,7 +59,7 @@ pub fn verify(iam: &Iam, user: &[u8], token: &[u8], now_ms: i64) -> Result<Strin
     Ok(id.into())
 }
 
-/// The host and the decoded parameters. No name may stand twice.
+/// The host and the decoded parameters. Rejects duplicates.
 fn parse(token: &str) -> Option<(&str, BTreeMap<String, String>)> {
     let (host, query) = token.split_once('?')?;
     let mut parameters = BTreeMap::new();

@@ -8,11 +8,11 @@ use crate::acl::method::is_name;
 use crate::limits::ISSUERS_MAX;
 use crate::machine::toml_fault::toml_fault;
 
-/// Without `Debug`, so that no log can have its secrets.
+/// No `Debug`, to keep the secrets out of logs.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Issuers {
-    /// By the names that the rules of users give them.
+    /// By the issuer name used in ACL rules.
     #[serde(default)]
     pub jwt: BTreeMap<String, Issuer>,
     pub iam: Option<Iam>,
@@ -56,7 +56,7 @@ pub struct AccessKey {
 }
 
 impl Issuers {
-    /// No error repeats a value: any may be a secret.
+    /// Errors never quote values, which may be secrets.
     pub fn parse(text: &str) -> Result<Issuers, String> {
         let text = text.trim_start_matches('\u{feff}');
         let issuers: Issuers = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;

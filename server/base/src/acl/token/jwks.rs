@@ -54,7 +54,7 @@ impl Key {
             .unwrap_or(false)
     }
 
-    /// A key that names no algorithm has the usual one of its kind. Those of Entra ID name none.
+    /// A key without `alg`, as Entra ID publishes, gets its type's usual algorithm.
     fn of(jwk: &Value) -> Option<Key> {
         use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
         let text = |name: &str| jwk[name].as_str();

@@ -1,6 +1,6 @@
 //! JSON Web Tokens (RFC 7519) in the compact form of a signature (RFC 7515).
 //!
-//! Invariant: no claim is read before the signature has passed. Of the header only `kid` is obeyed.
+//! Invariant: no claim is read before the signature is verified. Of the header only `kid` is used.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde_json::Value;
@@ -101,7 +101,7 @@ fn object_of(part: &str) -> Option<Value> {
     serde_json::from_slice(&json).ok().filter(Value::is_object)
 }
 
-/// A time may have a fraction.
+/// Reads a time claim, which may have fractional seconds.
 fn time_ms(claims: &Value, name: &str) -> Result<Option<i64>, Rejection> {
     match claims.get(name).map(Value::as_f64) {
         Some(None) => reject("malformed", format!("its {name} is not a number")),

@@ -20,7 +20,7 @@ const QUOTED_CHARS_MAX: usize = 128;
 /// The reason for a refused login. It is for the operator: the client gets WRONGPASS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// One of those that `docs/operate/security.md` lists.
+    /// A reason listed in `docs/operate/security.md`.
     pub reason: &'static str,
     pub detail: String,
 }
@@ -47,7 +47,7 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.chars().take(QUOTED_CHARS_MAX).collect::<String>())
 }
 
-/// Checks the turn's time against a token's, which holds `leeway_ms` longer on each side.
+/// Checks a token's validity period, extended by `leeway_ms` on each side.
 fn check_times(from_ms: i64, until_ms: i64, leeway_ms: i64, now_ms: i64) -> Result<(), Rejection> {
     let (early_ms, late_ms) = (from_ms.saturating_sub(now_ms), now_ms.saturating_sub(until_ms));
     if early_ms > leeway_ms {

@@ -26,7 +26,7 @@ fn every_setting_is_a_flag_and_a_wrong_one_names_the_nearest() {
     assert_eq!(config.eviction.policy, Policy::AllkeysLru);
 }
 
-/// As containers have them, whose image has flags of its own.
+/// Users must be able to override a container image's flags.
 #[test]
 fn the_last_of_several_flags_counts() {
     let config =
@@ -98,7 +98,7 @@ fn a_node_of_a_cluster_waits_for_stable_storage() {
     assert!(from_flags(&nodes).unwrap_err().contains("must be set together"));
 }
 
-/// Whatever CONFIG SET took: as the file says it, the next start takes it too.
+/// Any value accepted by CONFIG SET survives a rewrite and restart.
 #[test]
 fn what_is_written_back_reads_as_it_was() {
     let passwords: [&[u8]; 8] = [
@@ -133,7 +133,7 @@ fn what_is_written_back_reads_as_it_was() {
             assert!(settings::all(&read).eq(settings::all(&config)), "{text}");
         }
     }
-    // Written by CONFIG REWRITE of older programs, which could not read it.
+    // Written by CONFIG REWRITE of older versions, which could not read it.
     let named = parse_file("requirepass = 12345678").unwrap();
     assert_eq!(named, [("requirepass".into(), b"12345678".into())]);
     let error = parse_file("requirepass = true").unwrap_err();
@@ -172,7 +172,6 @@ fn a_file_takes_the_same_names() {
     assert!(parse_file("save = [1]").is_err());
 }
 
-/// As the whole program reads them: a file, and flags.
 #[test]
 fn a_cluster_is_named_in_the_file_or_by_flags_or_in_both() {
     let folder = tempfile::tempdir().unwrap();

@@ -41,7 +41,7 @@ pub static CLUSTERS: &[Setting] = &[
         "Name or address by which other nodes reach this one",
         |c| c.join.as_ref().and_then(|join| join.advertise.clone()).unwrap_or_default(),
         Text(|c, v| {
-            // An address of IPv6 may be in brackets, as where a port follows.
+            // An IPv6 address may be in brackets.
             c.told.advertise = Some(v.trim_start_matches('[').trim_end_matches(']').into());
             Ok(())
         }),
@@ -109,7 +109,7 @@ pub static CLUSTERS: &[Setting] = &[
         "BYTES",
         "Redis's name for it",
         |c| c.catch_up_memory_bytes.to_string(),
-        // Redis takes any size, and has more than it was told at times.
+        // Round up: Redis accepts any size, and may exceed it too.
         Text(|c, v| {
             let bytes: usize = memory(v, 1, 1 << 40)?;
             c.catch_up_memory_bytes = bytes.max(CATCH_UP_MEMORY_BYTES_MIN as usize);

@@ -51,7 +51,7 @@ fn tables() -> String {
     page + "\n"
 }
 
-/// `QUORING_WRITE_PAGES=1` writes it.
+/// `QUORING_WRITE_PAGES=1` regenerates the page.
 #[test]
 fn the_page_of_settings_is_that_of_the_program() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");

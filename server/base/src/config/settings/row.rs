@@ -5,20 +5,20 @@ use std::ffi::OsStr;
 use super::values::SetError;
 use crate::config::Config;
 
-/// How a value is taken over.
+/// How a value is parsed and stored.
 #[derive(Clone, Copy)]
 pub enum Set {
     Text(fn(&mut Config, &str) -> Result<(), SetError>),
-    /// It need not be text.
+    /// Accepts non-UTF-8 values.
     Bytes(fn(&mut Config, &OsStr) -> Result<(), SetError>),
-    /// It follows from others, or is always the same.
+    /// The value is derived or constant.
     Never,
 }
 
 /// Whether CONFIG SET changes a setting.
 #[derive(Clone, Copy)]
 pub enum Change {
-    /// It is fixed at the start.
+    /// Fixed at startup.
     Never,
     Always,
     /// Only if the function allows the transition from the current value.
@@ -27,14 +27,14 @@ pub enum Change {
 
 pub struct Setting {
     pub name: &'static str,
-    /// What a value looks like. It ends with an ellipsis where a flag takes several words.
+    /// The value's syntax. A trailing ellipsis means that the flag takes several words.
     pub form: &'static str,
-    /// What it does, as a sentence without its full stop.
+    /// The description, without a final period.
     pub help: &'static str,
     pub(super) get: fn(&Config) -> String,
     pub(super) set: Set,
     pub(super) change: Change,
-    /// In a cluster it has one value for all nodes. Otherwise it is each node's own.
+    /// Whether all nodes of a cluster share one value.
     pub is_cluster_wide: bool,
     /// The default, where that depends on the machine.
     pub(super) usual: Option<&'static str>,
@@ -88,7 +88,7 @@ impl Setting {
         Setting { is_cluster_wide: true, ..self }
     }
 
-    /// CONFIG SET changes it, for the whole cluster.
+    /// Lets CONFIG SET change the setting cluster-wide.
     pub(super) const fn changes_everywhere(self) -> Setting {
         self.changes(Change::Always).cluster_wide()
     }
@@ -109,7 +109,7 @@ impl Setting {
         Setting { passed_over: Some(instead), ..self }
     }
 
-    /// Whether a file that has this name says it for the next start.
+    /// Whether a value in the file takes effect at startup.
     pub fn counts_at_start(&self) -> bool {
         self.passed_over.is_none()
     }

@@ -15,7 +15,7 @@ use crate::config::output_limits::ClientMemory;
 use crate::limits::LOG_WRITES_IN_FLIGHT_MAX;
 use crate::limits::{CORES_MAX, KEEPALIVE_S_MAX};
 
-/// Redis takes more samples a key; they would make one eviction take longer than a turn may.
+/// Redis allows more samples, but one eviction would then stall the event loop.
 const SAMPLES_MAX: i64 = 1024;
 
 pub static TOPICS: &[(&str, &[Setting])] = &[
@@ -455,7 +455,7 @@ static TIMES: &[Setting] = &[
     .changes_everywhere(),
 ];
 
-/// A bound of packed values, and the name that Redis had for it before 7.0, if it had one.
+/// Defines a compact encoding limit, or its alias from before Redis 7.0.
 macro_rules! packed {
     ($name:literal, $field:ident, $help:literal) => {
         Setting::new(
@@ -547,7 +547,7 @@ fn policy(value: &str) -> Result<Policy, SetError> {
     })
 }
 
-/// A log that was never written cannot be made up for, and one that stops would look complete.
+/// A log enabled at runtime would lack earlier writes, and a disabled one would look complete.
 fn check_log_goes_on(config: &Config, durability: Durability) -> Result<(), SetError> {
     if (config.durability == Durability::None) != (durability == Durability::None) {
         return Err("the log cannot be enabled or disabled while the server runs; restart with \

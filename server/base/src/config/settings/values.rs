@@ -8,10 +8,10 @@ use engine::classes::Classes;
 use crate::config::memory_text::parse_memory;
 use crate::limits::SEGMENT_BYTES_MOST;
 
-/// Why a value was not taken, in Redis's words.
+/// Why a value was rejected, in Redis's words.
 pub type SetError = String;
 
-/// Puts a value in its place, if it is one.
+/// Stores a successfully parsed value.
 pub fn put<T>(place: &mut T, value: Result<T, SetError>) -> Result<(), SetError> {
     *place = value?;
     Ok(())
@@ -81,7 +81,7 @@ pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
         match address.parse() {
             Ok(address) if is_needed || is_there(address) => addresses.push(address),
             Ok(_) => {}
-            // A name may have addresses of a kind that this machine has not.
+            // Skip resolved addresses that this host cannot bind.
             Err(_) => {
                 let found = (address, 0).to_socket_addrs().map_err(|error| error.to_string())?;
                 addresses.extend(found.map(|found| found.ip()).filter(|ip| is_there(*ip)));
@@ -94,7 +94,7 @@ pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
     Ok(addresses)
 }
 
-/// The size of a log's segments, and whether it fits the volume instead.
+/// Returns the segment size, and whether to size segments to the volume instead.
 pub fn segment_bytes(bytes: u64) -> Result<(u64, bool), SetError> {
     match bytes {
         0 => Ok((SEGMENT_BYTES_MOST, true)),

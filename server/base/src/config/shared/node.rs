@@ -13,14 +13,14 @@ use crate::config::settings::{PASSWORD, cluster_rows};
 
 #[derive(Default)]
 pub struct NodeSettings {
-    /// As of the released system records.
+    /// As of the committed system records.
     pub cluster: ClusterSettings,
     /// From the file, flags and environment, without defaults.
     file: Values,
 }
 
 impl NodeSettings {
-    /// `config` is as the start has read it.
+    /// `config` must be unchanged since startup.
     pub fn new(config: &Config) -> NodeSettings {
         let all = cluster_rows().map(|row| (row.name.to_owned(), row.shared_value(config)));
         let file = all.filter(|(name, value)| value != default_of(name)).collect();
@@ -36,7 +36,7 @@ impl NodeSettings {
         self.file.retain(|name, value| value != default_of(name));
     }
 
-    /// Puts the cluster's values into the configuration. Returns those that were not there.
+    /// Puts the cluster's values into the configuration. Returns the changes.
     pub fn apply(&self, config: &mut Config) -> Vec<(&'static str, String)> {
         let mut changes = Vec::new();
         for row in cluster_rows().filter(|row| row.name != PASSWORD) {
@@ -51,7 +51,7 @@ impl NodeSettings {
         changes
     }
 
-    /// A password in a node's file holds there until CONFIG SET replaces it, so a rolling restart
+    /// A password in a node's file applies there until CONFIG SET replaces it, so a rolling restart
     /// can change it. A node without one uses the cluster's.
     pub fn apply_password(&self, config: &mut Config, users: &mut Users) {
         let Some(shared) = self.cluster.value(PASSWORD) else { return };
@@ -97,7 +97,7 @@ impl NodeSettings {
         report
     }
 
-    /// The value that holds at this node. `None`: the node decides.
+    /// The value in effect at this node. `None`: the node decides.
     fn effective(&self, config: &Config, name: &str) -> Option<String> {
         let value = self.cluster.value(name).filter(|_| !config.is_local(name))?;
         let own = value_in(&self.file, name);

@@ -17,11 +17,9 @@ use crate::directory::origin::{OriginFile, write_whole};
 use crate::machine::split::SplitPlan;
 use crate::machine::toml_fault::toml_fault;
 
-/// 1 had neither the directory's own identity nor those of others, 2 no addresses, 3 no election
-/// timeout, 4 no version of the cluster, 5 no key. 4 is written still where the version would be 1,
-/// and 5 where the cluster has no key: the previous release may then be started again. 7 is written
-/// only by a node that began as a standalone server, 8 only with encrypted keys, and 9 only during
-/// a split.
+/// Format 2 added directory ids, 3 addresses, 4 the election timeout, 5 the cluster version, 6 the
+/// key, 7 growth from a standalone server, 8 encrypted keys, and 9 a pending split. The lowest
+/// sufficient format from 4 up is written, so that a downgrade stays possible.
 const FORMAT: u32 = 9;
 const FORMAT_WITHOUT_SPLIT: u32 = 8;
 const FORMAT_WITHOUT_ENCRYPTION: u32 = 7;
@@ -38,10 +36,10 @@ struct File {
     cluster: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    /// Of the tokens before, until all nodes have the newest.
+    /// Keys of previous tokens, until all nodes have the newest.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     keys_before: Vec<String>,
-    /// In place of both, with encryption at rest; Base64.
+    /// Replaces `key` and `keys_before` with encryption at rest; Base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     encrypted_keys: Option<String>,
     node: u64,
@@ -52,8 +50,8 @@ struct File {
     grown: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     directory: Option<String>,
-    /// CRC32C of the others. What lies beside this file says something else with other shards, so
-    /// no damage here may pass; directories made before it was written have none.
+    /// CRC32C of the other fields: a wrong shard count would misinterpret the data files. Absent in
+    /// old directories.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     check: Option<String>,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -71,7 +69,7 @@ struct File {
     met: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, SocketAddr>,
-    /// Older programs pass over it, and leave it out when they write the file.
+    /// Older versions ignore this, and drop it when they write the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     origin: Option<OriginFile>,
 }
@@ -214,7 +212,7 @@ impl Identity {
         };
         file.check = Some(file.check());
         write_whole(directory, FILE, |born_ns| {
-            // A server without peers may be started from any copy.
+            // A standalone server may be started from any copy.
             let origin = || self.origin.to_file(born_ns, &file.cluster);
             file.origin = self.is_grouped().then(origin);
             toml::to_string(&file).map_err(std::io::Error::other)

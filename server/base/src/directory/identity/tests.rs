@@ -18,7 +18,7 @@ fn an_identity_is_kept_and_damage_is_refused() {
     std::fs::write(&path, text.replace("shards = 4", "shards = 5")).unwrap();
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
     assert!(error.contains("node.toml: it is corrupt"), "{error}");
-    // A setting that leases rest on.
+    // Leases depend on the election timeout.
     let mut noted = first.clone();
     noted.note_election_timeout(directory.path(), 1000).unwrap();
     assert_eq!(Identity::load(directory.path()).unwrap().promised_with_ms(), 1000);
@@ -28,7 +28,7 @@ fn an_identity_is_kept_and_damage_is_refused() {
     assert!(error.contains("it is corrupt"), "{error}");
     assert_eq!((first.promised_with_ms(), owed_ms(300, 300), owed_ms(100, 300)), (300, 0, 0));
     assert_eq!(owed_ms(1000, 999), 1000);
-    // The version that a cluster began with; 1 is as the program before wrote it.
+    // The initial cluster version; 1 uses the older format.
     let founded = Version::NEWEST;
     Identity { founded, voters: vec![1], ..first.clone() }.create(directory.path()).unwrap();
     assert_eq!(Identity::load(directory.path()).unwrap().founded, founded);
@@ -37,12 +37,12 @@ fn an_identity_is_kept_and_damage_is_refused() {
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
     let expected = format!("node.toml: it requires version {founded} of the cluster");
     assert!(error.contains(&expected), "{error}");
-    // Without the line that checks it: that is needed since there is a directory's identity.
+    // The checksum is required in formats with a directory id.
     let unchecked = text.lines().filter(|line| !line.starts_with("check"));
     std::fs::write(&path, unchecked.collect::<Vec<_>>().join("\n")).unwrap();
     let error = Identity::load_or_create(directory.path(), 4, None).unwrap_err();
     assert!(error.contains("node.toml: it is corrupt"), "{error}");
-    // As older programs wrote it: it gets an identity, once.
+    // A format 1 directory gets an id, once.
     let old = format!("format = 1\ncluster = \"{:x}\"\nnode = 1\nshards = 4\n", first.cluster);
     std::fs::write(&path, old).unwrap();
     assert_eq!(Identity::load(directory.path()).unwrap().directory, DirectoryId::default());
@@ -50,7 +50,7 @@ fn an_identity_is_kept_and_damage_is_refused() {
     assert_ne!(given.directory, DirectoryId::default());
     assert_eq!(given, Identity { directory: given.directory, ..first });
     assert_eq!(Identity::load_or_create(directory.path(), 9, None).unwrap(), given);
-    // The key of a cluster that has one: programs before refuse it.
+    // A cluster key needs a format that older versions reject.
     let keys = Keys::of([Key([0xa7; 32]), Key([0xb1; 32])]);
     let keyed = Identity { keys, voters: vec![1], ..given };
     keyed.create(directory.path()).unwrap();

@@ -111,7 +111,7 @@ fn as_many_words_and_bytes_as_allowed_are_taken() {
     }
 }
 
-/// What a client takes in memory has the places of its words in it, until they are given back.
+/// Argument ranges count as client memory until freed.
 #[test]
 fn places_of_words_count_as_memory() {
     let mut parser = Parser::default();
