@@ -428,7 +428,7 @@ pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 
 /// Default of `catch-up-memory-bytes`: a Raft group's entries cached for lagging followers, a few
 /// seconds of writes. Older ones are read from the log. A follower may hold as much again committed
-/// but unapplied before it stalls its leader. The minimum holds a message. Tested in
+/// but unapplied before it stalls its leader. The minimum holds sixteen messages. Tested in
 /// `tests/sim/src/cluster_sim/bounds.rs`; other simulations use far less.
 pub const CATCH_UP_MEMORY_BYTES: usize = replication::group::restart::KEPT_BYTES;
 pub const CATCH_UP_MEMORY_BYTES_MIN: u64 = 1 << 20;

@@ -16,7 +16,7 @@ pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or us
 
 #[derive(Clone)]
 pub struct Users {
-    /// Whether this core has already handled storing the configured users.
+    /// Whether this core has already stored the configured users.
     pub has_stored_configured: bool,
     configured: BTreeMap<Vec<u8>, Arc<User>>,
     stored: BTreeMap<Bytes, Stored>,

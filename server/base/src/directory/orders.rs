@@ -191,8 +191,8 @@ pub struct ArchiveStep {
     pub directory: PathBuf,
     pub situation: Situation,
     pub result: archive::Result<(Need, bool)>,
-    /// Tested identically on leaders and followers. Otherwise a write-only error, such as a full
-    /// store, would cause endless leadership transfers.
+    /// Tested identically on leaders and followers. Otherwise an error that only writes hit, such
+    /// as a full store, would cause endless leadership transfers.
     pub has_access: bool,
 }
 

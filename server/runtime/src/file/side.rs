@@ -26,6 +26,7 @@ pub enum SideOperation<B> {
     Sync,
     /// Closes the open file.
     Rename { from: String, to: String },
+    /// Makes the directory's entries durable.
     SyncDirectory,
     /// Closes the open file. A missing name is not an error.
     Remove { name: String },
