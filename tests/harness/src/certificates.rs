@@ -7,6 +7,8 @@ use base::machine::tls::TlsSettings;
 use runtime::tls::client::Connector;
 use tempfile::TempDir;
 
+/// Some CAs add such extensions, and a parser with 32-bit OID arcs rejects them.
+const UUID_EXTENSION: &str = "2.25.329800735698586629295641978511506172918=ASN1:NULL";
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc";
 
 /// A directory of NAME.crt and NAME.key files, initially `ca`, `server` and `client`.
@@ -25,7 +27,8 @@ impl Authority {
     pub fn issue(&self, name: &str, more: &str) -> Result<()> {
         self.openssl(&format!(
             "req -x509 -CA ca.crt -CAkey ca.key {NEW_KEY} -subj /O=test/CN={name} \
-             -addext basicConstraints=CA:FALSE -keyout {name}.key -out {name}.crt {more}"
+             -addext basicConstraints=CA:FALSE -addext {UUID_EXTENSION} \
+             -keyout {name}.key -out {name}.crt {more}"
         ))
     }
 

@@ -65,10 +65,7 @@ fn fields_case(random: &mut Random) {
 
     let der = damaged(&der, random);
     // Names are parts of the certificate, and no copies.
-    // The parser copies the fields, but must not trust a length.
-    within(4096 + 8 * der.len(), || {
-        Fields::of(&der).map(|fields| (fields.common_name(), fields.uris().count()))
-    });
+    within(0, || Fields::of(&der).map(|fields| (fields.common_name(), fields.uris().count())));
 }
 
 /// The first certificate, if the key is its own.

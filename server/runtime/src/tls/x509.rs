@@ -1,55 +1,76 @@
-//! The fields of a certificate that `rustls` does not expose. Nothing is verified here.
+//! The fields of a certificate that `rustls` does not show (RFC 5280, section 4.1).
+//! Nothing is verified here.
+//!
+//! Unused fields are skipped, not decoded. The `x509-cert` crate rejects certificates of real CAs,
+//! such as those with an OID arc above 32 bits.
 
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::der::{Decode, Encode, Tag, Tagged};
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::time::Time;
+use pkcs8::der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use pkcs8::der::{Decode, Reader, SliceReader};
 
-const TEXTS: [Tag; 4] = [Tag::Utf8String, Tag::PrintableString, Tag::TeletexString, Tag::Ia5String];
+/// DER tags.
+const VERSION: u8 = 0xA0;
+const EXTENSIONS: u8 = 0xA3;
+const URI: u8 = 0x86;
+/// UTF8String, PrintableString, TeletexString, IA5String.
+const TEXTS: [u8; 4] = [0x0C, 0x13, 0x14, 0x16];
 
-/// All slices point into the encoded certificate.
+/// The identifiers 2.5.4.3 and 2.5.29.17, encoded.
+const COMMON_NAME: &[u8] = &[6, 3, 0x55, 4, 3];
+const SUBJECT_ALT_NAME: &[u8] = &[6, 3, 0x55, 29, 17];
+
 pub struct Fields<'a> {
     /// The encoded SubjectPublicKeyInfo.
     pub public_key: &'a [u8],
     pub begins_unix_s: i64,
     pub expires_unix_s: i64,
-    encoded: &'a [u8],
-    parsed: CertificateInner<Raw>,
+    subject: &'a [u8],
+    extensions: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
-    pub fn of(encoded: &'a [u8]) -> Option<Fields<'a>> {
-        let parsed = CertificateInner::<Raw>::from_der(encoded).ok()?;
-        let signed = parsed.tbs_certificate();
-        let unix_s = |time: Time| time.to_unix_duration().as_secs().try_into().ok();
+    pub fn of(certificate: &'a [u8]) -> Option<Fields<'a>> {
+        let signed = children(certificate).next()?;
+        let mut fields = children(signed).skip_while(|field| field[0] == VERSION);
+        // After the serial number, algorithm and issuer.
+        let mut validity = children(fields.nth(3)?);
         Some(Fields {
-            public_key: locate(encoded, &signed.subject_public_key_info().to_der().ok()?)?,
-            begins_unix_s: unix_s(signed.validity().not_before)?,
-            expires_unix_s: unix_s(signed.validity().not_after)?,
-            encoded,
-            parsed,
+            begins_unix_s: unix_s(validity.next()?)?,
+            expires_unix_s: unix_s(validity.next()?)?,
+            subject: fields.next()?,
+            public_key: fields.next()?,
+            extensions: fields.find(|field| field[0] == EXTENSIONS).map_or(&[], content),
         })
     }
 
-    /// The first common name, as in Redis.
+    /// The first one, as in Redis.
     pub fn common_name(&self) -> Option<&'a [u8]> {
-        let mut subject = self.parsed.tbs_certificate().subject().iter();
-        let name = &subject.find(|attribute| attribute.oid == COMMON_NAME)?.value;
-        locate(self.encoded, name.value()).filter(|_| TEXTS.contains(&name.tag()))
+        let name = value_of(COMMON_NAME, children(self.subject).flat_map(children))?;
+        TEXTS.contains(&name[0]).then(|| content(name))
     }
 
     pub fn uris(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let encoded = self.encoded;
-        let names = self.parsed.tbs_certificate().get_extension::<SubjectAltName>().ok().flatten();
-        names.into_iter().flat_map(|(_, names)| names.0).filter_map(move |name| match name {
-            GeneralName::UniformResourceIdentifier(uri) => locate(encoded, uri.as_bytes()),
-            _ => None,
-        })
+        let names = value_of(SUBJECT_ALT_NAME, children(self.extensions)).map(content);
+        children(names.unwrap_or_default()).filter(|name| name[0] == URI).map(content)
     }
 }
 
-fn locate<'a>(encoded: &'a [u8], field: &[u8]) -> Option<&'a [u8]> {
-    memchr::memmem::find(encoded, field).map(|start| &encoded[start..][..field.len()])
+/// The last element of the first entry that begins with this identifier.
+fn value_of<'a>(id: &[u8], mut entries: impl Iterator<Item = &'a [u8]>) -> Option<&'a [u8]> {
+    children(entries.find(|entry| content(entry).starts_with(id))?).last()
+}
+
+/// The encoded child elements, up to the first malformed one. None is empty.
+fn children(element: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut reader = SliceReader::new(content(element)).ok();
+    std::iter::from_fn(move || reader.as_mut()?.tlv_bytes().ok())
+}
+
+fn content(element: &[u8]) -> &[u8] {
+    AnyRef::from_der(element).map_or(&[], |any| any.value())
+}
+
+fn unix_s(time: &[u8]) -> Option<i64> {
+    let short = UtcTime::from_der(time).map(|time| time.to_unix_duration());
+    let since = short.or_else(|_| GeneralizedTime::from_der(time).map(|t| t.to_unix_duration()));
+    since.ok()?.as_secs().try_into().ok()
 }

@@ -29,7 +29,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Memory", MEMORY),
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),
-    ("What takes long", TIMES),
+    ("Latency and monitoring", TIMES),
     ("Packed forms of values", PACKED),
     ("Archive", super::archive_rows::ARCHIVE),
 ];
@@ -525,7 +525,7 @@ static PACKED: &[Setting] = &[
     packed!(
         "zset-max-listpack-value",
         zset_max_listpack_value,
-        "Longest member of a packed set, in bytes"
+        "Longest member of a packed sorted set, in bytes"
     ),
     packed!("zset-max-ziplist-value", zset_max_listpack_value, of "zset-max-listpack-value"),
     packed!(
