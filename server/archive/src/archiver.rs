@@ -1,7 +1,7 @@
-//! The writer of an archive. A step writes at most one log object and one part of a base.
+//! The archive writer. A step writes at most one log object and one part of a base (snapshot).
 //!
-//! It archives only what is decided, so a former leader that goes on does no harm. Whoever finds
-//! the next name taken reads the newest catalogue and goes on behind it.
+//! Only final entries are archived, so a deposed leader that keeps writing is harmless. A writer
+//! that finds the next name taken fetches the newest catalogue and continues from there.
 
 use replication::fault::{Fault, is_planted};
 
@@ -29,18 +29,18 @@ pub struct Archiver {
     pub wants_base: bool,
     pub cuts: WaitingCuts,
     pub inspection: Inspection,
-    /// `stored` was fetched during this lead.
+    /// `stored` was fetched since the last leadership change.
     pub(crate) is_current: bool,
     pub(crate) draft: Option<Draft>,
     pub(crate) spread: Spread,
-    /// The draft as it was sent. After an error the same bytes go again.
+    /// The encoded draft. A retry sends the same bytes.
     unsent: Option<Vec<u8>>,
     /// Name and first bytes of the last object written.
     stamp: Option<(String, Vec<u8>)>,
     pub(crate) is_swept: bool,
 }
 
-/// Log objects of this process.
+/// Totals over the log objects that this process wrote.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Written {
     pub objects: u64,
@@ -57,7 +57,7 @@ impl Written {
 }
 
 impl Archiver {
-    /// The node's lead has changed.
+    /// Call after a leadership change.
     pub fn reset(&mut self) {
         *self = Archiver {
             stored: self.stored.take(),
@@ -68,7 +68,7 @@ impl Archiver {
         };
     }
 
-    /// Returns the need of the base under way, and whether the next step has work already.
+    /// Returns what the base upload needs next, and whether more work is ready.
     pub fn step(
         &mut self,
         store: &dyn ObjectStore,
@@ -81,7 +81,7 @@ impl Archiver {
         self.cuts = WaitingCuts::default();
         if now.cores.is_empty() || !self.is_current || self.is_other_store(store)? {
             self.fetch(store, now)?;
-            // A follower's history is its leader's. A node alone has yet to compare its log.
+            // A follower's history is its leader's. A standalone node must compare first.
             if now.cores.is_empty() && now.is_confirmed && self.stored.is_some() {
                 store.maintain(true)?;
             }
@@ -147,7 +147,7 @@ impl Archiver {
         self.stored = Some(newest);
     }
 
-    /// As when a volume was mounted over it, or it was emptied.
+    /// Detects a replaced store, such as an emptied or remounted directory.
     fn is_other_store(&self, store: &dyn ObjectStore) -> Result<bool> {
         let Some((name, stamp)) = &self.stamp else { return Ok(false) };
         Ok(!store.get(name, Some(STAMP_BYTES as u64))?.is_some_and(|it| it.starts_with(stamp)))

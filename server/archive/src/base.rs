@@ -1,9 +1,7 @@
-//! The upload of a base, a part a step.
+//! Uploads a base (a snapshot of all shards), one part per step. A shard with few changes reuses
+//! the last base's parts plus the entries since. Other shards upload a checkpoint.
 //!
-//! A shard that has changed little gets the parts of the last base and its entries since. Any other
-//! gets a checkpoint.
-//!
-//! Invariant: each entry behind a shard's image is in the base's first object or a later one.
+//! Invariant: each entry after a shard's image is in the base's first log object or a later one.
 
 use replication::fault::{Fault, is_planted};
 
@@ -21,11 +19,11 @@ pub struct Bases {
     is_wanted: bool,
     /// The images of the last base of this archiver.
     last: Vec<Image>,
-    /// By shard, its entries since the last upload began. `None` where they became too many.
+    /// Per shard, the entries since the last upload began. `None` if over the size limit.
     increments: Vec<Option<Vec<u8>>>,
 }
 
-/// The next need of a base.
+/// What a base upload needs to make progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Need {
     #[default]
@@ -40,7 +38,7 @@ struct Upload {
     /// By shard: the index that its image must reach, and its entries since the last base.
     wanted: Vec<(u64, Option<Vec<u8>>)>,
     images: Vec<Image>,
-    /// The checkpoint of the last image, until its end.
+    /// The checkpoint being uploaded.
     reader: Option<ImageReader>,
     part_count: usize,
     unsent: Option<(String, Vec<u8>)>,
@@ -48,7 +46,7 @@ struct Upload {
 }
 
 impl Bases {
-    /// The next base begins at once, and shares nothing with earlier ones.
+    /// Requests a full base that reuses no earlier parts.
     pub fn begin_whole(&mut self) {
         *self = Bases { is_wanted: true, ..Bases::default() };
     }
@@ -60,7 +58,7 @@ impl Bases {
         increment.iter_mut().for_each(|body| record.put(body));
     }
 
-    /// The base that is whole in the store, and has nothing from behind this cut.
+    /// Takes the base if it is fully stored and no image is newer than `cut`.
     pub fn take_finished(&mut self, cut: &Cut) -> Option<Base> {
         let upload = self.upload.take_if(|upload| {
             let reached =
@@ -157,7 +155,7 @@ impl Upload {
         Ok(None)
     }
 
-    /// False if there is none yet.
+    /// Returns false if the shard has no recent enough checkpoint.
     fn read_checkpoint(
         &mut self,
         files: &mut dyn NodeFiles,

@@ -1,4 +1,4 @@
-//! The heads of log objects and manifests. `FORMAT.md` explains each field.
+//! Headers of log objects, and manifests. See the crate docs for terms, `FORMAT.md` for fields.
 
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_planted};
@@ -32,7 +32,7 @@ pub struct Catalogue {
     pub request: Option<Request>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub copy_id: String,
-    /// The names of the bases whose cuts lack an object.
+    /// Bases that cannot be restored because an object is missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<String>,
     #[serde(default, skip_serializing_if = "Flushes::is_empty")]
@@ -60,7 +60,7 @@ pub struct Cut {
     pub indexes: Vec<u64>,
     pub keys: Vec<u64>,
     pub mark: String,
-    /// It stands in no log.
+    /// Made with spread leaders, so not recorded in any shard's log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_spread: bool,
 }
@@ -126,7 +126,7 @@ impl Head {
         }
     }
 
-    /// Readers count up to these numbers, the writer adds to them, and a sweep deletes by them.
+    /// Validates the numbers, which drive readers' loops, the writer's arithmetic and deletions.
     fn is_sound(&self) -> bool {
         let Catalogue { object, shards, last_cut, ranges, bases, marks, request, .. } =
             &self.catalogue;
@@ -168,7 +168,7 @@ impl Base {
 }
 
 impl Catalogue {
-    /// The newest one. `None` for an empty archive.
+    /// Fetches the newest catalogue. `None` for an empty archive.
     pub fn fetch(store: &dyn ObjectStore) -> Result<Option<Catalogue>> {
         let newest = Catalogue::newest_number(store)?;
         newest.map(|number| Catalogue::fetch_newest(store, number)).transpose()
@@ -177,7 +177,7 @@ impl Catalogue {
     /// The number of the newest log object. No object is read.
     pub fn newest_number(store: &dyn ObjectStore) -> Result<Option<u64>> {
         let mut after = String::new();
-        // File managers and other programs leave names of their own.
+        // Skip files left by other programs.
         while let Some(name) = store.list(LOG_PREFIX, &after, 1)?.pop().filter(|name| *name > after)
         {
             match log_number(&name) {
@@ -188,7 +188,7 @@ impl Catalogue {
         Ok(None)
     }
 
-    /// An older catalogue never stands in by itself: the latest cut would go back unnoticed.
+    /// Never falls back to an older catalogue, which would silently lose the latest cuts.
     pub(crate) fn fetch_newest(store: &dyn ObjectStore, number: u64) -> Result<Catalogue> {
         Head::fetch(store, number).map(|head| head.catalogue).map_err(|error| {
             match error.contains(DAMAGED) {
@@ -263,7 +263,7 @@ impl Catalogue {
         !self.is_whole() || !self.bases.last().is_some_and(is_young)
     }
 
-    /// Takes the positions of the shards in which the other one is further.
+    /// Advances each shard's position to `other`'s, if that is ahead.
     pub(crate) fn advance_to(&mut self, other: &Catalogue) {
         for (own, other) in self.shards.iter_mut().zip(&other.shards) {
             if other.index > own.index {
@@ -279,7 +279,7 @@ impl Catalogue {
         Cut { point, indexes, keys, mark, is_spread: false }
     }
 
-    /// `base` serves from this cut on.
+    /// Adds a restore point. `base` is usable from this cut on.
     pub(crate) fn add_cut(&mut self, cut: &Cut, base: Option<Base>) {
         let point = cut.point;
         self.last_cut = Some(cut.clone());
@@ -309,7 +309,7 @@ impl Catalogue {
         }
     }
 
-    /// Cuts before this point are missing, and no entries. So its range needs no new base.
+    /// Starts a range after lost cuts. No entries were lost, so no new base is needed.
     pub(crate) fn resume_at(&mut self, point: Point) {
         if self.is_whole() {
             self.end_range(End::Gap);

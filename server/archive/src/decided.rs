@@ -1,7 +1,7 @@
-//! The entries of one shard as its core's log has them, until their fate is known.
+//! Buffers a shard's log entries until they are decided (final).
 //!
-//! Invariant: where records may be missing, all open entries are forgotten. That makes a gap, never
-//! a wrong entry.
+//! Invariant: if records may be missing, all undecided entries are dropped. That can cause a gap,
+//! but never a wrong entry.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,7 @@ impl Entries {
 
     pub fn take(&mut self, header: &RecordHeader, payload: &[u8], is_grouped: bool) -> Result<()> {
         let RecordHeader { kind, shard, index, fragment, participants, .. } = *header;
-        // In a cluster each start says the shard's vote in the log of its home.
+        // In a cluster every start logs the shard's vote, so a skipped incarnation is a hole.
         let before = std::mem::replace(&mut self.incarnation, header.incarnation.0);
         if kind == RecordKind::Base || is_grouped && self.incarnation > before + 1 {
             self.forget_open();
@@ -62,7 +62,7 @@ impl Entries {
         Ok(())
     }
 
-    /// A void counts only once it is decided itself.
+    /// A void record cancels earlier entries only once it is decided itself.
     pub fn decide(&mut self, through: u64) {
         if self.open.back().is_none_or(|last| last.index < through) {
             return;

@@ -1,6 +1,6 @@
 //! The next log object, filled from the logs of all cores.
 //!
-//! Invariant: a cut is added only behind all entries that it names.
+//! Invariant: a cut (restore point) is added only after all entries that it covers.
 
 use crc32c::crc32c;
 use engine::effect::cut::CutEffect;
@@ -23,14 +23,14 @@ pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, 
 pub struct Draft {
     pub head: Head,
     pub body: Vec<u8>,
-    /// Its catalogue is worth an object even without entries.
+    /// The catalogue changed, so write the object even without entries.
     pub has_news: bool,
-    /// Entries were skipped. Where leaders are spread, the next head has yet to say so.
+    /// Entries were skipped. With spread leaders, the next header must record the gap.
     pub has_gap: bool,
     pub bases: Bases,
     tails: Vec<Tail>,
     entries: Vec<Entries>,
-    /// The cut that is next in the first shard, while other shards lack entries before it.
+    /// The next cut in shard 0, waiting for the other shards' entries up to it.
     awaited: Option<CutEffect>,
     has_other_history: bool,
 }
@@ -50,7 +50,7 @@ impl Draft {
             },
         };
         let mut draft = Draft {
-            // A leader has all that was decided before it looked.
+            // A leader's log is never behind its own archive.
             has_other_history: now
                 .points()
                 .any(|(shard, point)| point < catalogue.shards[shard].index),
@@ -78,7 +78,7 @@ impl Draft {
         self.head.catalogue.advance_to(stored);
     }
 
-    /// Reads on until the object is full or the logs end. The cuts set the pace of the cores.
+    /// Reads until the object is full or the logs end. Logs that the next cut needs come first.
     pub fn fill(&mut self, files: &mut dyn NodeFiles, now: &Situation) -> Result<()> {
         for (tail, view) in self.tails.iter_mut().zip(&now.cores) {
             tail.refresh(files, view)?;
@@ -153,7 +153,7 @@ impl Draft {
                 continue;
             }
             let mut changes = !effects.is_empty();
-            // Spread leaders leave out the last cuts of the time before.
+            // With spread leaders, ignore cuts logged before the switch.
             if let Some((cut, has_more)) =
                 CutEffect::of_entry(&effects).filter(|_| now.share.is_none())
             {
@@ -196,7 +196,7 @@ impl Draft {
         (self.awaited, self.has_news) = (None, true);
     }
 
-    /// Entries are in no log of this node. Nothing is restorable until there is a new base.
+    /// Skips entries that no local log has. Later cuts are restorable only with a new base.
     fn skip_to_present(&mut self, now: &Situation) {
         for (shard, point) in now.points() {
             let position = &mut self.head.catalogue.shards[shard];

@@ -1,7 +1,7 @@
-//! The end of old bases and log objects: first in the catalogue, then in the store.
+//! Retention: removes old bases and log objects from the catalogue, then from the store.
 //!
-//! Invariant: a restore writes its hold and then reads the catalogue. A sweep follows its catalogue
-//! and then reads the holds. So one of them sees the other.
+//! Invariant: a restore writes its hold (a pin on a base), then reads the catalogue. A sweep reads
+//! the holds after its catalogue is stored. So at least one sees the other.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const HOLDS: &str = "holds/";
 pub enum Swept {
     All,
     Some,
-    /// A restore needs what would go.
+    /// A restore has pinned the expired objects.
     Held,
 }
 
@@ -37,7 +37,7 @@ impl Catalogue {
     }
 }
 
-/// Keeps a base and all behind it for [`HOLD_MS`]. Returns the name to delete at the end.
+/// Pins a base and all later objects for [`HOLD_MS`]. Returns the hold's name.
 ///
 /// The first hold of a restore counts only if a catalogue that is fetched afterwards has the base.
 pub fn hold(store: &dyn ObjectStore, base: &Base, unix_ms: i64, nonce: u64) -> Result<String> {
@@ -74,7 +74,7 @@ pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Resul
                 Err(_) => needless.retain(|name| first_object_of(name) > Some(base.first_object)),
             }
         }
-        // An upload under way began behind the newest base.
+        // Keep uploads in progress, which began after the newest base.
         let is_over =
             |name: &str| first_object_of(name).is_some_and(|first| first <= newest.first_object);
         needless.retain(|name| is_over(name) && !needed.contains(name));

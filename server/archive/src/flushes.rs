@@ -11,14 +11,14 @@ pub struct Flushes {
     pub listed: Vec<Flush>,
     /// Entries with a flush that no cut covers yet: shard, index and databases.
     pub(crate) pending: Vec<(u16, u64, u16)>,
-    /// The shards that the last one listed has covered. A flush of one of them is a new one.
+    /// Shards covered by the last listed flush. Flushing one again starts a new flush.
     last_shards: Vec<u16>,
 }
 
 /// The flushes between two cuts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flush {
-    /// The number of the last cut before it. It identifies the flush.
+    /// The number of the preceding cut, which identifies the flush.
     pub before: u64,
     /// Number and time of the first cut after it.
     pub after: u64,

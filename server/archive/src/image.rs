@@ -1,4 +1,4 @@
-//! A shard's checkpoint as the records of a base. It is checked as it is read.
+//! Verifies a shard's checkpoint and converts it to the records of a base.
 
 use replication::checkpoint::CheckpointReader;
 use replication::ids::{Index, ShardId};
@@ -14,8 +14,8 @@ pub struct ImageReader {
 }
 
 impl ImageReader {
-    /// Begins `body`. `None` if no checkpoint reaches `least`, which then rises: one that is
-    /// damaged is not opened again.
+    /// Writes the first record to `body`. `None` if no checkpoint reaches index `least`. Raises
+    /// `least` past the opened checkpoint, so that a corrupt file is not retried.
     pub fn open(
         files: &mut dyn NodeFiles,
         (shard, least): (u16, &mut u64),
@@ -38,7 +38,7 @@ impl ImageReader {
         Ok(Some((ImageReader { shard, reader }, image)))
     }
 
-    /// Fills the body of a part. `None` behind the checkpoint's end.
+    /// Fills the body of a part. `None` at the checkpoint's end.
     pub fn read(mut self, body: &mut Vec<u8>, now: &Situation) -> Result<Option<ImageReader>> {
         let (shard, Index(index)) = (self.shard, self.reader.summary().identity.index);
         while body.len() < now.policy.object_bytes {

@@ -14,7 +14,7 @@ pub struct Inspection {
     /// The first missing object of the last base that was found damaged, for the log.
     pub last_fault: Option<String>,
     round: usize,
-    /// Bases by name, and whether they are damaged, until the catalogue says so.
+    /// Base names and whether each is damaged, to be recorded in the catalogue.
     findings: Vec<(String, bool)>,
 }
 
@@ -34,7 +34,7 @@ impl Inspection {
         Ok(!self.findings.is_empty())
     }
 
-    /// Enters the findings. Returns whether they change the catalogue.
+    /// Records the findings. Returns whether they change the catalogue.
     pub(crate) fn enter(&self, catalogue: &mut Catalogue) -> bool {
         let is_damaged = |name: &String| {
             let found = self.findings.iter().find(|(base, _)| base == name);
@@ -46,7 +46,7 @@ impl Inspection {
     }
 }
 
-/// Describes the first object that the cuts of the base at this place need and lack.
+/// Describes the first missing object needed to restore from base number `place`.
 pub fn find_missing(
     store: &dyn ObjectStore,
     catalogue: &Catalogue,
@@ -66,7 +66,7 @@ pub fn find_missing(
     Ok(missing.map(|name| format!("the object {name} {MISSING}")))
 }
 
-/// The inner error is that of a manifest which is lost. The outer one may pass.
+/// The inner error means a missing or corrupt manifest. The outer error may be transient.
 pub(crate) fn fetch_images(store: &dyn ObjectStore, base: &Base) -> Result<Result<Vec<Image>>> {
     match base.fetch_images(store) {
         Err(error) if !error.contains(MISSING) && !error.contains(DAMAGED) => Err(error),

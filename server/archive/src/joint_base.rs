@@ -1,5 +1,5 @@
-//! A base where leaders are spread. The catalogue asks for it, each leader uploads the images of
-//! its shards, and the first shard's leader joins them in a manifest.
+//! A base (snapshot) with spread leaders. The catalogue requests it, each leader uploads the images
+//! of its shards, and the first shard's leader joins them in a manifest.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,7 +18,7 @@ pub struct JointBase {
     least: Vec<u64>,
     upload: Option<(ImageReader, Upload)>,
     unsent: VecDeque<(String, Vec<u8>)>,
-    /// With the indexes of its images, once the manifest is in the store.
+    /// The base and its image indexes, once the manifest is stored.
     finished: Option<(Base, Vec<u64>)>,
 }
 
@@ -35,7 +35,7 @@ impl JointBase {
         JointBase { request, least, upload: None, unsent: VecDeque::new(), finished: None }
     }
 
-    /// The base, if it is whole in the store and has nothing from behind this cut.
+    /// The base, if it is fully stored and no image is newer than `cut`.
     pub fn finished_before(&self, cut: &Cut) -> Option<Base> {
         let (base, indexes) = self.finished.as_ref()?;
         indexes.iter().zip(&cut.indexes).all(|(image, cut)| image <= cut).then(|| base.clone())
@@ -71,7 +71,7 @@ impl JointBase {
             self.prepare_part(reader, upload, body, now)?;
         }
         while let Some((name, bytes)) = self.unsent.front() {
-            // Of two images of a shard the first one counts.
+            // If two leaders upload a shard, the first image wins.
             store.create(name, bytes)?;
             self.unsent.pop_front();
         }

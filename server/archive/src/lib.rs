@@ -1,16 +1,17 @@
-//! The archive: decided entries and checkpoints in an object store, from which any cut comes back.
+//! Point-in-time backup to an object store. A *cut* is a consistent restore point: one log index
+//! per shard. A *mark* is a named cut. A *base* is a snapshot, with one *image* per shard. *Log
+//! objects* hold final entries, and their headers hold the *catalogue* of bases and cuts.
 //!
-//! It blocks on the store and the files that it is given, and has no clock, chance or thread.
-//! `FORMAT.md` has the bytes, and ADR 47 the reasons.
+//! Calls block on the given store and files. The crate has no clock, randomness or threads.
+//! `FORMAT.md` has the format, and ADR 47 the reasons.
 //!
 //! # Layout
-//! - [`store`]: the four requests. [`object`]: the container. [`catalogue`]: the heads.
-//! - [`archiver`]: the writer's steps, with `draft` for a log object and `base` for a base.
-//! - [`spread`], `joint_base`: the same where leaders are spread. `image`: a checkpoint in parts.
+//! - [`store`]: the store interface. [`object`]: the container. [`catalogue`]: headers.
+//! - [`archiver`]: the writer, with `draft` for a log object and `base` for a base.
+//! - [`spread`], `joint_base`: the same for spread leaders. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
-//! - [`plan`]: the objects of a restore. [`replay`]: shards from them.
-//! - [`inspection`]: objects that have gone missing. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
-//! - [`expiry`]: the window, and holds. [`limits`]: the bounds.
+//! - [`plan`], [`replay`]: restore. [`expiry`]: retention. [`limits`]: bounds.
+//! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 
 pub mod archiver;
 mod base;

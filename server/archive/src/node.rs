@@ -1,4 +1,4 @@
-//! The archiver's view of its node: the files, and what the cores say of them.
+//! The archiver's view of its node: the files, and the log positions of the cores.
 
 use replication::checkpoint::CheckpointSource;
 use replication::checkpoint::catalogue::parse_name;
@@ -16,7 +16,7 @@ pub trait NodeFiles {
     /// Numbers and sizes, ascending.
     fn segments(&mut self, core: u16) -> Result<Vec<(u64, u64)>>;
 
-    /// Whole blocks.
+    /// Reads whole blocks.
     fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()>;
 
     /// The shard's newest checkpoint, if it reaches this index.
@@ -27,7 +27,7 @@ pub trait NodeFiles {
     ) -> Result<Option<(Index, OpenCheckpoint)>>;
 }
 
-/// One core at one moment, while its node led.
+/// A snapshot of a core's log positions, taken while its node was a leader.
 #[derive(Clone, Debug)]
 pub struct CoreView {
     pub log: LogIdentity,
@@ -35,11 +35,10 @@ pub struct CoreView {
     pub segment: u64,
     pub durable: Lsn,
     pub appended: Lsn,
-    /// Each own shard that it leads, and up to where the records through `appended` are decided.
+    /// For each shard that the core leads, the last decided index as of `appended`.
     pub points: Vec<(u16, u64)>,
 }
 
-/// The operator's choices.
 #[derive(Clone, Debug)]
 pub struct Policy {
     pub window_ms: u64,
@@ -53,13 +52,13 @@ pub struct Policy {
 /// A node's part in the archive where leaders are spread.
 #[derive(Clone, Copy, Debug)]
 pub struct Share {
-    /// It leads the first shard, and so sees to bases and to the window.
+    /// This node leads shard 0, so it manages bases and retention.
     pub is_first: bool,
-    /// The period between two of its log objects has passed.
+    /// This node's next log object is due.
     pub is_due: bool,
 }
 
-/// The data whose archive a node may write.
+/// Identifies the data set that an archive belongs to.
 #[derive(Clone, Debug)]
 pub struct Owner {
     pub cluster: u128,
@@ -77,9 +76,9 @@ pub struct Situation {
     pub is_confirmed: bool,
     /// By core, each taken after the end of the step before. Empty at a follower.
     pub cores: Vec<CoreView>,
-    /// `None` while leaders are together.
+    /// `None` unless leaders are spread.
     pub share: Option<Share>,
-    /// Of the node's files.
+    /// Decrypts the node's files.
     pub keyring: Keyring,
     pub policy: Policy,
     pub unix_ms: i64,

@@ -1,4 +1,4 @@
-//! The container of all objects. A length in the input reserves at most one frame.
+//! The container format. A corrupt length cannot allocate more than one frame.
 
 use crc32c::{crc32c, crc32c_append};
 use serde::Serialize;
@@ -11,7 +11,7 @@ use crate::store::ObjectStore;
 pub const MAGIC: &[u8] = b"QUORARC1";
 pub const MAGIC_ENCRYPTED: &[u8] = b"QUORARCE";
 
-/// In every error for bytes that are no whole object.
+/// Substring of every error for a corrupt object.
 pub const DAMAGED: &str = "is corrupt";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

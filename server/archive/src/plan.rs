@@ -7,7 +7,7 @@ use crate::store::ObjectStore;
 #[derive(Clone, Debug)]
 pub enum Target {
     Latest,
-    /// The last cut at or before this time. Of a time that existed twice, the later.
+    /// The last cut at or before this time. If the clock went back, the later match wins.
     TimeMs(i64),
     Mark(String),
     /// A cut by its number.

@@ -1,4 +1,4 @@
-//! One shard from the objects of a plan. Shards do not depend on each other.
+//! Restores one shard from the objects of a plan. Shards are independent.
 
 use engine::checkpoint::{Contents, Loader};
 use engine::effect::apply::apply_batch;
@@ -29,7 +29,7 @@ impl<'a> Replay<'a> {
         Replay { plan, settings, shard, through, index: 0, loader: None, shards }
     }
 
-    /// Fetches all that it needs, one object after the other.
+    /// Fetches and applies the objects in order.
     pub fn run(mut self, store: &dyn ObjectStore) -> Result<Box<Shard>> {
         let parts = self.plan.images[usize::from(self.shard)].parts.iter().cloned();
         for name in parts.chain(self.plan.log_objects()) {
@@ -39,7 +39,7 @@ impl<'a> Replay<'a> {
         self.finish()
     }
 
-    /// The body of the next object: the shard's parts, then the log objects.
+    /// Applies the body of the next object: the shard's parts, then the log objects.
     pub fn take(&mut self, mut body: &[u8]) -> Result<()> {
         let (place, mut entries) = (usize::from(self.shard), Vec::new());
         while !body.is_empty() {
@@ -60,7 +60,7 @@ impl<'a> Replay<'a> {
                     let contents = Contents::decode(bytes).map_err(|error| error.to_string())?;
                     let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
                     let (count, image) = (self.shards.count(), &self.plan.images[place]);
-                    // Tables get room by this figure, so the parts must bear it out.
+                    // Tables are presized from this value, so bound it by the parts' size.
                     let bytes = image.payload_bytes.min((body.len() * image.parts.len()) as u64);
                     self.loader = Some(Loader::new(shard, count, hasher, limits, contents, bytes));
                     self.index = index;

@@ -1,8 +1,8 @@
 //! The writer of one node where leaders are spread (`docs/adr/0058`). All nodes continue the same
-//! row of log objects, each with the entries of the shards that it leads.
+//! sequence of log objects, each with the entries of the shards that it leads.
 //!
-//! Invariant: an object's catalogue is that of the object before, and what this object adds. So a
-//! writer that finds its name taken keeps its entries, and makes only the head anew.
+//! Invariant: an object's catalogue is the previous catalogue plus this object's additions. So a
+//! writer that finds its name taken keeps its entries, and rebuilds only the header.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,7 @@ use crate::store::ObjectStore;
 pub struct Spread {
     /// The shards of which the draft has seen every record.
     shards: Vec<usize>,
-    /// An object is to be written, if there is anything for it.
+    /// Write a log object if anything has changed.
     is_due: bool,
     base: Option<JointBase>,
 }
@@ -46,7 +46,7 @@ impl WaitingCuts {
         self.0.push_back(cut);
     }
 
-    /// While the store is away every second one goes. Marks stay, and so do both ends of a gap.
+    /// Drops every second cut during a store outage. Keeps marks and both ends of a gap.
     fn thin_out(&mut self) {
         let mut all = std::mem::take(&mut self.0);
         while let Some(cut) = all.pop_front() {
@@ -62,7 +62,7 @@ impl WaitingCuts {
         self.0.drain(..self.0.len().saturating_sub(WAITING_CUTS_MAX - 1));
     }
 
-    /// Drops those that are not behind the archive's last one.
+    /// Drops the cuts up to and including `last`.
     fn drop_through(&mut self, last: &Cut) {
         let is_stored = |it: &MadeCut| {
             reaches(&last.indexes, &it.effect.indexes) && it.effect.time_ms <= last.point.time_ms
@@ -92,7 +92,7 @@ impl Archiver {
         let shards: Vec<usize> = now.points().map(|(shard, _)| shard).collect();
         let is_known = shards.iter().all(|shard| self.spread.shards.binary_search(shard).is_ok());
         self.spread.shards = shards;
-        // Of a catalogue from before the cores were asked: they have all that it has.
+        // Use a catalogue older than the core views, so that it cannot be ahead of them.
         let draft = self.draft.take().filter(|_| is_known);
         self.draft = Some(draft.unwrap_or_else(|| Draft::new(self.stored.as_ref(), now)));
         self.refresh(store, now)?;
@@ -118,7 +118,7 @@ impl Archiver {
         Ok((need, has_more || self.spread.is_due))
     }
 
-    /// Reads what the other nodes have written. A store that has lost objects drops the draft.
+    /// Fetches the newest catalogue. Drops the draft if the store has lost objects.
     fn refresh(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
         let known = self.stored.as_ref().map(|stored| stored.object);
         match Catalogue::newest_number(store)? {
@@ -126,7 +126,7 @@ impl Archiver {
             Some(number) if Some(number) > known => {
                 let newest = Catalogue::fetch_newest(store, number)?;
                 newest.check_owner(&now.owner())?;
-                // As when a volume was mounted over it: the draft has left out what this one lacks.
+                // A replaced (remounted) store may lack entries that the draft has skipped.
                 let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
                 match before.any(|(before, now)| now.index < before.index) {
                     true => self.reset(),
@@ -138,7 +138,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// False if another node was first.
+    /// Writes the next log object. Returns false if another node took its name.
     fn append(&mut self, store: &dyn ObjectStore, now: &Situation, is_first: bool) -> Result<bool> {
         let Some(mut head) = self.next_head() else { return Ok(true) };
         self.inspection.enter(&mut head.catalogue);
@@ -198,7 +198,7 @@ impl Archiver {
         Some(Head { cuts: Vec::new(), catalogue })
     }
 
-    /// Returns the number of waiting cuts that this head settles.
+    /// Returns the number of waiting cuts consumed.
     fn add_cuts(&self, Head { cuts, catalogue }: &mut Head) -> usize {
         let positions: Vec<u64> = catalogue.shards.iter().map(|position| position.index).collect();
         let covered = self.cuts.0.iter().take_while(|cut| reaches(&positions, &cut.effect.indexes));
@@ -243,7 +243,7 @@ fn reaches(indexes: &[u64], wanted: &[u64]) -> bool {
     indexes.iter().zip(wanted).all(|(index, wanted)| index >= wanted)
 }
 
-/// False for a cut that another leader has overtaken, or that a write without a reply has stored.
+/// False for a cut superseded by another leader, or stored by a write whose reply was lost.
 fn is_news(catalogue: &Catalogue, cut: &Cut, has_base: bool) -> bool {
     let Some(last) = &catalogue.last_cut else { return true };
     let is_stored =

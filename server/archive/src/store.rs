@@ -5,31 +5,31 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::Result;
 
-/// In every error for an object that is not in the store.
+/// Substring of every error for a missing object.
 pub const MISSING: &str = "is missing";
 
 /// After an error a request may or may not have taken effect.
 pub trait ObjectStore: Send + Sync {
-    /// Stores an object whole and durably. False, and no change, if the name is taken.
+    /// Stores an object atomically and durably. False, and no change, if the name is taken.
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool>;
 
-    /// An object, or at least so many of its first bytes.
+    /// Reads an object, or at least its first `first_bytes`.
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>>;
 
-    /// The first `most` names behind `after`, ascending. The prefix ends in `/`.
+    /// The first `most` names greater than `after`, ascending. The prefix ends in `/`.
     fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>>;
 
     /// An absent object is no error.
     fn delete(&self, name: &str) -> Result<()>;
 
-    /// So many bytes from an offset on, and fewer at the object's end.
+    /// Reads up to `len` bytes at `offset`.
     fn get_range(&self, name: &str, offset: u64, len: u64) -> Result<Option<Vec<u8>>> {
         let first = self.get(name, Some(offset.saturating_add(len)))?;
         Ok(first.map(|bytes| bytes.into_iter().skip(offset as usize).take(len as usize).collect()))
     }
 
-    /// The caller has proven that the archive is its own, so a layer may add objects of its own.
-    /// `is_thorough`: it also replaces those that have gone missing.
+    /// Lets a wrapping store add its own objects. Call only after verifying ownership of the
+    /// archive. With `is_thorough`, missing ones are also rewritten.
     fn maintain(&self, _is_thorough: bool) -> Result<()> {
         Ok(())
     }

@@ -25,7 +25,7 @@ pub struct Tail {
 pub struct Found<'a> {
     pub header: RecordHeader,
     pub payload: &'a [u8],
-    /// Records before it are gone or damaged.
+    /// Preceding records are missing or corrupt.
     pub follows_hole: bool,
 }
 
@@ -42,7 +42,7 @@ impl Tail {
         }
     }
 
-    /// The log has grown since the last step.
+    /// Picks up log growth since the last step.
     pub fn refresh(&mut self, files: &mut dyn NodeFiles, view: &CoreView) -> Result<()> {
         self.window.clear();
         self.segments = files.segments(view.log.core)?;
@@ -83,7 +83,7 @@ impl Tail {
         match self.decryptor.payload(&header, stored) {
             Ok(payload) => Ok(Some(Found { header, payload, follows_hole })),
             Err(error) => {
-                // The next step must not go on behind it.
+                // The next step must not skip this record.
                 (self.last, self.end) = before;
                 Err(format!("record {} of core {}: {error}", header.lsn.0, view.log.core))
             }

@@ -28,7 +28,7 @@ struct Database {
     is_flushed: bool,
     /// Keys written since its last flush that is undone.
     written: BTreeSet<Box<[u8]>>,
-    /// Those of them that the flush had removed.
+    /// The written keys that the flush had removed.
     superseded: BTreeSet<Box<[u8]>>,
 }
 
@@ -40,7 +40,7 @@ impl Undo {
         Undo { shards, shard: id, index, through, databases: Default::default() }
     }
 
-    /// The body of the next log object.
+    /// Applies the body of the next log object.
     pub fn take(&mut self, mut body: &[u8]) -> Result<()> {
         let settings = Settings::default();
         while !body.is_empty() {

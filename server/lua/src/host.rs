@@ -1,23 +1,22 @@
-//! The server, as a running script sees it.
+//! The interface from a running script to the server.
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
 use engine::reply::Protocol;
 use engine::system::Bytes;
 
-/// The host's verdict on a script.
+/// Whether a script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
     Go,
-    /// Until it is resumed.
     Pause,
-    /// For good: no `pcall` catches it.
+    /// Aborts the script. `pcall` cannot catch this.
     Stop,
 }
 
 pub trait Host {
-    /// Runs a command and writes its reply. It answers with a pause only if the script can pause.
-    /// The same command comes again then.
+    /// Runs a command and writes its reply. Returns `Pause` only if `can_pause`; the command is
+    /// then retried on resume.
     fn call(
         &mut self,
         args: Args<'_>,
@@ -26,7 +25,7 @@ pub trait Host {
         can_pause: bool,
     ) -> Pace;
 
-    /// Asked every few microseconds. A script that cannot pause now does so as soon as it can.
+    /// Polled every few microseconds. A script that cannot pause now does so as soon as it can.
     fn pace(&mut self, can_pause: bool) -> Pace;
 
     /// `redis.acl_check_cmd`. A host without a user allows nothing.
@@ -34,7 +33,7 @@ pub trait Host {
         false
     }
 
-    /// The text of what runs, for its errors.
+    /// The source code, for error messages.
     fn source(&self, _callee: &Callee) -> Option<&[u8]> {
         None
     }
@@ -49,7 +48,7 @@ pub trait Host {
     fn log(&mut self, level: u8, text: &[u8]);
 }
 
-/// The name of what runs.
+/// Identifies the running script or function.
 #[derive(Clone)]
 pub enum Callee {
     Script([u8; 40]),
@@ -78,11 +77,11 @@ pub(crate) struct Session {
     pub json: JsonSettings,
     pub words: OwnedArgs,
     pub reply: Vec<u8>,
-    /// A call has paused within its reply: the elements that are converted, and the bytes left.
+    /// Set if paused while converting a reply: elements converted, and bytes left.
     pub unread: Option<(usize, usize)>,
-    /// The position of its result in the reply.
+    /// The offset of the script's result in the reply.
     pub result_start: usize,
-    /// The script has paused within its result: the elements that are left to write.
+    /// Set if paused while writing the result: the elements left.
     pub unwritten: Option<std::ops::RangeInclusive<usize>>,
 }
 

@@ -1,13 +1,13 @@
 //! The sandbox for scripts: Luau, made to look like the Lua 5.1 of Redis.
 //!
-//! It knows no keys, clock or chance. A [`Host`] runs its commands and says when it pauses.
+//! It has no keyspace, clock or randomness. A [`Host`] runs commands and decides when to pause.
 //!
 //! # Layout
-//! - `host`: the questions of a script to the server.
+//! - `host`: the interface to the server.
 //! - `sandbox`: scripts are compiled, started and resumed. `registration`: functions of a library.
 //! - `library`: `redis`, `cjson`, `cmsgpack`, `struct`, `bit`, and what Luau lacks of Lua 5.1.
 //! - `replies`: RESP to values and back. `wording`: errors and numbers as Lua 5.1 prints them.
-//! - `state`, `stack`: the safe side of Luau's C interface.
+//! - `state`, `stack`: safe wrappers of Luau's C interface.
 //! - [`limits`]: the bounds.
 
 pub mod functions;

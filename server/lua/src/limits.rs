@@ -13,13 +13,13 @@ pub const DEPTH_MAX: usize = 1000;
 /// Values that a function of the libraries returns, as in Redis.
 pub const RESULTS_MAX: usize = 8000;
 
-/// Calls and loop rounds between two questions to the host: about a microsecond of plain Lua.
+/// Calls and loop iterations between polls of the host: about a microsecond of plain Lua.
 pub const TICKS_PER_QUESTION: i32 = 128;
 
-/// A command counts as so many ticks.
+/// Ticks charged per command.
 pub const TICKS_PER_COMMAND: i32 = 8;
 
-/// So many bytes that are copied or allocated at once count as a tick.
+/// Bytes copied or allocated per tick charged.
 pub const BYTES_PER_TICK: usize = 32 << 10;
 
 /// Garbage that may stay until further scripts make the collector work.
@@ -28,5 +28,5 @@ pub const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
 /// Capacity that the buffers for commands and replies keep between scripts.
 pub const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// Elements of a reply that are converted between two questions to the host: about 0.3 ms.
+/// Elements of a reply that are converted between polls of the host: about 0.3 ms.
 pub const ELEMENTS_PER_QUESTION: usize = 2048;

@@ -120,7 +120,7 @@ pub fn write_value(
             frame.spend((bytes.len() / BYTES_PER_TICK) as i32);
             reply.bulk(bytes);
         }
-        // Out of range, Redis gives what the processor does.
+        // Out of range, Redis returns the result of the CPU's conversion.
         Value::Number(number) if number < i64::MAX as f64 => reply.integer(number as i64),
         Value::Number(_) => reply.integer(i64::MIN),
         Value::Boolean(flag) if frame.session.protocol == Protocol::Resp3 => reply.boolean(flag),
@@ -234,7 +234,7 @@ pub fn write_elements(
 /// The keys of a table.
 pub struct Shape {
     pub count: usize,
-    /// The highest one, if all are whole numbers from 1.
+    /// The highest key, if all keys are positive integers.
     pub last_index: Option<usize>,
 }
 

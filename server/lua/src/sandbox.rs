@@ -1,4 +1,4 @@
-//! The scripts of one core: loaded, started, resumed, abandoned.
+//! Loads and runs the scripts of one core.
 
 use std::sync::LazyLock;
 
@@ -16,14 +16,14 @@ use crate::wording::{name_called_field, reword, with_number};
 
 pub struct Sandbox {
     state: State,
-    /// The last run that has ended, kept for the next one.
+    /// The last finished run, kept for reuse.
     spare: Option<Box<Run>>,
     /// Memory after the last collection that [`Sandbox::collect_slice`] made.
     collected_bytes: usize,
     cycles_left: u8,
 }
 
-/// A script under way.
+/// A running or paused script.
 pub struct Run {
     thread: Thread,
     session: Session,
@@ -68,8 +68,8 @@ impl Sandbox {
         self.state.unload(function);
     }
 
-    /// Makes a run, which must be resumed before any other. Its first `key_count` words are KEYS.
-    /// `None` if the words do not fit the memory of scripts.
+    /// Creates a run, which must be resumed before any other. The first `key_count` arguments are
+    /// KEYS. `None` if the arguments exceed the script memory limit.
     pub fn start(
         &mut self,
         function: &Function,
@@ -101,8 +101,8 @@ impl Sandbox {
         Some(run)
     }
 
-    /// Goes on with a run. With [`Pace::Go`] it has ended and written its reply. Only with
-    /// [`Pace::Pause`] is it left in its place.
+    /// Continues a run. [`Pace::Go`] means that it finished and wrote its reply. The run stays in
+    /// `place` only after [`Pace::Pause`].
     pub fn resume(
         &mut self,
         place: &mut Option<Box<Run>>,
@@ -153,7 +153,7 @@ impl Sandbox {
 
     pub fn collect_slice(&mut self) {
         if self.cycles_left == 0 {
-            // The cycle under way may have marked what is garbage by now.
+            // The current cycle may have marked objects that have since become garbage.
             self.cycles_left = 2;
         }
         self.cycles_left -= u8::from(self.state.collect_step());

@@ -1,10 +1,10 @@
-//! The values of one Lua frame, through safe calls.
+//! Safe access to one Lua stack frame.
 //!
 //! Invariant: no call here raises a Lua error, which would jump over Rust's destructors. The
-//! allocator refuses nothing while a [`Stack`] exists, tables are accessed raw, and the other
-//! causes are checked first.
+//! allocator never fails while a [`Stack`] exists, tables are accessed raw, and the other causes
+//! are checked first.
 //!
-//! JUSTIFICATION: Luau is a C interface. `mlua` needs unwinding, which the server has not (ADR 37).
+//! JUSTIFICATION: Luau is a C interface. `mlua` needs unwinding, which the server lacks (ADR 37).
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -30,7 +30,7 @@ pub enum Value<'a> {
     Other,
 }
 
-/// The output of the compiler. Luau trusts what it loads, so nothing else makes one.
+/// Compiler output. Luau does not verify bytecode, so there is no other constructor.
 pub struct Bytecode(Vec<u8>);
 
 impl Bytecode {
@@ -42,7 +42,7 @@ impl Bytecode {
                 format!(":1: {len} bytes, and a script has {SOURCE_BYTES_MAX} at most").into()
             );
         }
-        // Two change with each run. The others are absent, and the compiler would inline them.
+        // KEYS and ARGV change per run. The others are absent, but would be inlined.
         let unknown = [c"KEYS", c"ARGV", c"bit32", c"buffer", c"vector", c"integer", c"typeof"];
         let unknown: Vec<_> =
             unknown.iter().map(|name| name.as_ptr()).chain([ptr::null()]).collect();
@@ -63,10 +63,10 @@ impl Bytecode {
 
 pub struct Stack<'a> {
     lua: *mut ffi::lua_State,
-    /// The values that the frame began with. They stay, so their strings live for `'a`.
+    /// The number of initial values. They are never popped, so their strings live for `'a`.
     arguments: At,
     top: At,
-    /// The frame has room up to here.
+    /// Reserved stack capacity.
     room: At,
     frame: PhantomData<&'a ()>,
 }
@@ -141,7 +141,7 @@ impl<'a> Stack<'a> {
         if let Value::Bytes(bytes) = self.argument(at) { Some(bytes) } else { None }
     }
 
-    /// [`Value::Table`] is a new one.
+    /// [`Value::Table`] pushes a new, empty table.
     #[inline]
     pub fn push(&mut self, value: Value<'_>) -> At {
         let (lua, at) = (self.lua, self.grow(1));
@@ -162,7 +162,7 @@ impl<'a> Stack<'a> {
         at
     }
 
-    /// A table with room for about so many elements and fields.
+    /// Pushes a table with these capacity hints.
     pub fn push_table(&mut self, elements: usize, fields: usize) -> At {
         let (at, bounded) = (self.grow(1), |count: usize| count.min(1 << 12) as c_int);
         // SAFETY: there is room for one value.
@@ -299,7 +299,7 @@ impl<'a> Stack<'a> {
         at as c_int
     }
 
-    /// A table that is about to take so many values from the top.
+    /// Checks that the table is writable, and accounts for `taken` values about to be popped.
     #[inline]
     fn writable(&mut self, at: At, taken: At) -> c_int {
         assert!(self.top >= self.arguments + taken);
@@ -309,7 +309,7 @@ impl<'a> Stack<'a> {
         at as c_int
     }
 
-    /// Counts values that are about to be pushed.
+    /// Reserves slots for `count` values about to be pushed.
     #[inline]
     fn grow(&mut self, count: At) -> At {
         const STEP: At = 16;

@@ -1,6 +1,7 @@
-//! One Luau state: its memory, its threads, and the ways from Lua into Rust.
+//! One Luau state: its memory, its threads, and the calls from Lua into Rust.
 //!
-//! Invariant: a Lua error is raised only by `enter` and `interrupt`, when they own nothing.
+//! Invariant: a Lua error is raised only by `enter` and `interrupt`, when they have nothing to
+//! drop.
 //!
 //! JUSTIFICATION: as in `stack.rs`.
 #![allow(unsafe_code)]
@@ -20,11 +21,11 @@ use crate::wording;
 /// A function of the libraries. It returns the number of its results.
 pub type Native = fn(&mut Frame<'_>) -> Result<At, Exit>;
 
-/// The other ways out of a [`Native`].
+/// Ways to leave a [`Native`] without returning results.
 pub enum Exit {
-    /// An error with this text behind its position.
+    /// Raises this text, prefixed with the source position.
     Error(String),
-    /// An error with the value at the top.
+    /// Raises the value on top of the stack.
     Raise,
     /// The function is called again when the script goes on.
     Pause,
@@ -37,7 +38,7 @@ impl<T: Into<String>> From<T> for Exit {
     }
 }
 
-/// Everything that a [`Native`] works with.
+/// The call context of a [`Native`].
 pub struct Frame<'a> {
     pub stack: Stack<'a>,
     pub session: &'a mut Session,
@@ -52,7 +53,7 @@ impl Frame<'_> {
         self.shared.used_bytes.get()
     }
 
-    /// Refuses so many bytes beside what the scripts have.
+    /// Fails if `bytes` more would exceed the script memory limit.
     pub fn check_room(&self, bytes: usize) -> Result<(), Exit> {
         match self.used_bytes().saturating_add(bytes) <= MEMORY_BYTES_MAX {
             true => Ok(()),
@@ -64,7 +65,7 @@ impl Frame<'_> {
         self.shared.spend(ticks);
     }
 
-    /// One step of a loop that a script can make long.
+    /// Checks for a stop and the memory limit. Call in every loop that a script can make long.
     pub fn tick(&mut self) -> Result<(), Exit> {
         if self.shared.is_due() && self.shared.ask(self.host, false) == Pace::Stop {
             return Err(Exit::Stop);
@@ -77,7 +78,7 @@ impl Frame<'_> {
 #[derive(Default)]
 struct Shared {
     used_bytes: Cell<usize>,
-    /// Lua code runs, with no Rust function above it: memory may be refused.
+    /// Lua code is running, not a native function, so allocations may fail.
     in_lua: Cell<bool>,
     ticks: Cell<i32>,
     is_stopped: Cell<bool>,
@@ -112,7 +113,7 @@ struct Running<'a> {
     host: &'a mut dyn Host,
 }
 
-/// A loaded script. It takes memory until it is given back.
+/// A loaded script. Uses memory until unloaded.
 pub struct Function(c_int);
 
 impl Function {
@@ -124,9 +125,9 @@ impl Function {
 /// A coroutine for one script at a time.
 pub struct Thread {
     coroutine: c_int,
-    /// KEYS and ARGV while it pauses.
+    /// KEYS and ARGV, saved while paused.
     words: Option<[c_int; 2]>,
-    /// Of the function, until it begins.
+    /// The argument count for the first resume.
     arguments: c_int,
 }
 
@@ -153,7 +154,7 @@ pub struct State {
     opener: Function,
 }
 
-// SAFETY: all that the pointers reach belongs to this value, and Luau keeps nothing by thread.
+// SAFETY: this value owns all pointees, and Luau has no thread-local state.
 unsafe impl Send for State {}
 
 impl State {
@@ -285,7 +286,7 @@ impl State {
                 unsafe { ffi::lua_rawgeti_(lua, ffi::LUA_REGISTRYINDEX, kept) };
                 self.release(kept);
             }
-            // SAFETY: they are there.
+            // SAFETY: both values were just pushed.
             unsafe { self.set_words() };
         }
         let has_returned = session.unwritten.is_some();
@@ -455,7 +456,7 @@ unsafe extern "C-unwind" fn interrupt(lua: *mut ffi::lua_State, collector_state:
     }
 }
 
-/// Leaves a script for good. Where it cannot pause, errors are raised until it can.
+/// Aborts a script. Where it cannot yield, errors are raised until it can.
 unsafe fn stop(lua: *mut ffi::lua_State, shared: &Shared, can_pause: bool) -> c_int {
     shared.is_stopped.set(true);
     shared.ticks.set(0);
@@ -520,7 +521,7 @@ unsafe extern "C" fn print_number(buffer: *mut c_char, number: f64) -> *mut c_ch
     wording::with_number(number, 14, |text| unsafe { print(buffer, text) })
 }
 
-/// Luau's own lies in the same object file, which must not be linked.
+/// Luau's version shares an object file with `luai_num2str`, which must not be linked.
 #[unsafe(export_name = "_Z12luai_int2strPcl")]
 unsafe extern "C" fn print_integer(buffer: *mut c_char, integer: i64) -> *mut c_char {
     // SAFETY: Luau's buffer has room for any integer.

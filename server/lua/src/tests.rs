@@ -5,7 +5,7 @@ use engine::reply::{Protocol, Reply};
 
 use crate::{Bytecode, Callee, Host, Pace, Run, Sandbox, sha_of};
 
-/// Pauses wherever it can, echoes commands, and stops after a number of questions.
+/// Pauses wherever it can, echoes commands, and stops after a number of polls.
 struct Impatient {
     questions_left: usize,
     has_paused: bool,

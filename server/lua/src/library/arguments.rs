@@ -37,7 +37,6 @@ impl<'a> Frame<'a> {
         Ok(bytes)
     }
 
-    /// Appends to a string that is being made.
     pub fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Exit> {
         self.check_room(out.len() + bytes.len())?;
         self.spend((bytes.len() / BYTES_PER_TICK) as i32);

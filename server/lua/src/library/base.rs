@@ -26,7 +26,7 @@ fn clock(frame: &mut Frame<'_>) -> Results {
     frame.give(Value::Number(seconds))
 }
 
-/// The collector serves all scripts of a core: one script does not steer it.
+/// All scripts of a core share the collector, so a script may not control it.
 fn collectgarbage(frame: &mut Frame<'_>) -> Results {
     frame.give(match frame.stack.argument(1) {
         Value::Bytes(b"count") => Value::Number(frame.used_bytes() as f64 / 1024.0),
@@ -83,7 +83,7 @@ fn seeded(seed: u32) -> u64 {
     u64::from(seed) << 16 | 0x330E
 }
 
-/// In steps, so that the host can stop a script that asks for a gigabyte.
+/// Works in chunks, so that the host can stop a script that asks for a gigabyte.
 fn rep(frame: &mut Frame<'_>) -> Results {
     const STEP_BYTES: usize = 1 << 20;
     let (piece, count) = (frame.bytes(1)?, frame.number(2)? as usize);

@@ -19,7 +19,7 @@ pub static FUNCTIONS: Functions = &[
     (c"tohex", tohex),
 ];
 
-/// The sum has the rounded number in its lowest bits.
+/// Adding 2^52 + 2^51 leaves the rounded integer in the low mantissa bits.
 fn bits(frame: &Frame<'_>, at: At) -> Result<u32, Exit> {
     Ok((frame.number(at)? + (3u64 << 51) as f64).to_bits() as u32)
 }

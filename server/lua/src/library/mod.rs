@@ -1,4 +1,4 @@
-//! The functions that scripts find. `prelude.lua` puts them in place and locks everything.
+//! The libraries available to scripts. `prelude.lua` installs them and makes them read-only.
 
 mod arguments;
 mod base;

@@ -22,7 +22,7 @@ pub static FUNCTIONS: Functions = &[
     (c"sha1hex", sha1hex),
     (c"set_repl", set_repl),
     (c"acl_check_cmd", acl_check_cmd),
-    // Effects are always what is replicated.
+    // A no-op: effects replication is always on.
     (c"replicate_commands", |frame| frame.give(Value::Boolean(true))),
     // As in Redis outside its debugger.
     (c"breakpoint", |frame| frame.give(Value::Boolean(false))),
@@ -39,7 +39,7 @@ pub fn sha_of(bytes: &[u8]) -> Sha {
     })
 }
 
-/// An error in the form that the errors of commands have.
+/// Raises an error table like that of a failed command.
 fn raise(frame: &mut Frame<'_>, text: &str) -> Exit {
     push_wrapped(&mut frame.stack, c"err", Value::Bytes(format!("ERR {text}").as_bytes()));
     Exit::Raise
@@ -171,7 +171,7 @@ fn sha1hex(frame: &mut Frame<'_>) -> Results {
     frame.give(Value::Bytes(&sha))
 }
 
-/// Checked as in Redis. Every write is logged and replicated whatever it says.
+/// Validates as Redis does, but has no effect: every write is logged and replicated.
 fn set_repl(frame: &mut Frame<'_>) -> Results {
     match (frame.stack.arguments(), frame.stack.to_number(1).unwrap_or(0.0) as i64) {
         (1, 0..=3) => Ok(0),

@@ -27,7 +27,7 @@ impl<'a> Format<'a> {
         Ok(Format { rest: frame.bytes(1)?, is_big_endian: false, alignment: 1 })
     }
 
-    /// The next field, behind `offset` bytes.
+    /// The next field, after `offset` bytes.
     fn next(&mut self, frame: &mut Frame<'_>, offset: usize) -> Result<Option<Field>, Exit> {
         while let Some(&letter) = self.rest.split_off_first().filter(|letter| **letter != 0) {
             frame.tick()?;
@@ -151,7 +151,7 @@ fn unpack(frame: &mut Frame<'_>) -> Results {
     Ok(frame.stack.push(Value::Number(offset as f64 + 1.0)) - frame.stack.arguments())
 }
 
-/// The last result is the length of a `c0`, and no result itself.
+/// Pops the previous result, which is the length for `c0`.
 fn take_size(frame: &mut Frame<'_>) -> Result<usize, Exit> {
     let top = frame.stack.top();
     match frame.stack.get(top) {
