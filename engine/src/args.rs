@@ -3,14 +3,14 @@
 use crate::shared::SharedBytes;
 use crate::table::alloc_size;
 
-/// Where one argument lies in the buffer.
+/// The position of one argument in the buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ArgRange {
     pub start: u32,
     pub len: u32,
 }
 
-/// A command's words, the name first. `Copy`: an argument borrows the buffer, not the `Args`.
+/// A command's arguments, starting with its name. An argument borrows the buffer, not the `Args`.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     buffer: &'a [u8],
@@ -22,7 +22,7 @@ impl<'a> Args<'a> {
         Args { buffer, ranges }
     }
 
-    /// Number of words, the name included.
+    /// The number of arguments, including the command name.
     pub fn len(&self) -> usize {
         self.ranges.len()
     }
@@ -31,8 +31,7 @@ impl<'a> Args<'a> {
         self.ranges.is_empty()
     }
 
-    /// The word at `index`. The command's arity has been checked, so a missing one is our own
-    /// fault.
+    /// Panics if `index` is out of range: callers rely on the arity check.
     pub fn at(&self, index: usize) -> &'a [u8] {
         let ArgRange { start, len } = self.ranges[index];
         &self.buffer[start as usize..start as usize + len as usize]
@@ -42,12 +41,12 @@ impl<'a> Args<'a> {
         (index < self.ranges.len()).then(|| self.at(index))
     }
 
-    /// Whether the word at `index` is `word` (ASCII, any case).
+    /// Whether argument `index` equals `word`, ignoring ASCII case.
     pub fn is(&self, index: usize, word: &str) -> bool {
         self.at(index).eq_ignore_ascii_case(word.as_bytes())
     }
 
-    /// From the first byte of the first word to the last byte of the last one.
+    /// Bytes from the start of the first argument to the end of the last.
     pub fn span_bytes(&self) -> usize {
         match (self.ranges.first(), self.ranges.last()) {
             (Some(first), Some(last)) => {
@@ -57,7 +56,6 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// All words from `index` on.
     pub fn iter_from(self, index: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         let buffer = self.buffer;
         self.ranges[index.min(self.ranges.len())..]
@@ -65,8 +63,7 @@ impl<'a> Args<'a> {
             .map(move |r| &buffer[r.start as usize..(r.start + r.len) as usize])
     }
 
-    /// Where the words lie in their buffer, from the first byte of the first to the last of the
-    /// last. Words follow each other in the order in which they were received.
+    /// The buffer range that covers all arguments, which are stored in order.
     fn span(&self) -> (u32, u32) {
         match (self.ranges.first(), self.ranges.last()) {
             (Some(first), Some(last)) => (first.start, last.start + last.len),
@@ -74,18 +71,18 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// The first `count` words.
+    /// The first `count` arguments.
     pub fn head(self, count: usize) -> Args<'a> {
         Args { buffer: self.buffer, ranges: &self.ranges[..count] }
     }
 
-    /// The words from `index` on as a command of their own.
+    /// The arguments from `index` on.
     pub fn tail(self, index: usize) -> Args<'a> {
         Args { buffer: self.buffer, ranges: &self.ranges[index.min(self.ranges.len())..] }
     }
 }
 
-/// A command's words with a buffer of their own: queued, parked or sent to another core.
+/// Arguments that own their buffer, for a command that is queued, parked or forwarded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OwnedArgs {
     buffer: Vec<u8>,
@@ -126,7 +123,6 @@ impl OwnedArgs {
         Args { buffer: &self.buffer, ranges: &self.ranges }
     }
 
-    /// What it has allocated.
     pub fn memory_bytes(&self) -> usize {
         alloc_size(self.buffer.capacity())
             + alloc_size(self.ranges.capacity() * size_of::<ArgRange>())
@@ -137,7 +133,7 @@ impl OwnedArgs {
     }
 }
 
-/// Many commands' words in one buffer: what one core sends another in a turn.
+/// The commands that one core forwards to another in a turn, in one buffer.
 #[derive(Debug, Default)]
 pub struct ArgsBatch {
     buffer: Vec<u8>,
@@ -147,7 +143,7 @@ pub struct ArgsBatch {
 }
 
 impl ArgsBatch {
-    /// A batch of one command, number 0, that stays in the block in which it was received.
+    /// A batch of one command, number 0, that shares the receive buffer instead of copying.
     pub fn take_over(args: Args<'_>, received: &SharedBytes) -> Option<ArgsBatch> {
         let (first, end) = args.span();
         let shared = received.take_over(&args.buffer[first as usize..end as usize])?;
@@ -159,9 +155,8 @@ impl ArgsBatch {
         self.shared.as_ref()
     }
 
-    /// Adds a command; [`ArgsBatch::get`] gives it back for the number returned and the number
-    /// that the next `push` returns. The stretch of the buffer that holds the words is copied
-    /// whole, with what separates them.
+    /// Adds a command and returns its number for [`ArgsBatch::get`]. The arguments are copied as
+    /// one span, including the separators.
     pub fn push(&mut self, args: Args<'_>) -> u32 {
         let (first, end) = args.span();
         let base = self.buffer.len() as u32;
@@ -173,7 +168,7 @@ impl ArgsBatch {
         number
     }
 
-    /// The command whose `push` returned `number`, of so many words.
+    /// The command whose `push` returned `number`. `words` is its argument count.
     pub fn get(&self, number: u32, words: u32) -> Args<'_> {
         let buffer = self.shared.as_deref().unwrap_or(&self.buffer);
         Args::new(buffer, &self.ranges[number as usize..(number + words) as usize])

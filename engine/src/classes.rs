@@ -20,7 +20,7 @@ impl Classes {
     pub const EXPIRED: Classes = Classes(1 << 6);
     pub const EVICTED: Classes = Classes(1 << 7);
     pub const STREAM: Classes = Classes(1 << 8);
-    /// `A`: those above, and that of modules.
+    /// `A`: all classes above, plus module events.
     const USUAL: Classes = Classes((1 << 10) - 1);
     pub const NEW: Classes = Classes(1 << 10);
     pub const OVERWRITTEN: Classes = Classes(1 << 11);

@@ -1,5 +1,5 @@
-//! The counts of a checkpoint, known when it begins: the file's header carries them, a loader makes
-//! room by it and checks itself against it at the end.
+//! A checkpoint's key counts, stored in its header. The loader uses them to presize tables and to
+//! verify the result.
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::put_varint;

@@ -1,5 +1,5 @@
-//! A shard's part in an export: the walk of a checkpoint, whose blocks a client fetches
-//! (`docs/adr/0040`). A shard has one walk at a time, so exports and checkpoints take turns.
+//! Exports a shard as checkpoint blocks that a client fetches (`docs/adr/0040`). A shard has only
+//! one walker, so exports and checkpoints exclude each other.
 
 use super::{Contents, Progress, Walker};
 use crate::keyspace::Shard;
@@ -11,7 +11,7 @@ use crate::value::limits::EncodingLimits;
 
 #[derive(Default)]
 pub struct Export {
-    /// `None` while it only keeps new checkpoints away.
+    /// `None` for a reservation, which only blocks new checkpoints.
     id: Option<i64>,
     used_at_ms: i64,
     read_count: i64,
@@ -20,7 +20,6 @@ pub struct Export {
     sent_bytes: usize,
 }
 
-/// The result of one read.
 pub enum Fetched<'a> {
     /// A part of a block, possibly empty. The next read continues it.
     Part(&'a [u8]),
@@ -30,7 +29,7 @@ pub enum Fetched<'a> {
 }
 
 impl Shard {
-    /// Whether an export has the shard's walk, or waits for it.
+    /// Whether an export is running or reserved.
     pub fn has_export(&self) -> bool {
         self.export.is_some()
     }
@@ -39,12 +38,12 @@ impl Shard {
         self.export_id().is_some()
     }
 
-    /// Keeps new checkpoints away for a moment, so that all shards come to be without one.
+    /// Briefly blocks new checkpoints, until no shard has one in progress.
     pub(crate) fn reserve_export(&mut self, now_ms: i64) {
         self.export = Some(Box::new(Export { used_at_ms: now_ms, ..Export::default() }));
     }
 
-    /// The export holds the open entry too. The caller's reply waits until that is released.
+    /// The export includes the open log entry, so the reply waits until that entry is durable.
     pub(crate) fn begin_export(&mut self, id: i64, now_ms: i64) -> Contents {
         assert!(self.walker.is_none(), "a shard has one walk at a time");
         self.observe_all();
@@ -80,7 +79,7 @@ impl Shard {
         Some(if is_last { Fetched::Block(part) } else { Fetched::Part(part) })
     }
 
-    /// Gives up an export whose client is gone, or is much slower than the writers.
+    /// Aborts an export whose client is gone, or is much slower than the writers.
     pub fn end_stalled_export(&mut self, now_ms: i64, limits: &EncodingLimits) {
         let Some(export) = &self.export else { return };
         let idle_ms = now_ms.abs_diff(export.used_at_ms);

@@ -1,5 +1,5 @@
-//! Blocks become a shard. Must never panic, whatever the blocks hold: they come from a disk or
-//! from another node.
+//! Loads a shard from checkpoint blocks. Must never panic on corrupt input, since the blocks come
+//! from disk or from another node.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +18,11 @@ use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{Probe, Table};
 use crate::value::limits::EncodingLimits;
 
-/// Why blocks do not make a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadError {
-    /// A record cannot be read; the offset is its block's, within all blocks.
+    /// A record cannot be decoded. `block_offset` counts from the start of the first block.
     Decode { block_offset: u64, error: DecodeError },
-    /// A record does not fit those before it.
+    /// A record is inconsistent with earlier records.
     Wrong { offset: u64, what: &'static str },
     /// The blocks ended too early.
     Incomplete { what: &'static str },
@@ -45,7 +44,7 @@ impl std::fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// A large value whose end has not come.
+/// A large value whose end record has not been read yet.
 pub(super) struct Unfinished {
     pub db: u16,
     pub key: Box<[u8]>,
@@ -53,7 +52,7 @@ pub(super) struct Unfinished {
     pub parts: Parts,
 }
 
-/// A whole value on its way into its table.
+/// A decoded record waiting for batched insertion.
 struct Arrived<'a> {
     offset: usize,
     hash: u64,
@@ -62,19 +61,19 @@ struct Arrived<'a> {
     content: &'a [u8],
 }
 
-/// Makes a shard of blocks, given in order.
+/// Builds a shard from blocks, which must be given in order.
 pub struct Loader {
     shard: Box<Shard>,
-    /// Shards of the node: a key says which one it belongs to.
+    /// Used to check that each key belongs to this shard.
     shard_count: usize,
     hasher: Hasher64,
     limits: EncodingLimits,
     contents: Contents,
     unfinished: BTreeMap<u64, Unfinished>,
-    /// Elements that room may still be made for ahead of time, whatever values claim to hold: all
-    /// together have no more than the bytes allow.
+    /// Elements that may still be preallocated. Bounded by the checkpoint's size, so that corrupt
+    /// counts cannot exhaust memory.
     room_left: usize,
-    /// Bytes of the blocks before.
+    /// Total size of the blocks loaded so far.
     offset: u64,
 }
 
@@ -109,7 +108,6 @@ impl Loader {
         }
     }
 
-    /// Takes in the next block.
     pub fn load(&mut self, block: &[u8]) -> Result<(), LoadError> {
         let mut reader = Reader::new(block);
         let mut arrived: SmallVec<[Arrived<'_>; PREFETCHED_KEYS_MAX]> = SmallVec::new();
@@ -151,7 +149,7 @@ impl Loader {
         Ok(())
     }
 
-    /// The shard, once all blocks were taken in: as it was after `index`.
+    /// Returns the shard as of log index `index`. Call after the last block.
     pub fn finish(mut self, index: u64) -> Result<Box<Shard>, LoadError> {
         if !self.unfinished.is_empty() {
             return Err(LoadError::Incomplete { what: "incomplete value" });
@@ -191,7 +189,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Puts in what has arrived, together, so that the waits for memory overlap.
+    /// Inserts the batch with prefetching, so that cache misses overlap.
     fn put_arrived(
         &mut self,
         arrived: &mut SmallVec<[Arrived<'_>; PREFETCHED_KEYS_MAX]>,

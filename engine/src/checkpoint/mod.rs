@@ -1,9 +1,9 @@
-//! Checkpoints: a shard as it was after one index, written in slices while the shard goes on
-//! changing, and a shard made of what was written. `FORMAT.md` has the bytes.
+//! Checkpoints: snapshots of a shard at one log index, written incrementally while the shard keeps
+//! changing. `FORMAT.md` has the format.
 //!
-//! Call order: [`Shard::begin_checkpoint`] between two entries; [`Shard::walk_checkpoint`] and
-//! [`Shard::take_checkpoint_block`] until done and empty; [`Shard::finish_checkpoint`]. The
-//! shard's box may move to other cores meanwhile and takes the walk along.
+//! Call order: [`Shard::begin_checkpoint`] between two log entries; [`Shard::walk_checkpoint`] and
+//! [`Shard::take_checkpoint_block`] until done and empty; [`Shard::finish_checkpoint`]. The walk
+//! (iteration) state lives in the shard, which may move between cores meanwhile.
 //!
 //! - [`walker`]: the walk; [`text`]: long strings in it; [`output`]: records become blocks.
 //! - [`record`], [`contents`]: the format. [`load`], [`parts`]: reading it back.
@@ -35,14 +35,14 @@ use crate::keyspace::entry::{Value, ValueRef};
 use crate::value::limits::EncodingLimits;
 
 impl Shard {
-    /// Begins a checkpoint of the shard as it is after its last closed entry, whose index it
-    /// returns, with what the checkpoint will hold. One is under way at a time.
+    /// Begins a checkpoint as of the last closed log entry. Returns its index and the key counts.
     ///
-    /// What the walk writes may only be used once that index is released: until then the entry,
-    /// or one before it, may still be voided.
+    /// The output may be used only once that index is released (durable and final): until then the
+    /// entry, or an earlier one, may still be voided.
     ///
     /// # Panics
-    /// When one is under way, or the shard was changed since its last entry was closed.
+    ///
+    /// If a checkpoint is in progress, or the shard has changed since its last entry was closed.
     pub fn begin_checkpoint(&mut self) -> (u64, Contents) {
         assert!(self.walker.is_none(), "one checkpoint of a shard is under way at a time");
         assert!(self.effects.is_empty(), "a checkpoint begins between two entries");
@@ -53,17 +53,17 @@ impl Shard {
         begun
     }
 
-    /// Index of the checkpoint under way.
+    /// The log index of the checkpoint in progress.
     pub fn checkpoint_under_way(&self) -> Option<u64> {
         self.walker.as_ref().map(|walker| walker.index())
     }
 
-    /// Keys that the checkpoint under way has taken so far.
+    /// Keys that the current checkpoint has visited.
     pub fn checkpoint_keys_taken(&self) -> Option<u64> {
         self.walker.as_ref().map(|walker| walker.keys_taken())
     }
 
-    /// Goes on with the checkpoint under way, for about so many bytes of work.
+    /// Advances the checkpoint by about `budget_bytes` of work.
     pub fn walk_checkpoint(&mut self, limits: &EncodingLimits, budget_bytes: usize) -> Progress {
         let Some(mut walker) = self.walker.take() else { return Progress::Done };
         let mut left = Vec::new();
@@ -73,24 +73,22 @@ impl Shard {
         progress
     }
 
-    /// Bytes of work that changes have done for the checkpoint under way, outside its slices, since
-    /// this was last asked.
+    /// Bytes of checkpoint work that writes have forced outside slices since the last call.
     pub fn take_checkpoint_forced_bytes(&mut self) -> usize {
         self.walker.as_mut().map_or(0, |walker| walker.take_forced_bytes())
     }
 
-    /// The next block of the checkpoint under way, if one is whole.
+    /// Takes the next complete block.
     pub fn take_checkpoint_block(&mut self) -> Option<Vec<u8>> {
         self.walker.as_mut()?.output().take()
     }
 
-    /// Bytes of the checkpoint under way that wait to be taken.
+    /// Bytes of buffered checkpoint output.
     pub fn checkpoint_waiting_bytes(&mut self) -> usize {
         self.walker.as_mut().map_or(0, |walker| walker.output().waiting_bytes())
     }
 
-    /// Ends the checkpoint under way, done or not. Returns whether it was: every key that it was
-    /// to hold was written and every block taken.
+    /// Ends or aborts the checkpoint. Returns true if all keys were written and all blocks taken.
     pub fn finish_checkpoint(&mut self, limits: &EncodingLimits) -> bool {
         let Some(mut walker) = self.walker.take() else { return false };
         if self.is_exporting() {
@@ -102,9 +100,9 @@ impl Shard {
         whole
     }
 
-    // The mutators' side.
+    // Hooks for the mutators.
 
-    /// Before part of a string is overwritten in place.
+    /// Call before part of a string is overwritten in place.
     pub(crate) fn before_patch(&mut self, db: u16, hash: u64, key: &[u8], range: Range<usize>) {
         self.before_change(db, hash, key);
         let Some(walker) = &mut self.walker else { return };
@@ -114,14 +112,14 @@ impl Shard {
         }
     }
 
-    /// A key that was taken out is about to be put in under another name.
+    /// Call before reinserting a removed key under a new name.
     pub(crate) fn renamed(&mut self, db: u16, from: &[u8], to: &[u8]) {
         if let Some(walker) = &mut self.walker {
             walker.rename(&self.databases[usize::from(db)], from, to);
         }
     }
 
-    /// A value that was taken out goes to another database or shard.
+    /// Call before a removed value moves to another database or shard.
     pub(crate) fn settle(
         &mut self,
         db: u16,

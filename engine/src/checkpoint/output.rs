@@ -1,5 +1,5 @@
-//! Records become blocks, which wait to be taken. What waits is bounded by the walk, which stops;
-//! what changes force out goes beyond.
+//! Buffers records as blocks. The walker pauses when the buffer is full, but records forced out by
+//! writes may exceed the limit.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ impl Output {
         bytes
     }
 
-    /// Makes a block of what there is.
+    /// Closes the current block.
     pub fn seal(&mut self) {
         if !self.open.is_empty() {
             self.ready_bytes += self.open.len();
@@ -43,7 +43,7 @@ impl Output {
         self.ready_bytes + self.open.len()
     }
 
-    /// The oldest whole block.
+    /// Takes the oldest complete block.
     pub fn take(&mut self) -> Option<Vec<u8>> {
         let block = self.ready.pop_front()?;
         self.ready_bytes -= block.len();

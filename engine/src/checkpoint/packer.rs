@@ -1,4 +1,4 @@
-//! Keys dealt out to the checkpoints of any number of shards, for a new data directory or a split.
+//! Distributes keys over the checkpoints of any number of shards, for a new directory or a split.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ pub struct Packer {
     pub shards: Vec<(Contents, Output)>,
     /// Keys of other shards are left out.
     wanted: Range<usize>,
-    /// The id of the last value in pieces.
+    /// The id of the last multi-piece value.
     last_id: u64,
     scratch: Vec<u8>,
 }
@@ -39,7 +39,7 @@ impl Packer {
         Packer { wanted, ..Packer::new(shard_count, 0) }
     }
 
-    /// The contents of each shard, if these shards were added.
+    /// The key counts that each target shard would get from the shards in `from`.
     pub fn foresee<'s>(shard_count: usize, from: impl Iterator<Item = &'s Shard>) -> Vec<Contents> {
         let mut packer = Packer::new(shard_count, 0);
         for (db, entry) in from.flat_map(Shard::entries) {
@@ -64,13 +64,13 @@ impl Packer {
         self.shards[place].1.put(|out| record::put_whole(out, kind, head, &self.scratch));
     }
 
-    /// All its keys and system records.
+    /// Adds all keys and system records of `shard`.
     pub fn add_shard(&mut self, shard: &mut Shard) {
         let Ok(()) = self.stream_shard(shard, |_| Ok::<_, Infallible>(()));
     }
 
-    /// The same, and `drain` may take the blocks as they come. After its error the shard is still
-    /// in its walk.
+    /// Like `add_shard`, but `drain` may take blocks as they fill. If `drain` fails, the shard's
+    /// checkpoint is left in progress.
     pub fn stream_shard<E>(
         &mut self,
         shard: &mut Shard,
@@ -97,7 +97,7 @@ impl Packer {
         Ok(())
     }
 
-    /// `open`: the new shard and id of each value in pieces, by its id so far.
+    /// `open` maps the old id of each multi-piece value to its new shard and id.
     fn add_record(&mut self, record: Record<'_>, open: &mut BTreeMap<u64, (usize, u64)>) {
         let (place, id) = match record {
             Record::Whole { head, .. } => (self.count(head), 0),

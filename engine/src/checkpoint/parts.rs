@@ -1,4 +1,4 @@
-//! A value put together again from its pieces.
+//! Reassembles a large value from its pieces.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::value::list::End;
 use crate::value::zset::Gathered;
 use crate::value::{ExpiringHash, Hash, List, Set, Stream};
 
-/// A value of which pieces are missing.
+/// A partially loaded value.
 pub struct Parts {
     /// Elements still to come.
     left: u64,
@@ -22,7 +22,7 @@ pub struct Parts {
 }
 
 enum Partial {
-    /// Its bytes, zeros where pieces are missing. Pieces that overlap leave others missing.
+    /// A string, with zeros where pieces are missing. Overlapping pieces would leave gaps.
     Text {
         bytes: Text,
         pieces: BTreeMap<u64, u64>,
@@ -42,7 +42,6 @@ enum Partial {
     },
 }
 
-/// Why pieces do not make a value.
 #[derive(Debug)]
 pub enum PartsError {
     Malformed(DecodeError),
@@ -56,7 +55,7 @@ impl From<DecodeError> for PartsError {
 }
 
 impl Parts {
-    /// Of a value of so many elements, of a string bytes. Room is made ahead of time for `room`.
+    /// `total` counts elements, or bytes for a string. `room` is the capacity to preallocate.
     pub fn begin(
         kind: u8,
         total: u64,
@@ -83,7 +82,6 @@ impl Parts {
         Ok(Parts { left: total, value })
     }
 
-    /// Takes in a piece.
     pub fn add(
         &mut self,
         ordinal: u64,
@@ -150,9 +148,9 @@ const TOO_MANY: PartsError = PartsError::Wrong("a value has more elements than d
 const TWICE: PartsError = PartsError::Wrong("duplicate element or fragment");
 const TRAILING: PartsError = PartsError::Wrong("a piece has more bytes than elements");
 
-/// What takes elements in any order.
+/// A collection that accepts elements in any order.
 trait Elements {
-    /// Reads an element and asks for what adding it will touch.
+    /// Reads an element and prefetches the memory for inserting it.
     fn prefetch(&self, reader: &mut Reader<'_>) -> Result<(), DecodeError>;
 
     /// Reads an element and adds it; false if it is there already.
@@ -215,7 +213,7 @@ impl Elements for Gathered {
     }
 }
 
-/// Adds elements some at a time, so that the waits for memory overlap.
+/// Adds elements in batches, so that cache misses overlap.
 fn add_all(
     to: &mut impl Elements,
     elements: u64,
@@ -253,7 +251,7 @@ fn push_all(
     if reader.is_empty() { Ok(()) } else { Err(TRAILING) }
 }
 
-/// Pieces that neither overlap nor exceed the total leave no gap once nothing is left.
+/// Rejects overlapping and out-of-range pieces, so reaching the total implies no gaps.
 fn add_text(
     bytes: &mut Text,
     pieces: &mut BTreeMap<u64, u64>,

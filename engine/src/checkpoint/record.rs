@@ -1,4 +1,4 @@
-//! The records of `FORMAT.md`, written and read.
+//! Encodes and decodes the records of `FORMAT.md`.
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::{put_bytes, put_varint};
@@ -12,7 +12,7 @@ const SYSTEM: u8 = 11;
 const REVISION: u8 = 12;
 const EXPIRES: u8 = 0x80;
 
-/// What every record of a key begins with.
+/// The common prefix of key records.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Head<'a> {
     pub db: u16,
@@ -73,7 +73,6 @@ pub fn put_revision(out: &mut Vec<u8>, revision: u64) {
     put_varint(out, revision);
 }
 
-/// Reads the next record.
 pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeError> {
     let offset = reader.offset();
     let byte = reader.u8()?;

@@ -1,5 +1,5 @@
-//! Random commands between the slices of a checkpoint: what is loaded must be what was there when
-//! it began, and with the effects since then what is there now.
+//! Runs random commands between checkpoint slices. The loaded shard must equal the initial state,
+//! and equal the current state after replaying the later effects.
 
 use std::fmt::Write as _;
 
@@ -61,7 +61,7 @@ impl World {
         self.rng.below(bound)
     }
 
-    /// Runs a command of words between spaces and closes the entries it made.
+    /// Runs a space-separated command and closes its log entries.
     fn run(&mut self, db: u16, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let args = OwnedArgs::from_words(words.iter().map(|word| word.as_bytes()));
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// What a shard holds, as if the others held nothing.
+    /// The state of one shard, ignoring the others.
     fn state(&mut self) -> State {
         state_of(&mut self.shards)
     }
@@ -107,7 +107,7 @@ impl World {
         format!("k{}", self.below(keys))
     }
 
-    /// Elements for one collection command, each after what `before` gives.
+    /// Elements for one collection command, each prefixed according to `before`.
     fn elements(&mut self, before: &str, spread: u64) -> String {
         let count = if self.below(8) == 0 { self.below(40) + 1 } else { self.below(3) + 1 };
         let mut line = String::new();
@@ -230,8 +230,7 @@ impl World {
         }
     }
 
-    /// Flushing as often as it is drawn would leave little to test; a few commands are errors
-    /// where the key is absent.
+    /// Skips most flushes and some swaps, which would leave little data to test.
     fn skips(&mut self, line: &str) -> bool {
         let rare = line.starts_with("FLUSH") && self.below(6) != 0;
         rare || line.starts_with("SWAPDB") && self.below(2) != 0
@@ -418,7 +417,7 @@ fn whatever_is_read_nothing_panics_and_what_is_missing_is_noticed() {
             1 => damaged[block][at] ^= 1 << rng.below(8),
             _ => damaged[block][at] = 255,
         }
-        // Checksums notice it; here it must only be harmless.
+        // Checksums detect corruption. The loader only has to avoid panicking.
         let _ = try_load(&world, &contents, &damaged);
     }
 }
@@ -444,7 +443,7 @@ fn records_are_as_the_format_says() {
     assert!(Contents::decode(b"\x01\x05\0").is_err(), "too short");
 }
 
-/// A world whose shard has so many strings of `len` bytes, and a checkpoint that has begun.
+/// A shard of `keys` strings of `len` bytes, with a checkpoint in progress.
 fn begun(keys: usize, len: usize) -> World {
     let mut world = World::new(1, 3);
     let text = "x".repeat(len);
@@ -460,7 +459,7 @@ fn the_walk_stops_while_its_blocks_wait_and_a_change_forces_out_its_own_key() {
     let limits = world.settings.encoding;
     assert_eq!(world.shard().walk_checkpoint(&limits, usize::MAX), Progress::Full);
     let waiting = world.shard().checkpoint_waiting_bytes();
-    // A chunk of the table is looked at as a whole.
+    // A table chunk is always visited in full.
     let chunk = 14 * (CHECKPOINT_WHOLE_BYTES_MAX + 20);
     let most = CHECKPOINT_WAITING_BYTES_MAX + chunk;
     assert!((CHECKPOINT_WAITING_BYTES_MAX..most).contains(&waiting), "{waiting} bytes wait");
@@ -469,7 +468,7 @@ fn the_walk_stops_while_its_blocks_wait_and_a_change_forces_out_its_own_key() {
     let block = world.shard().take_checkpoint_block().expect("some wait");
     let most = CHECKPOINT_BLOCK_BYTES + CHECKPOINT_WHOLE_BYTES_MAX + 20;
     assert!((CHECKPOINT_BLOCK_BYTES..most).contains(&block.len()), "{} bytes", block.len());
-    // Keys that the walk has not come to: the table is what it was, so none is split.
+    // Unvisited keys. The table does not grow, so no segment splits.
     let mut forced = 0;
     for n in 0..400 {
         let before = world.shard().checkpoint_waiting_bytes();

@@ -9,9 +9,9 @@ use crate::value::walk::Piece;
 #[derive(Debug)]
 pub struct TextWalk {
     len: usize,
-    /// A bit for each piece that was given or copied.
+    /// One bit per piece already emitted or copied.
     done: Vec<u64>,
-    /// No piece before this one is left.
+    /// All pieces before this one are done.
     next: usize,
     copied: Vec<Piece>,
 }
@@ -34,7 +34,6 @@ impl TextWalk {
         }
     }
 
-    /// The next piece, `None` when all were given.
     pub fn next_piece(&mut self, text: &[u8]) -> Option<Piece> {
         if let Some(piece) = self.copied.pop() {
             return Some(piece);
@@ -48,7 +47,7 @@ impl TextWalk {
         None
     }
 
-    /// A piece that was not given yet.
+    /// Copies a piece and marks it done. `None` if it already was.
     fn give(&mut self, text: &[u8], piece: usize) -> Option<Piece> {
         let (word, bit) = (&mut self.done[piece / 64], 1 << (piece % 64));
         if *word & bit != 0 {

@@ -1,13 +1,12 @@
-//! The walk over one shard as it was at one index, while the shard goes on changing. Lives in the
-//! shard, so on its core; it never holds up a turn for more than a slice.
+//! Iterates over a snapshot of a shard, in bounded slices, while the shard keeps changing.
 //!
-//! Every key is taken once: when the walk comes to it, or before the first change of it or of the
-//! layout of its segment (`table/walk.rs`). A small value is written whole when it is taken. A
-//! large one is only announced; from then on it keeps for itself what changes take away
-//! (`value/walk.rs`, `text.rs`) and is written in pieces.
+//! Every key is taken (visited) once: when the walk reaches it, or before the first change to the
+//! key or to its table segment's layout (`table/walk.rs`). A small value is written at once. A
+//! large value is only announced by a begin record; it then copies on write (`value/walk.rs`,
+//! `text.rs`) and is written in pieces. A database's *origin* is its number when the walk began.
 //!
-//! Invariant: a key is in `walks` exactly while its large value is announced, not yet written, and
-//! lies in the database of that origin under that key.
+//! Invariant: a key is in `walks` exactly while its large value is announced, not fully written,
+//! and stored under that key in the database of that origin.
 
 use std::collections::BTreeMap;
 
@@ -23,19 +22,18 @@ use crate::system::Records;
 use crate::value::limits::EncodingLimits;
 use crate::value::walk::Piece;
 
-/// What a key, and what a segment of the table, counts in a slice's budget of bytes: walking
-/// small keys costs as much as their lookups.
+/// Fixed budget cost per key and per table segment: for small keys, lookups dominate.
 const KEY_WORK_BYTES: usize = 64;
 const SEGMENT_WORK_BYTES: usize = 64;
 
 /// How a slice ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Its budget is used up.
+    /// The budget is used up.
     More,
-    /// Too many blocks wait: take them first.
+    /// The output buffer is full: take blocks first.
     Full,
-    /// Everything is written; only blocks to take are left.
+    /// Everything is written, but blocks may remain buffered.
     Done,
 }
 
@@ -43,9 +41,9 @@ pub enum Progress {
 #[derive(Debug)]
 struct ValueWalk {
     id: u64,
-    /// Elements not yet given.
+    /// Elements not yet written.
     left: u64,
-    /// Of a string.
+    /// Set for a string.
     text: Option<TextWalk>,
 }
 
@@ -57,33 +55,33 @@ pub struct Walker {
     output: Output,
     /// The system records, and the position of the next, until all are written.
     system: Option<(Records, usize)>,
-    /// The database that the walk has come to, and where in it.
+    /// The walk's current database, and its table cursor.
     database: u16,
     cursor: u64,
-    /// Large values where they were at the beginning, by database and present name.
+    /// Large values still in the keyspace, by database origin and current key.
     walks: Vec<BTreeMap<Box<[u8]>, ValueWalk>>,
     /// Large values that were deleted or replaced meanwhile.
     orphans: Vec<(ValueWalk, Value)>,
-    /// What those take.
+    /// Memory used by `orphans`.
     orphan_bytes: usize,
     /// Databases that were flushed meanwhile.
     flushed: Vec<Database>,
     last_id: u64,
-    /// In a slice: of it. Between two: what changes have forced out since the last.
+    /// Work done in the current slice or, between slices, forced by writes.
     work: usize,
     scratch: Vec<u8>,
-    /// A value gave other than it promised: what was written is of no use.
+    /// A value did not yield the announced elements, so the output is invalid.
     broken: bool,
 }
 
-/// What a walk leaves to be freed in slices.
+/// Data that the walk no longer needs, to be freed incrementally.
 pub enum Left {
     Value(Value),
     Database(Database),
 }
 
 impl Walker {
-    /// Begins a walk over databases as they are after this index.
+    /// Begins a walk over the databases as of log index `index`.
     pub fn begin(index: u64, databases: &mut [Database], system: &Records) -> Walker {
         let mut contents = Contents::default();
         for (db, database) in databases.iter_mut().enumerate() {
@@ -126,12 +124,12 @@ impl Walker {
         &mut self.output
     }
 
-    /// What it keeps of what was deleted.
+    /// Memory of deleted data that the walk still needs.
     pub fn kept_bytes(&self) -> usize {
         self.orphan_bytes + self.flushed.iter().map(Database::memory_bytes).sum::<usize>()
     }
 
-    /// Whether everything that was there at the beginning was written.
+    /// Whether the whole snapshot was written.
     pub fn is_sound(&self) -> bool {
         !self.broken
             && self.taken == self.contents.keys
@@ -140,12 +138,12 @@ impl Walker {
             && self.walks.iter().all(BTreeMap::is_empty)
     }
 
-    /// Bytes of work that changes have forced since the last slice, or since this was last asked.
+    /// Bytes of work forced by writes since the last slice or call.
     pub fn take_forced_bytes(&mut self) -> usize {
         std::mem::take(&mut self.work)
     }
 
-    /// Walks for about so many bytes. What it is done with goes to `left`.
+    /// Does about `budget_bytes` of work. Appends data that can be freed to `left`.
     pub fn slice(
         &mut self,
         databases: &mut [Database],
@@ -200,7 +198,7 @@ impl Walker {
             return false;
         };
         let Some((key, mut walk)) = self.walks[origin].pop_first() else { return false };
-        // Out of its place while it is written from.
+        // Moved out temporarily, so that `self` can be borrowed.
         let mut flushed = std::mem::take(&mut self.flushed);
         let database = find(origin as u16, databases, &mut flushed);
         let entry = database.and_then(|database| {
@@ -248,7 +246,7 @@ impl Walker {
         self.flushed = flushed;
         match next {
             Some(cursor) => self.cursor = cursor,
-            // The values it announced come first.
+            // Finish this database's large values first.
             None if !self.walks[usize::from(origin)].is_empty() => {}
             None => {
                 (self.database, self.cursor) = (origin + 1, 0);
@@ -262,7 +260,7 @@ impl Walker {
         true
     }
 
-    /// Before a change of this key in this database.
+    /// Call before changing a key.
     #[cold]
     pub fn before_change(&mut self, database: &mut Database, hash: u64, key: &[u8]) {
         let Some(origin) = database.origin else { return };
@@ -326,7 +324,7 @@ impl Walker {
         Some((walk, total as u64))
     }
 
-    /// Writes the next piece of a value; false once there was none and the value is done.
+    /// Writes the next piece of a value. Returns false when none is left.
     fn write_piece(
         &mut self,
         walk: &mut ValueWalk,
@@ -364,7 +362,7 @@ impl Walker {
         }
     }
 
-    /// A value was taken out of the keyspace for good. Keeps it if it is not written yet.
+    /// Retains a deleted value that is not fully written, or else returns it.
     pub fn keep(&mut self, database: &Database, key: &[u8], value: Value) -> Option<Value> {
         let origin = database.origin?;
         match self.walks[usize::from(origin)].remove(key) {
@@ -377,7 +375,6 @@ impl Walker {
         }
     }
 
-    /// A key of this database has another name now.
     pub fn rename(&mut self, database: &Database, from: &[u8], to: &[u8]) {
         let Some(origin) = database.origin else { return };
         let walks = &mut self.walks[usize::from(origin)];
@@ -386,8 +383,8 @@ impl Walker {
         }
     }
 
-    /// A value is about to leave its database or the shard: all of it is written now, as the
-    /// effect of that move has all of it too.
+    /// Writes the rest of a value that is leaving its database or shard. This is not sliced, since
+    /// the move logs the whole value anyway.
     pub fn settle(
         &mut self,
         database: &Database,
@@ -401,7 +398,7 @@ impl Walker {
         }
     }
 
-    /// A database was taken out of the keyspace for good. Keeps it if it is not written yet.
+    /// Retains a flushed database that is not fully written, or else returns it.
     pub fn keep_database(&mut self, database: Database) -> Option<Database> {
         if database.origin.is_some_and(|origin| origin >= self.database) {
             self.flushed.push(database);
@@ -410,7 +407,7 @@ impl Walker {
         Some(database)
     }
 
-    /// Ends the walk wherever it is.
+    /// Ends the walk, finished or not.
     pub fn end(self, databases: &mut [Database], limits: &EncodingLimits) -> Vec<Left> {
         let mut flushed = self.flushed;
         for (origin, walks) in self.walks.into_iter().enumerate() {
@@ -433,7 +430,7 @@ impl Walker {
     }
 }
 
-/// Where the database of an origin is now.
+/// Finds the database that had number `origin` when the walk began.
 fn find<'a>(
     origin: u16,
     databases: &'a mut [Database],

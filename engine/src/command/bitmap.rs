@@ -12,7 +12,7 @@ use crate::keyspace::space::StringRef;
 use crate::number::parse_i64;
 use crate::value::Text;
 
-/// BITOP combines its sources block by block, so that the result stays in the first cache.
+/// BITOP combines its sources block by block, so that the result stays in the L1 cache.
 const BLOCK_BYTES: usize = 8192;
 
 /// BITPOS skips blocks of this size by comparing them whole.
@@ -42,7 +42,7 @@ pub fn setbit(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// An offset in units of `unit_bits`, as a number of bits within the longest string.
+/// Parses an offset in units of `unit_bits` into bits, bounded by the maximum string length.
 pub(super) fn parse_offset(
     call: &Call<'_, '_>,
     text: &[u8],
@@ -83,7 +83,7 @@ impl Span {
         Ok(Span { start, end: words.get(1).map_or(Ok(-1), integer)?, unit_bits })
     }
 
-    /// The bits that it covers of a string; `None` if there are none.
+    /// The bit range within a string of `len_bytes`. `None` if empty.
     fn bits(&self, len_bytes: usize) -> Option<Range<usize>> {
         let len = (len_bytes * 8 / self.unit_bits) as i64;
         let absolute = |at: i64| if at < 0 { (len + at).max(0) } else { at };
@@ -92,7 +92,7 @@ impl Span {
     }
 }
 
-/// Splits bits into those before the first whole byte, the whole bytes, and the bits behind them.
+/// Splits a bit range into leading bits, whole bytes and trailing bits.
 fn split_at_bytes(bits: Range<usize>) -> [Range<usize>; 3] {
     let first = bits.start.next_multiple_of(8).min(bits.end);
     let last = (bits.end / 8 * 8).max(first);
@@ -127,7 +127,7 @@ pub fn bitpos(call: &mut Call<'_, '_>) -> CommandResult {
         _ => return Err(CommandError::new("ERR The bit argument must be 1 or 0.")),
     };
     let span = Span::parse(call.args.tail(3))?;
-    // Without an end of the range, zeros follow the string.
+    // Without an explicit end, the string counts as zero-padded.
     let padded = !wanted && call.args.len() < 5;
     let found = match call.space.string(call.args.at(1))?.map(StringRef::bytes) {
         None => (!wanted).then_some(0),
@@ -245,7 +245,7 @@ vectorized! {
     }
 }
 
-/// Folds each source into the block. A short source goes on with zeros.
+/// Folds each source into the block. A short source is zero-padded.
 #[inline(always)]
 fn fold(block: &mut [u8], sources: &[&[u8]], step: impl Fn(u8, u8) -> u8) {
     for source in sources {

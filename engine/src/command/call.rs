@@ -1,4 +1,4 @@
-//! One run of a command: what it is given and what it leaves.
+//! The inputs and outputs of one command execution.
 
 use crate::args::{Args, OwnedArgs};
 use crate::error::{CommandError, CommandResult};
@@ -9,14 +9,14 @@ use crate::reply::Reply;
 use crate::rng::Rng;
 use crate::shared::SharedBytes;
 
-/// Who runs a command.
+/// The layer that implements a command.
 #[derive(Clone, Copy)]
 pub enum Run {
-    /// The engine: it reads or changes keys.
+    /// Reads or changes keys.
     Engine(fn(&mut Call<'_, '_>) -> CommandResult),
-    /// The server: it concerns the connection, the process or a transaction.
+    /// Concerns the connection, the process or a transaction.
     Server(ServerCommand),
-    /// Nobody: its subcommands do.
+    /// Only groups subcommands.
     Container,
 }
 
@@ -29,7 +29,6 @@ pub enum ServerCommand {
     Auth,
     Bgsave,
     ClientCommand,
-    /// Of the cluster protocol.
     Cluster,
     Command,
     Config,
@@ -52,12 +51,11 @@ pub enum ServerCommand {
     Module,
     Monitor,
     Multi,
-    /// Who is in the cluster, and changes of that.
+    /// Cluster membership.
     Nodes,
     Ping,
     /// PUBLISH and SPUBLISH.
     Publish,
-    /// Who listens to what.
     Pubsub,
     Quit,
     Replicaof,
@@ -71,12 +69,12 @@ pub enum ServerCommand {
     Select,
     Shutdown,
     Slowlog,
-    /// SUBSCRIBE, UNSUBSCRIBE and their kin.
+    /// SUBSCRIBE, UNSUBSCRIBE and their variants.
     Subscribe,
     /// SYNC, PSYNC and REPLCONF.
     Sync,
     Time,
-    /// CLIENT TRACKING and its kin.
+    /// CLIENT TRACKING and related subcommands.
     Tracking,
     Unwatch,
     Wait,
@@ -84,25 +82,25 @@ pub enum ServerCommand {
     Watch,
 }
 
-/// What a blocking command asks for when there is nothing to serve it now.
+/// A blocking command's request to wait.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Block {
     /// Argument positions of the keys to wait for.
     pub keys: Vec<usize>,
     pub served_by: ServedBy,
-    /// 0: for ever.
+    /// 0 means no timeout.
     pub timeout_ms: u64,
-    /// The reply inside a transaction, where nothing waits. When its time is over, every command
-    /// answers a null array.
+    /// The reply inside a transaction, where commands never block. A timeout always replies with a
+    /// null array.
     pub in_transaction: NothingReply,
     /// One for each key, if they are streams.
     pub readings: Vec<Reading>,
-    /// The words to run in place of the client's: `$` has become the id that it means now.
+    /// Replacement arguments for the retry, with `$` resolved to a stream id.
     pub resolved: Option<OwnedArgs>,
 }
 
 impl Block {
-    /// Pops from the first of several keys that has something.
+    /// Waits until any of the keys is non-empty.
     pub fn for_any(keys: Vec<usize>, count_at: Option<usize>, timeout_ms: u64) -> Block {
         let (served_by, in_transaction) = (ServedBy::AnyKey { count_at }, NothingReply::NullArray);
         Block { keys, served_by, timeout_ms, in_transaction, readings: Vec::new(), resolved: None }
@@ -119,12 +117,12 @@ impl Block {
     }
 }
 
-/// What a blocked command needs to run.
+/// The keys that a blocked command needs in order to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServedBy {
-    /// All that it names.
+    /// All keys in its arguments.
     Everything,
-    /// Any of the keys that it waits for; `count_at`: where their number stands, if it has one.
+    /// Any awaited key. `count_at` is the position of `numkeys`, if present.
     AnyKey { count_at: Option<usize> },
 }
 
@@ -143,14 +141,14 @@ impl NothingReply {
     }
 }
 
-/// The elements that a command may work through where it runs. A command that may be large asks
-/// before it changes anything.
+/// Limits the elements that a command may process on the current thread. A potentially large
+/// command must check before changing anything.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBound {
     pub elements_max: usize,
-    /// The command has ended for it, and is to run elsewhere. Its error is for nobody.
+    /// The command hit the limit and must be rerun elsewhere. Its error is discarded.
     pub is_exceeded: bool,
-    /// A string from this length on may be left to [`Call::shared`].
+    /// Strings of at least this length may be returned through [`Call::shared`].
     pub shared_bytes_min: usize,
 }
 
@@ -158,7 +156,7 @@ impl WorkBound {
     pub const NONE: WorkBound =
         WorkBound { elements_max: usize::MAX, is_exceeded: false, shared_bytes_min: usize::MAX };
 
-    /// For elements that have to be counted one by one, and are `most` or fewer.
+    /// Checks the limit by counting `elements`, unless their upper bound `most` already fits.
     pub fn admit_counted<I: Iterator>(
         &mut self,
         most: usize,
@@ -185,16 +183,15 @@ pub struct Call<'a, 'r> {
     /// Set by a blocking command that found nothing; it has written no reply then.
     pub block: Option<Box<Block>>,
     pub bound: WorkBound,
-    /// The bytes of the bulk string that ends the reply. The reply has only its frame.
+    /// The payload of the reply's final bulk string, to avoid a copy. `reply` has only its framing.
     pub shared: Option<Box<SharedBytes>>,
 }
 
-/// What an engine command does with its call.
+/// The implementation of an engine command.
 pub type Handler = fn(&mut Call<'_, '_>) -> CommandResult;
 
-/// Runs an engine command. An error takes back what was written of the reply and stands instead.
-/// Returns whether it was an error. Only reads are refused for the length of their replies: what a
-/// write has taken away is told in any case.
+/// Runs an engine command and returns true if it failed. An error replaces any partial reply. Only
+/// reads are refused for an oversized reply: a write always returns the data that it removed.
 pub fn run(handler: Handler, is_read: bool, call: &mut Call<'_, '_>) -> bool {
     let start = call.reply.position();
     match if is_read { run_read(handler, call) } else { handler(call) } {
@@ -208,8 +205,8 @@ pub fn run(handler: Handler, is_read: bool, call: &mut Call<'_, '_>) -> bool {
     }
 }
 
-/// Runs what only reads. Memory is taken for a long reply once it is known to be within the bound:
-/// the handler runs a second time then, which leaves no second trace and makes the same choices.
+/// Runs a read. A long reply is measured before it is allocated. If it fits the limit, the handler
+/// runs again with the same random choices and without counting a second access.
 pub fn run_read(handler: Handler, call: &mut Call<'_, '_>) -> CommandResult {
     let (start, rng) = (call.reply.position(), call.rng.clone());
     call.reply.copy_up_to(start + REPLY_UNMEASURED_BYTES_MAX);
@@ -244,7 +241,6 @@ pub fn check_reply_length(reply: &Reply<'_>) -> CommandResult {
     if length > REPLY_BYTES_MAX { Err(reply_too_long(length)) } else { Ok(()) }
 }
 
-/// The error for a reply that would be so long.
 #[cold]
 pub fn reply_too_long(length: usize) -> CommandError {
     CommandError::from_text(format!(
@@ -268,7 +264,7 @@ mod tests {
         for line in ["SET s", "HSET h f", "SADD t", "ZADD z 1", "RPUSH l a"] {
             fixture.run(&format!("{line} {value}"));
         }
-        // One that is copied at once, one that is measured first, one that is too long.
+        // Three replies: copied at once, measured first, and too long.
         let few = REPLY_UNMEASURED_BYTES_MAX / VALUE_BYTES / 2;
         let many = REPLY_BYTES_MAX / VALUE_BYTES / 2;
         let too_many = REPLY_BYTES_MAX / VALUE_BYTES + 1;
@@ -305,7 +301,7 @@ mod tests {
         let hits = |fixture: &Fixture| -> u64 {
             fixture.shards().held().map(|shard| shard.stats.hits + shard.stats.misses).sum()
         };
-        // The same form of the hash holds both.
+        // Both lengths use the same hash encoding.
         let (long, short) = ("v".repeat(REPLY_UNMEASURED_BYTES_MAX + 1), "v".repeat(1000));
         let traces = [&long[..], &short].map(|value| {
             let mut fixture = Fixture::new(4);

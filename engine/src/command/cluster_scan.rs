@@ -1,7 +1,7 @@
 //! CLUSTERSCAN, of Valkey 9.1: one iteration over all slots, which clients route by its cursor.
 //!
-//! A cursor is `shards-{tag}-position`. The tag has the lowest slot that is left. The position is
-//! one in the table of that slot's shard, and holds at all nodes with that number of shards.
+//! A cursor is `shards-{tag}-position`. The tag hashes to the lowest remaining slot. The position
+//! is a table cursor in that slot's shard, valid on all nodes with that number of shards.
 
 use super::call::Call;
 use super::scan::{Scanned, parse_options};
@@ -54,7 +54,7 @@ fn split(cursor: &[u8]) -> Option<(&[u8], &[u8], u64)> {
     (open + 1 < close).then(|| (shards, &cursor[open..=close], position))
 }
 
-/// Every slot has a number below 110,000. The search takes a millisecond or two at most.
+/// Some number below 110,000 hashes to each slot. Finding it takes at most about 2 ms.
 fn first_cursor(slot: u16) -> Vec<u8> {
     let has_slot = |number: &u32| slot_of(itoa::Buffer::new().format(*number).as_bytes()) == slot;
     let number = (0..u32::MAX).find(has_slot).expect("every slot has a number");

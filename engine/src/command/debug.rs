@@ -1,5 +1,4 @@
-//! DEBUG's subcommands that look at data. They are for developers: the server lets nobody use them
-//! unless `enable-debug-command` says so.
+//! DEBUG subcommands that inspect data. The server requires `enable-debug-command` for them.
 
 use std::fmt::Write;
 
@@ -24,7 +23,7 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     let (value, access) = (entry.value(), entry.access());
     let mut bytes = Vec::new();
     image::write(value, &mut bytes);
-    // The image begins with a byte that names the type; Redis does not count its own either.
+    // Exclude the type byte, as Redis does.
     let length = bytes.len() - 1;
     let idle_s = clock.idle_s(access);
     let mut text = format!(
@@ -38,7 +37,7 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     {
         let nodes = list.node_count();
         let average = list.len() as f64 / nodes.max(1) as f64;
-        // A String takes whatever is written to it.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             text,
             " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{node_bytes} \
@@ -49,7 +48,6 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// What the packed form of a value holds.
 pub fn listpack(call: &mut Call<'_, '_>) -> CommandResult {
     let entry = call.space.peek(call.args.at(2)).ok_or(NO_SUCH_KEY)?;
     let value = entry.value();
@@ -91,8 +89,8 @@ pub fn digest_value(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Writes every value as its image, as the log and checkpoints do, and puts what is read back in
-/// its place. Whatever a value lost on that way stops the process: the digests would differ.
+/// Serializes and reloads every value, using the format of the log and checkpoints. Aborts the
+/// process if the digest changes.
 pub fn reload(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let options = ["nosave", "noflush", "merge"];

@@ -1,4 +1,4 @@
-//! A key's time: EXPIRE, TTL, PERSIST and their kin.
+//! Key expiry: EXPIRE, TTL, PERSIST and their variants.
 
 use super::call::Call;
 use super::parse::{TimeForm, integer};
@@ -21,7 +21,7 @@ pub fn pexpireat(call: &mut Call<'_, '_>) -> CommandResult {
     set_time(call, TimeForm::PXAT, "pexpireat")
 }
 
-/// When EXPIRE's options let a new time replace the old one.
+/// EXPIRE's NX, XX, GT and LT options.
 #[derive(Clone, Copy, Default)]
 struct Conditions {
     none_yet: bool,
@@ -32,7 +32,7 @@ struct Conditions {
 
 impl Conditions {
     fn hold(self, old_at_ms: Option<i64>, at_ms: i64) -> bool {
-        // A key without a time counts as one that never ends.
+        // A key without a TTL counts as expiring at infinity.
         let old = old_at_ms.unwrap_or(i64::MAX);
         !(self.none_yet && old_at_ms.is_some()
             || self.some_already && old_at_ms.is_none()
@@ -96,12 +96,12 @@ pub fn pexpiretime(call: &mut Call<'_, '_>) -> CommandResult {
     time(call, |at_ms, _| at_ms)
 }
 
-/// To the nearest second; the last millisecond there is counts as well.
+/// Rounds to the nearest second, without overflow at `i64::MAX`.
 fn rounded_seconds(ms: i64) -> i64 {
     (ms.cast_unsigned().saturating_add(500) / 1000).cast_signed()
 }
 
-/// -2 for no such key, -1 for no time.
+/// Replies -2 for a missing key, -1 for no TTL.
 fn time(call: &mut Call<'_, '_>, shown: impl Fn(i64, i64) -> i64) -> CommandResult {
     let now_ms = call.space.now_ms();
     let answer = match call.space.peek(call.args.at(1)).map(Entry::expires_at_ms) {

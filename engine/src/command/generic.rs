@@ -1,4 +1,4 @@
-//! Keys whatever they hold: DEL, RENAME, COPY, TYPE, OBJECT, whole databases.
+//! Commands for keys of any type: DEL, RENAME, COPY, TYPE, OBJECT, whole databases.
 
 use super::call::Call;
 use super::parse;
@@ -26,12 +26,12 @@ const FREQUENCY_NOT_TRACKED: CommandError = CommandError::new(
      when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
-/// Large values are freed in slices whichever of the two was called.
+/// Same as DEL: both free large values incrementally.
 pub fn unlink(call: &mut Call<'_, '_>) -> CommandResult {
     del(call)
 }
 
-/// Leaves no trace of a use, unlike TOUCH.
+/// Unlike TOUCH, does not count as an access.
 pub fn exists(call: &mut Call<'_, '_>) -> CommandResult {
     call.space.notes_access = false;
     touch(call)
@@ -65,7 +65,7 @@ pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn admit_rename(call: &mut Call<'_, '_>, from: &[u8], to: &[u8]) -> CommandResult {
     if call.space.shards.shard_of(from) != call.space.shards.shard_of(to) {
-        // The other shard's log gets all of it.
+        // The whole value is written to the target shard's log.
         call.bound.admit(call.space.peek(from).map_or(0, |entry| entry.value().elements()))?;
     }
     call.bound.admit(call.space.elements_to_save([to].into_iter()))
@@ -145,7 +145,7 @@ pub fn object_encoding(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// OBJECT ENCODING's word for a value.
+/// The name that OBJECT ENCODING reports.
 pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
     match value {
         ValueRef::List(list) => list.encoding(),
@@ -206,7 +206,7 @@ pub fn dbsize(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// SYNC and ASYNC come to the same: a flushed table is freed in slices.
+/// SYNC and ASYNC are equivalent: a flushed table is freed incrementally.
 fn check_flush_option(call: &Call<'_, '_>) -> CommandResult {
     let args = call.args;
     match args.len() {

@@ -1,32 +1,31 @@
 //! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]`, `\x`. Works on bytes.
 //!
-//! Each element between two stars matches one byte. So what follows a star is looked for like a
-//! word in a text: at one place after the other, and where that takes long, by [`find`].
+//! Each element between two stars matches one byte. So the part after a star is found by substring
+//! search: naively at first and, if that takes too long, with [`find`].
 
 use std::iter::from_fn;
 
 use memchr::memmem;
 
-/// Pattern bytes that may be compared for each byte of the text before the search is prepared.
-/// Usual patterns take one to three; to prepare it costs some hundred.
+/// Pattern bytes compared per text byte before switching to the preprocessed search. Typical
+/// patterns need one to three; preprocessing costs a few hundred.
 const COMPARED_PER_BYTE_MAX: usize = 64;
 
-/// Elements that are looked for at once: a table of 256 bits for each, 2 MiB. More are compared
-/// where those stand.
+/// Elements in the bit-parallel search: 256 bits each, 2 MiB in all. Further elements are compared
+/// at each candidate position.
 const SOUGHT_ELEMENTS_MAX: usize = 1 << 16;
 
-/// The bytes that an element takes, a bit each.
+/// Bit set of the bytes that an element matches.
 type Bytes = [u64; 4];
 
-/// Whether all of `text` matches the pattern, in a time that grows with their lengths, not with the
-/// product of these. As in Redis the empty text matches `*`, which its commands take for no pattern
-/// at all, and the empty pattern, but not `**`.
+/// Whether all of `text` matches the pattern. Avoids quadratic backtracking. As in Redis, the empty
+/// text matches only the empty pattern and `*` (which Redis treats as no filter), not `**`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     if text.is_empty() {
         return matches!(pattern, b"" | b"*");
     }
     let (mut p, mut t) = (0, 0);
-    // Where to go on after the last star, and the text position it has swallowed up to.
+    // The pattern position after the last star, and the end of the text that the star consumed.
     let mut star: Option<(usize, usize)> = None;
     let mut compared_left = text.len().saturating_mul(COMPARED_PER_BYTE_MAX);
     loop {
@@ -44,7 +43,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             continue;
         }
         let Some((after, swallowed)) = star else { return false };
-        // As much as may have been compared since the star.
+        // An upper bound on the bytes compared since the star.
         compared_left = compared_left.saturating_sub(pattern.len() - after);
         if compared_left == 0 {
             return matches_behind_star(&pattern[after..], &text[swallowed + 1..]);
@@ -100,8 +99,8 @@ fn match_class(pattern: &[u8], mut is_in: impl FnMut(u8, u8) -> bool) -> (bool, 
     (found != negated, at)
 }
 
-/// The same with a star before the pattern. What stands between two stars may be taken where it is
-/// found first: what follows has the most room then.
+/// Matches `pattern` as if preceded by a star. The first match of each part between stars is best,
+/// since it leaves the most text for the rest.
 #[cold]
 #[inline(never)] // It would make every call of the plain search dearer.
 fn matches_behind_star(mut pattern: &[u8], mut text: &[u8]) -> bool {
@@ -109,7 +108,7 @@ fn matches_behind_star(mut pattern: &[u8], mut text: &[u8]) -> bool {
         let (count, len) = measure(elements_of(pattern));
         let (part, rest) = pattern.split_at(len);
         let Some(before_end) = text.len().checked_sub(count) else { return false };
-        // The star is left out.
+        // Skip the star.
         let Some((_, rest)) = rest.split_first() else { return fits(part, &text[before_end..]) };
         let Some(at) = find(part, text) else { return false };
         text = &text[at + count..];
@@ -133,12 +132,12 @@ fn elements_of(pattern: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// How many there are, and their bytes in the pattern.
+/// The number of elements, and their total length in the pattern.
 fn measure<'a>(elements: impl Iterator<Item = &'a [u8]>) -> (usize, usize) {
     elements.fold((0, 0), |(count, len), element| (count + 1, len + element.len()))
 }
 
-/// Whether a text that is as long or longer begins with what the elements of `part` take.
+/// Whether `part` matches a prefix of `text`, which must be long enough.
 fn fits(part: &[u8], text: &[u8]) -> bool {
     elements_of(part).zip(text).all(|(element, byte)| match_one(element, *byte).is_some())
 }
@@ -188,7 +187,7 @@ fn bytes_of(element: &[u8]) -> Bytes {
     match element {
         [b'?'] => _ = add(0, u8::MAX),
         [b'[', ..] => {
-            // Where nothing is found, it says whether the class is negated.
+            // With no range matching, the result is true only for a negated class.
             if match_class(element, &mut add).0 {
                 bytes = bytes.map(|word| !word);
             }
@@ -231,8 +230,7 @@ mod tests {
         }
     }
 
-    /// Every pattern and text of a few bytes, and what is slow to look for at one place after the
-    /// other.
+    /// Covers all short patterns and texts, and worst cases of the naive search.
     #[test]
     fn a_prepared_search_finds_what_the_plain_one_does() {
         let words = |alphabet: &[&str], most: usize| {
@@ -260,7 +258,7 @@ mod tests {
         }
     }
 
-    /// With time for length times length, each of these takes seconds to minutes.
+    /// In quadratic time, each of these would take seconds to minutes.
     #[test]
     fn long_patterns_take_no_time_by_the_product_of_lengths() {
         let text = "a".repeat(100_000);

@@ -1,6 +1,4 @@
-//! Hashes: HSET, HGET and their kin.
-//!
-//! Handlers only read through the space and change through the mutators of a hash.
+//! Hash commands. Handlers read through `Space` and write only through the hash mutators.
 
 use super::call::Call;
 use super::parse::{extended, integer};
@@ -17,8 +15,8 @@ const HASH_VALUE_NOT_AN_INTEGER: CommandError =
     CommandError::new("ERR hash value is not an integer");
 const HASH_VALUE_NOT_A_FLOAT: CommandError = CommandError::new("ERR hash value is not a float");
 
-/// As `Space::update` for a hash of either type. `$fields` are those that `$change` looks at.
-/// The plain type is tried first, so that it pays nothing for the other.
+/// `Space::update` for a hash with or without field TTLs. `$fields` are the fields that `$change`
+/// accesses. The plain type is tried first, so that it has no overhead.
 macro_rules! update_hash {
     ($space:expr, $key:expr, $missing:expr, $fields:expr, |$hash:ident| $change:expr) => {
         match $space.update::<$crate::value::Hash, _>($key, $missing, |$hash| $change) {
@@ -201,7 +199,7 @@ pub fn hrandfield(call: &mut Call<'_, '_>) -> CommandResult {
     if args.len() > 4 || (with_values && !args.is(3, "withvalues")) {
         return Err(crate::error::SYNTAX);
     }
-    // Each field brings two elements, and Redis wants their number to fit.
+    // Each field yields two elements, and Redis requires the total to fit an `i64`.
     if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(crate::error::OUT_OF_RANGE);
     }
@@ -243,7 +241,7 @@ fn write_pairs<'h>(
 pub fn hscan(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let cursor = parse_cursor(args.at(2))?;
-    // Redis looks at the key before it looks at the options.
+    // Redis checks the key before the options.
     let Some(hash) = call.space.hash(args.at(1))? else {
         write_scan(call, 0, [].into_iter());
         return Ok(());

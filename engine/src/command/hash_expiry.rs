@@ -1,6 +1,6 @@
-//! Fields of hashes that expire: HEXPIRE and its family, HGETEX, HSETEX and HGETDEL.
+//! Hash field expiry: HEXPIRE and its family, HGETEX, HSETEX and HGETDEL.
 //!
-//! A command first reads the fields and writes its reply. Then it changes those that it chose.
+//! A command first reads the fields and writes its reply. Then it changes the selected fields.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,10 @@ use crate::keyspace::{Missing, Space};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 
-/// The latest deadline that Redis takes in a command.
+/// The latest expiry time that Redis accepts.
 const GIVEN_DEADLINE_MS_MAX: i64 = (1 << 46) - 1;
 
-/// The answers for one field.
+/// Per-field reply codes.
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
@@ -34,7 +34,7 @@ enum Action {
     Delete,
 }
 
-/// A value and its deadline.
+/// A value and its expiry time.
 type Field<'a> = (&'a [u8], Option<i64>);
 
 pub fn hexpire(call: &mut Call<'_, '_>) -> CommandResult {
@@ -150,7 +150,7 @@ fn for_fields(
     for name in names.iter_from(0) {
         let stored = hash.and_then(|hash| Some((hash.get(name)?, hash.deadline_ms(name))));
         let changed = stored.and_then(|field| action.result(field));
-        // A field that is named twice is seen as the first mention leaves it.
+        // A repeated field sees the result of its first occurrence.
         let field = if chosen.contains(name) { changed } else { stored };
         if answer(&mut call.reply, field) && changed.map(|it| it.1) != stored.map(|it| it.1) {
             chosen.insert(name);
@@ -174,7 +174,7 @@ impl Action {
         }
     }
 
-    /// Changes fields that exist and whose time is not over.
+    /// The fields must exist and not be expired.
     fn apply(self, space: &mut Space<'_>, key: &[u8], fields: &[&[u8]]) -> CommandResult {
         match self {
             _ if fields.is_empty() => {}
@@ -212,7 +212,7 @@ pub fn hsetex(call: &mut Call<'_, '_>) -> CommandResult {
     if let Some(Action::Expire(_)) = action {
         space.check_version(key)?;
     }
-    // A field may stand in three effects, and the bound on words allows for two.
+    // A field may be logged in three effects, but the argument size limit allows for two.
     space.check_room(key, pairs.span_bytes() + key.len())?;
     update_hash!(space, key, Missing::Create, fields.iter().copied(), |hash| {
         hash.expect(fields.len());
@@ -279,7 +279,7 @@ fn parse_time(args: Args<'_>, at: usize, form: TimeForm, now_ms: i64) -> Result<
     at_ms.ok_or_else(|| invalid_expire(&String::from_utf8_lossy(args.at(0)).to_lowercase()))
 }
 
-/// The fields behind `FIELDS count`, which stands at `at`.
+/// Parses `FIELDS count field...` at argument `at`.
 fn parse_fields<'a>(
     call: &mut Call<'a, '_>,
     at: usize,

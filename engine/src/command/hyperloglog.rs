@@ -38,7 +38,7 @@ const INVALID: CommandError =
     CommandError::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPT: CommandError = CommandError::new("INVALIDOBJ Corrupted HLL object detected");
 
-/// Counts that a core remembers by the hash of their strings.
+/// Size of the per-thread cache of cardinalities, keyed by the string's hash.
 const RECALLED_COUNTS: usize = 256;
 
 /// All registers, a byte each.
@@ -176,7 +176,7 @@ fn sketch<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Result<Option<&'s [u8]>, 
     }
 }
 
-/// The usual change of a sparse string shifts all bytes from some place on, and leaves its header.
+/// The offset from which a sparse string changed, if it grew and its header needs no update.
 fn start_of_growth(old: &[u8], new: &[u8]) -> Option<usize> {
     let words = old.as_chunks::<8>().0.iter().zip(new.as_chunks::<8>().0);
     (new.len() > old.len() && old[STALE_AT] & STALE != 0)
@@ -208,7 +208,7 @@ fn raise_sparse(
     Ok(text)
 }
 
-/// Hashing a string takes a tenth of counting it. The hash is keyed, so no client can aim at one.
+/// Hashing costs a tenth of counting. The hash is keyed, so clients cannot force collisions.
 fn recall_count(hash: u64, text: &[u8]) -> Result<i64, CommandError> {
     thread_local! {
         static RECENT: RefCell<[Option<(u64, i64)>; RECALLED_COUNTS]> =

@@ -15,8 +15,8 @@ use crate::number::parse_i64;
 /// Positions of key arguments, nearly always few.
 pub type KeyPositions = SmallVec<[u32; 8]>;
 
-/// The positions of all keys, in the order of the specifications. `None` where the arguments do
-/// not form a valid list of keys; the command itself will say why. Channels are no keys.
+/// The positions of all keys, in the order of the specifications. `None` where the arguments do not
+/// form a valid list of keys; the command itself reports the error. Channels are not keys.
 pub fn key_positions(spec: &CommandSpec, args: Args<'_>) -> Option<KeyPositions> {
     let mut positions = KeyPositions::new();
     if !spec.names_keys() {
@@ -35,7 +35,7 @@ pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, 
         let mut own = KeyPositions::new();
         add_positions(key_spec, args, &mut own);
         if matches!(key_spec.begin, Begin::Keyword("KEYS", _)) && !own.is_empty() {
-            // They stand instead of MIGRATE's single key.
+            // KEYS replaces MIGRATE's single key.
             keys.clear();
         }
         let flags = key_spec.flags_for(args);
@@ -44,7 +44,7 @@ pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, 
     keys
 }
 
-/// Whether a command needs every shard in hand: always, or for its patterns over keys.
+/// Whether a command needs all shards, either always or because of SORT's key patterns.
 pub fn needs_all_shards(spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.has(ALL_SHARDS) || spec.has(PATTERN_KEYS) && sort::reads_other_keys(args)
 }
@@ -60,7 +60,7 @@ fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -
         Begin::Keyword("KEYS", _) => {
             let keys = Migrate::parse_options(args).ok()?.keys;
             if keys != SINGLE_KEY {
-                // They stand instead of MIGRATE's single key.
+                // KEYS replaces MIGRATE's single key.
                 *positions = keys.map(|at| at as u32).collect();
             }
             return Some(());
@@ -76,7 +76,7 @@ fn add_positions(spec: &KeySpec, args: Args<'_>, positions: &mut KeyPositions) -
         Begin::Unknown => return Some(()),
     };
     if begin >= args.len() {
-        // A list behind other keys may be empty, as the sources of PFMERGE are.
+        // A list after other keys may be empty, as the sources of PFMERGE are.
         return (!positions.is_empty()).then_some(());
     }
     match spec.find {

@@ -1,4 +1,4 @@
-//! LCS: the longest common subsequence of two strings, by the table of all prefixes' lengths.
+//! LCS: the longest common subsequence of two strings, by dynamic programming.
 
 use super::call::Call;
 use super::parse::integer;
@@ -73,7 +73,7 @@ fn parse_lcs_options(call: &Call<'_, '_>) -> Result<LcsOptions, CommandError> {
     Ok(options)
 }
 
-/// For each pair of prefixes the length of what they have in common.
+/// The LCS length for each pair of prefixes.
 struct Lengths {
     cells: Vec<u32>,
     width: usize,
@@ -100,15 +100,14 @@ impl Lengths {
     }
 }
 
-/// A stretch that both strings have: where it begins in each, and how long it is.
+/// A common substring: its offset in each string, and its length.
 struct Match {
     a: usize,
     b: usize,
     len: usize,
 }
 
-/// Walks from the ends to the beginnings, as Redis does: the subsequence, and its stretches with
-/// the last one first.
+/// Backtracks from the ends, as Redis does. Returns the subsequence and its matches, last first.
 fn trace(a: &[u8], b: &[u8], lengths: &Lengths) -> (Vec<u8>, Vec<Match>) {
     let (mut i, mut j) = (a.len(), b.len());
     let (mut text, mut matches) = (Vec::new(), Vec::<Match>::new());

@@ -98,7 +98,7 @@ pub(super) fn ends(list: &List, end: End, count: usize) -> Vec<Vec<u8>> {
     }
 }
 
-/// Takes elements off that are known to be there.
+/// Removes `count` elements, which must exist.
 pub(super) fn drop_from(
     call: &mut Call<'_, '_>,
     key: &[u8],
@@ -232,7 +232,7 @@ fn equal_places<'l>(
     elements.filter(|(_, element)| *element == wanted).take(max).map(|(at, _)| at).collect()
 }
 
-/// Removes single elements, from the back so that the places before them stay true.
+/// Removes elements by index, from the back so that the remaining indexes stay valid.
 fn remove_places(call: &mut Call<'_, '_>, key: &[u8], mut places: Vec<usize>) -> CommandResult {
     places.sort_unstable();
     let removed = places.len();
@@ -252,7 +252,7 @@ pub fn ltrim(call: &mut Call<'_, '_>) -> CommandResult {
     call.space.update(call.args.at(1), Missing::Skip, |list: &mut ListUpdate<'_>| {
         let len = list.len();
         let kept = index_range(start, stop, len);
-        // As in Redis, a trim that leaves all is a change to those who watch.
+        // As in Redis, a trim that removes nothing still triggers WATCH.
         list.touch();
         list.drop_back(len - kept.end);
         list.drop_front(kept.start);

@@ -17,11 +17,11 @@ fn parse_end(text: &[u8]) -> Result<End, CommandError> {
     }
 }
 
-/// A timeout in seconds, as milliseconds; 0 for none. What is below a millisecond is one.
+/// Parses a timeout in seconds into milliseconds, rounding up. 0 means no timeout.
 pub fn parse_timeout(text: &[u8], now_ms: i64) -> Result<u64, CommandError> {
     let seconds = match (parse_f64(text), Extended::parse(text)) {
         (Some(seconds), _) => seconds,
-        // Redis reads a long double here: more than a double holds is a number still.
+        // Redis parses a long double here, so values outside the `f64` range are valid.
         (None, Some(Extended::Finite { negative, exponent, .. })) => {
             let magnitude = if exponent > 0 { f64::INFINITY } else { f64::MIN_POSITIVE };
             if negative { -magnitude } else { magnitude }
@@ -32,7 +32,7 @@ pub fn parse_timeout(text: &[u8], now_ms: i64) -> Result<u64, CommandError> {
     if ms < 0.0 {
         return Err(TIMEOUT_NEGATIVE);
     }
-    // The moment at which the time is over must be one.
+    // The deadline must not overflow.
     if ms > (i64::MAX - now_ms) as f64 {
         return Err(CommandError::new("ERR timeout is out of range"));
     }
@@ -145,7 +145,7 @@ pub fn blmpop(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Where the keys end, from which end, and how many.
+/// Returns the position after the keys, the list end, and COUNT.
 fn parse_many(call: &Call<'_, '_>, count_at: usize) -> Result<(usize, End, usize), CommandError> {
     let args = call.args;
     let key_count = parse_i64(args.at(count_at))
@@ -171,7 +171,7 @@ fn parse_many(call: &Call<'_, '_>, count_at: usize) -> Result<(usize, End, usize
     Ok((end_at, end, count.unwrap_or(1)))
 }
 
-/// Pops from the first list that has something and replies. Otherwise the positions of the keys.
+/// Pops from the first non-empty list and replies. If all are empty, returns the key positions.
 fn pop_many(
     call: &mut Call<'_, '_>,
     count_at: usize,

@@ -1,14 +1,14 @@
-//! MEMORY USAGE: what a key costs. The figures are exact, as every value counts its own memory.
+//! MEMORY USAGE. The figures are exact, since every value tracks its own memory.
 
 use super::call::Call;
 use super::parse::integer;
 use crate::error::{CommandResult, SYNTAX};
 use crate::keyspace::Entry;
 
-/// What the table keeps for an entry, on average (see `table`).
+/// Average hash table overhead per entry (see `table`).
 const TABLE_BYTES_PER_ENTRY: usize = 11;
 
-/// SAMPLES is checked and has no effect: nothing has to be guessed.
+/// SAMPLES is validated but ignored, since nothing is sampled.
 pub fn usage(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let mut at = 3;

@@ -1,4 +1,4 @@
-//! The words of MIGRATE. The server runs the command.
+//! Parses the arguments of MIGRATE. The server runs the command.
 
 use std::ops::Range;
 
@@ -32,7 +32,7 @@ impl Migrate {
         Ok(Migrate { timeout_ms, db: integer(args.at(4))?, ..options })
     }
 
-    /// The words behind the timeout.
+    /// Parses the options after the timeout.
     pub(super) fn parse_options(args: Args<'_>) -> Result<Migrate, CommandError> {
         let (mut migrate, mut at) = (Migrate { keys: SINGLE_KEY, ..Migrate::default() }, 6);
         while let Some(word) = args.get(at) {

@@ -1,17 +1,17 @@
 //! The commands.
 //!
 //! - [`table`]: the one table, made of [`spec`]s; [`keys`] and [`place`] derive routing from it.
-//! - [`call`]: what a command's code is given.
-//! - The families: [`generic`], [`expiry`], [`sort`], [`string`] with [`lcs`], [`hash`],
-//!   [`set`] with [`set_store`], [`hash_expiry`], [`stream`].
+//! - [`call`]: a handler's context.
+//! - The families: [`generic`], [`expiry`], [`sort`], [`string`] with [`lcs`], [`hash`], [`set`]
+//!   with [`set_store`], [`hash_expiry`], [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
 //! - [`events`]: keyspace events and tracked reads of a command.
 //! - [`dump`], [`migrate`], [`export`]: values to and from other servers.
-//! - [`memory`], [`debug`]: what keys cost and how they lie in memory. [`slots`]: keys by slot.
+//! - [`memory`], [`debug`]: memory use and layout of keys. [`slots`]: keys by slot.
 //! - [`cluster_scan`]: the keys of all slots by one cursor.
-//! - What families share: [`parse`], [`scan`], [`glob`], [`random`].
-//! - `testing`: a command in process, and the law of effects. For tests only.
+//! - Shared helpers: [`parse`], [`scan`], [`glob`], [`random`].
+//! - `testing`: a test fixture that runs commands and verifies the replay of their effects.
 
 pub mod bitfield;
 pub mod bitmap;

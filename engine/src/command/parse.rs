@@ -9,7 +9,7 @@ pub fn integer(text: &[u8]) -> Result<i64, CommandError> {
     number::parse_i64(text).ok_or(NOT_AN_INTEGER)
 }
 
-/// The number of a database, which must be one of ours.
+/// Parses and range-checks a database number.
 pub fn database(text: &[u8]) -> Result<u16, CommandError> {
     let index = i32::try_from(integer(text)?).map_err(|_| NOT_32_BITS)?;
     match usize::try_from(index) {
@@ -27,7 +27,7 @@ pub fn extended(text: &[u8]) -> Result<Extended, CommandError> {
     Extended::parse(text).ok_or(NOT_A_FLOAT)
 }
 
-/// How a time is given.
+/// The form of an expiry argument: EX, PX, EXAT or PXAT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeForm {
     pub seconds: bool,
@@ -40,7 +40,6 @@ impl TimeForm {
     pub const EXAT: TimeForm = TimeForm { seconds: true, absolute: true };
     pub const PXAT: TimeForm = TimeForm { seconds: false, absolute: true };
 
-    /// The form that an option names.
     pub fn from_option(word: &[u8]) -> Option<TimeForm> {
         [("ex", TimeForm::EX), ("px", TimeForm::PX), ("exat", TimeForm::EXAT), ("pxat", Self::PXAT)]
             .into_iter()
@@ -48,7 +47,7 @@ impl TimeForm {
             .map(|(_, form)| form)
     }
 
-    /// Milliseconds since 1970; `None` where that leaves the range.
+    /// Converts to Unix milliseconds. `None` on overflow.
     pub fn at_ms(self, value: i64, now_ms: i64) -> Option<i64> {
         let ms = if self.seconds { value.checked_mul(1000)? } else { value };
         if self.absolute { Some(ms) } else { ms.checked_add(now_ms) }

@@ -11,16 +11,16 @@ pub enum Placement {
     Read,
     Node,
     Session,
-    /// In the session, which it changes for the commands that follow.
+    /// Runs in the session, and changes its state for later commands.
     SessionChange,
-    /// This and the following run in the session where their condition does not hold.
+    /// This and the following variants fall back to `Session` if their condition is false.
     PrimaryOutsideMulti,
     PrimaryIfWatching,
     PrimaryIfSubscribed,
     NodeIfSubscribed,
 }
 
-/// The place of one call.
+/// Where one call runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     Primary,
@@ -30,15 +30,15 @@ pub enum Place {
     Node,
 }
 
-/// The part of a client's state that a place depends on.
+/// The client state that determines where a command runs.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientState {
-    /// The follower may answer its reads.
+    /// The follower may serve this client's reads.
     pub reads_here: bool,
-    /// It watches keys on the primary.
+    /// The client watches keys on the primary.
     pub watches: bool,
     pub in_multi: bool,
-    /// It has subscriptions on the primary, or tracks or monitors there.
+    /// The client subscribes, tracks or monitors on the primary.
     pub subscribed: bool,
 }
 
@@ -57,12 +57,12 @@ impl CommandSpec {
         }
     }
 
-    /// Whether it leaves something in the session that holds for the commands that follow.
+    /// Whether the command changes session state for later commands.
     pub fn changes_session(&self) -> bool {
         self.placement == Placement::SessionChange
     }
 
-    /// Whether it is about the primary's data or subscribers.
+    /// Whether the command needs the primary's data or subscribers.
     pub fn needs_primary(&self) -> bool {
         match self.placement {
             Placement::Primary | Placement::PrimaryOutsideMulti => !self.waits_for_nodes(),

@@ -1,5 +1,5 @@
-//! Random choices among a collection's elements, as HRANDFIELD, SRANDMEMBER and ZRANDMEMBER take
-//! a count: distinct elements for a positive one, repeated ones for a negative one.
+//! Random sampling for HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. A positive count selects distinct
+//! elements; a negative count allows repeats.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -8,10 +8,10 @@ use super::parse::integer;
 use crate::error::CommandError;
 use crate::rng::Rng;
 
-/// Most elements of one reply with repetitions.
+/// Maximum reply length for a negative count.
 const REPEATED_MAX: u64 = 1 << 24;
 
-/// A count that has an opposite.
+/// Rejects `i64::MIN`, which cannot be negated.
 pub fn parse_count(text: &[u8]) -> Result<i64, CommandError> {
     match integer(text)? {
         i64::MIN => Err(CommandError::new(
@@ -22,8 +22,7 @@ pub fn parse_count(text: &[u8]) -> Result<i64, CommandError> {
     }
 }
 
-/// As many elements as the negative `count` says, each chosen among all. They are chosen one after
-/// the other, and none is kept: there may be many more than the collection has.
+/// Samples `-count` elements with replacement. Lazy, since that may far exceed the collection.
 pub fn repeated<T>(
     count: i64,
     rng: &mut Rng,
@@ -39,7 +38,7 @@ pub fn repeated<T>(
     Ok((0..count as usize).map(choose))
 }
 
-/// `count` different elements of `len`, or all if there are not so many.
+/// Samples up to `count` of `len` elements without replacement.
 pub fn distinct<T: Clone + Eq + Hash>(
     count: i64,
     len: usize,
@@ -48,7 +47,7 @@ pub fn distinct<T: Clone + Eq + Hash>(
     choose: impl Fn(u64) -> Option<T>,
 ) -> Vec<T> {
     let count = usize::try_from(count).unwrap_or(0).min(len);
-    // Where few are left out, choosing again until one is new would take long.
+    // Rejection sampling would be slow for a large fraction, so shuffle.
     if count > len / 3 {
         let mut all: Vec<T> = all.collect();
         if count < all.len() {

@@ -1,4 +1,4 @@
-//! Walking over keys: SCAN, KEYS, RANDOMKEY, and what HSCAN and its kin share.
+//! Key iteration (SCAN, KEYS, RANDOMKEY), and helpers for HSCAN, SSCAN and ZSCAN.
 
 use super::call::Call;
 use super::glob;
@@ -15,12 +15,12 @@ pub struct ScanOptions<'a> {
     pub pattern: Option<&'a [u8]>,
     pub count: usize,
     pub type_name: Option<&'a [u8]>,
-    /// Fields without their values, or members without their scores.
+    /// NOVALUES or NOSCORES.
     pub alone: bool,
     pub slot: Option<u16>,
 }
 
-/// What is scanned: it decides which options there are.
+/// The kind of scan, which determines the extra options accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scanned {
     /// TYPE.
@@ -49,7 +49,7 @@ impl ScanOptions<'_> {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, text))
     }
 
-    /// By type before by time: a key of another type is left to expire.
+    /// Checked before expiry, so keys of other types are not lazily expired.
     pub(super) fn wants(&self, entry: &Entry) -> bool {
         let of_type = |name: &[u8]| type_of(Some(entry)).as_bytes().eq_ignore_ascii_case(name);
         self.matches(entry.key()) && self.type_name.is_none_or(of_type)
@@ -108,9 +108,9 @@ pub fn shard_of_cursor(cursor: u64, shard_count: usize) -> usize {
     (cursor % shard_count as u64) as usize
 }
 
-/// The shards that a SCAN of the first one goes on to: all behind it if those that are held have
-/// fewer keys than are asked for, so that a small database comes in one reply; otherwise those that
-/// are held. Nothing is known of a first one that is not.
+/// The shards after `first` that a SCAN may continue into. If the shards held by this core have
+/// fewer keys than COUNT, that is all later shards, so a small database fits one reply. Otherwise
+/// only held shards. The size of a `first` that is not held is unknown.
 pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops::Range<usize> {
     if shards.are_spread() {
         return 0..0;
@@ -142,7 +142,7 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let (first, end) = (usize::from(scope.start), usize::from(scope.end));
     let began = shard;
     let next = loop {
-        // Only the cursor's shard is sure to be in hand, so another call begins the scope.
+        // Only the cursor's shard is sure to be held, so enter the scope on the next call.
         if !(first..end).contains(&shard) {
             break if shard < first && first < end { first as u64 } else { 0 };
         }
@@ -210,7 +210,7 @@ pub fn keys(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Tries before a database that seems to hold only expired keys is called empty.
+/// Attempts before a database that yields only expired keys is reported as empty.
 const RANDOM_TRIES_MAX: usize = 100;
 
 pub fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
@@ -246,7 +246,7 @@ pub fn randomkey(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// What TYPE answers.
+/// The name that TYPE reports.
 pub fn type_name(value: ValueRef<'_>) -> &'static str {
     match value {
         ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => "string",
@@ -258,7 +258,6 @@ pub fn type_name(value: ValueRef<'_>) -> &'static str {
     }
 }
 
-/// What TYPE answers for a key.
 pub fn type_of(entry: Option<&Entry>) -> &'static str {
     entry.map_or("none", |entry| type_name(entry.value()))
 }

@@ -1,4 +1,4 @@
-//! Sets: SADD, SPOP and their kin; what combines several sets is in `set_store`.
+//! Set commands. Those that combine several sets are in `set_store`.
 
 use super::call::Call;
 use super::parse::integer;
@@ -10,7 +10,7 @@ use crate::reply::Reply;
 use crate::value::Set;
 use crate::value::set::Member;
 
-/// SPOP leaves the members in the smallest form if so many times more were popped than are left.
+/// SPOP re-encodes the set if the ratio of popped to remaining members is at least this.
 const REPACK_RATIO: usize = 5;
 
 pub fn sadd(call: &mut Call<'_, '_>) -> CommandResult {
@@ -108,7 +108,7 @@ fn spop_one(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Pops no more members than the log takes at once: the count is no promise to give as many.
+/// Pops fewer members than requested if they would not fit in one log entry.
 fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
     let key = call.args.at(1);
     let count = positive_count(call.args.at(2))?;
@@ -123,7 +123,7 @@ fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
         call.space.delete(key);
         return Ok(());
     }
-    // Where few are left, Redis makes a new set of them.
+    // If few members remain, Redis rebuilds the set.
     let repacks = (set.len() - count) * REPACK_RATIO <= count;
     let rng = &mut *call.rng;
     let popped = call.space.update(key, Missing::Skip, |set| {
@@ -191,7 +191,7 @@ fn write_members<'m>(reply: &mut Reply<'_>, members: impl ExactSizeIterator<Item
 pub fn sscan(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let cursor = parse_cursor(args.at(2))?;
-    // Redis looks at the key before it looks at the options.
+    // Redis checks the key before the options.
     let Some(set) = call.space.set(args.at(1))? else {
         write_scan(call, 0, [].into_iter());
         return Ok(());

@@ -1,7 +1,7 @@
-//! Combinations of sets: intersection, union and difference, replied or stored.
+//! Set intersection, union and difference, returned or stored.
 //!
-//! The sets lie in several shards. Each is first looked up as a command's key (its time, its type,
-//! its access), then all are borrowed at once; nothing changes before the result stands by itself.
+//! The sets may be in several shards. Each key is first looked up normally (expiry, type check,
+//! access time), then all are borrowed at once. Nothing is written until the result is complete.
 
 use super::call::Call;
 use super::parse::integer;
@@ -61,7 +61,7 @@ pub fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
     let keys: Vec<&[u8]> = args.iter_from(2).take(key_count).collect();
     check_sets(&mut call.space, &keys)?;
     let (sets, mut count) = (borrow_sets(&call.space, &keys), 0);
-    // With a limit it may end at once.
+    // With LIMIT the intersection may stop early.
     call.bound.admit(if limit == 0 { work_of(&sets, Operation::Intersection) } else { 0 })?;
     intersect(&sets, |_| {
         count += 1;
@@ -129,7 +129,7 @@ fn combine(
     Ok(result)
 }
 
-/// The members that an operation goes through.
+/// The number of members that an operation visits.
 fn work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
     let mut lens = sets.iter().map(|set| set.map_or(0, Set::len));
     match operation {
@@ -139,9 +139,8 @@ fn work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
     }
 }
 
-/// Whether a difference is made by removing all others' members from a copy of the first, rather
-/// than by looking each of the first's up in the others: Redis's estimate of the work. The choice
-/// shows in the result's encoding.
+/// Whether to compute a difference by removing the other sets' members from a copy of the first,
+/// rather than by lookups. Uses Redis's cost estimate, since the choice affects the encoding.
 fn removes_others(sets: &[Option<&Set>]) -> bool {
     let present: Vec<usize> = sets.iter().flatten().map(|set| set.len()).collect();
     let Some(first) = sets[0] else { return false };
@@ -149,7 +148,7 @@ fn removes_others(sets: &[Option<&Set>]) -> bool {
     !with_itself && first.len() * present.len() / 2 > present.iter().sum()
 }
 
-/// Visits what all sets have in common, until `visit` says no. An absent set has nothing.
+/// Visits the intersection until `visit` returns false. A missing set is empty.
 fn intersect(sets: &[Option<&Set>], mut visit: impl FnMut(&[u8]) -> bool) {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<&Set>>>() else { return };
     sets.sort_by_key(|set| set.len());
@@ -161,12 +160,12 @@ fn intersect(sets: &[Option<&Set>], mut visit: impl FnMut(&[u8]) -> bool) {
     }
 }
 
-/// Looks each key up as a set that is read.
+/// Looks up each key for reading and checks its type.
 fn check_sets(space: &mut Space<'_>, keys: &[&[u8]]) -> CommandResult {
     keys.iter().try_for_each(|key| space.set(key).map(drop))
 }
 
-/// The sets under keys that [`check_sets`] has seen at this moment.
+/// Borrows the sets. Call [`check_sets`] first.
 fn borrow_sets<'s>(space: &'s Space<'_>, keys: &[&[u8]]) -> Vec<Option<&'s Set>> {
     let find = |key: &&[u8]| match space.value_of(key)? {
         ValueRef::Set(set) => Some(set),

@@ -87,7 +87,7 @@ pub(super) fn as_slot(number: i64) -> Option<u16> {
     u16::try_from(number).ok().filter(|slot| *slot <= LAST_SLOT)
 }
 
-/// The living keys of the client's database in these slots, each with its slot.
+/// The unexpired keys of the client's database in these slots, each with its slot.
 fn keys_in<'s>(
     space: &'s mut Space<'_>,
     slots: RangeInclusive<u16>,

@@ -20,7 +20,7 @@ type Element = Box<[u8]>;
 const NOT_A_SCORE: CommandError =
     CommandError::new("ERR One or more scores can't be converted into double");
 
-/// It counts as a write, and without STORE only reads.
+/// SORT is flagged as a write, but only reads without STORE.
 pub fn sort(call: &mut Call<'_, '_>) -> CommandResult {
     match store_position(call.args) {
         Some(_) => run(call, true),
@@ -55,14 +55,14 @@ pub fn reads_other_keys(args: Args<'_>) -> bool {
         .is_ok_and(|options| options.by.iter().chain(&options.gets).any(reads))
 }
 
-/// The option for which Redis asks for the right to read all keys.
+/// The option, if any, for which Redis requires ACL read access to all keys.
 pub fn option_with_pattern(args: Args<'_>) -> Option<&'static str> {
     let options = Options::parse(args, true).ok()?;
     let by = options.by.filter(|pattern| pattern.contains(&b'*')).map(|_| "BY");
     by.or(options.gets.first().map(|_| "GET"))
 }
 
-/// Where the name of the target stands: behind the last STORE that is not itself a value.
+/// The position of the destination: after the last STORE that is not an option's value.
 pub fn store_position(args: Args<'_>) -> Option<usize> {
     let (mut at, mut found) = (2, None);
     while at < args.len() {
@@ -82,12 +82,12 @@ pub fn store_position(args: Args<'_>) -> Option<usize> {
 struct Options<'a> {
     descending: bool,
     alpha: bool,
-    /// BY a pattern without a star: the order is the value's own.
+    /// BY has no `*`, so the collection's own order is kept.
     unsorted: bool,
     by: Option<&'a [u8]>,
     gets: Vec<&'a [u8]>,
     offset: i64,
-    /// Below 0: all.
+    /// Negative means all.
     count: i64,
     store: Option<&'a [u8]>,
 }
@@ -150,8 +150,8 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The elements in the value's own order, and which of them are wanted once they are sorted.
-/// Where nothing is sorted, what is not wanted is not even copied if the value has ranks.
+/// Returns the unsorted elements and the LIMIT window to apply after sorting. If no sort is needed,
+/// only the window is copied from a list or sorted set.
 fn load(
     call: &mut Call<'_, '_>,
     options: &mut Options<'_>,
@@ -172,7 +172,7 @@ fn load(
         ValueRef::Set(set) => {
             call.bound.admit(set.len())?;
             if options.unsorted && needs_order {
-                // What is stored, or given to a script, must not depend on the order of a table.
+                // Stored results and script results must not depend on hash table order.
                 (options.unsorted, options.alpha, options.by) = (false, true, None);
             }
             let members: Vec<Element> = set.iter().map(|member| Box::from(&*member)).collect();
@@ -222,7 +222,7 @@ fn order(
     if options.alpha
         && let Some(pattern) = by
     {
-        // What has no weight comes first; equal weights stay in the value's own order.
+        // Elements without a weight come first. The sort is stable.
         let weigh = |element: Element| (pattern.look_up(space, &element), element);
         let mut weighted: Vec<_> = elements.drain(..).map(weigh).collect();
         weighted.sort_by(|a, b| directed(a.0.cmp(&b.0)));
@@ -241,7 +241,7 @@ fn order(
             };
             weighted.push((score.ok_or(NOT_A_SCORE)?, element));
         }
-        // Never NaN. Equal scores go by their bytes, so that the order is always the same.
+        // Never NaN. Ties are broken by bytes, so that the order is deterministic.
         let compare = |a: f64, b: f64| a.partial_cmp(&b).unwrap_or(Ordering::Equal);
         weighted.sort_by(|a, b| directed(compare(a.0, b.0).then_with(|| a.1.cmp(&b.1))));
         elements.extend(weighted.into_iter().map(|(_, element)| element));
@@ -249,7 +249,7 @@ fn order(
     Ok(())
 }
 
-/// What is too large or too near 0 for a double is refused.
+/// Rejects values that overflow or underflow a double.
 fn score_of(text: &[u8]) -> Option<f64> {
     parse_f64_leniently(text).filter(|(_, fit)| *fit == Fit::Normal).map(|(value, _)| value)
 }
@@ -289,7 +289,7 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// What the pattern names for an element; `None` where it is absent or of another type.
+    /// The value that the pattern refers to for `element`. `None` if missing or of another type.
     fn look_up(&self, space: &mut Space<'_>, element: &[u8]) -> Option<Vec<u8>> {
         match *self {
             Pattern::Element => Some(element.to_vec()),
@@ -324,8 +324,8 @@ fn reply_with(call: &mut Call<'_, '_>, options: &Options<'_>, elements: &[Elemen
     }
 }
 
-/// Puts the result under the target as a list; an empty result deletes it. One that grows beyond
-/// what the log takes, as GET can repeat a value for every element, is given up at once.
+/// Stores the result as a list; an empty result deletes the target. Fails as soon as the list
+/// exceeds the log entry limit, since GET can repeat a value for every element.
 fn store(
     call: &mut Call<'_, '_>,
     options: &Options<'_>,
@@ -346,7 +346,7 @@ fn store(
             push(&mut call.space, element)?;
         }
         for pattern in &patterns {
-            // A list holds no null: what is absent is stored as an empty text.
+            // Lists cannot hold null, so a missing value becomes an empty string.
             let value = pattern.look_up(&mut call.space, element).unwrap_or_default();
             push(&mut call.space, &value)?;
         }

@@ -28,13 +28,13 @@ pub mod flag {
     pub const ALLOW_BUSY: u32 = 1 << 19;
 
     // The following flags are not Redis's, and clients do not see them.
-    /// Edits the system keyspace, so it runs with the first shard in hand.
+    /// Edits the system keyspace, so it must hold shard 0.
     pub const SYSTEM: u32 = 1 << 22;
     /// The reply is a status, a number or an id, whatever the keys hold.
     pub const BRIEF: u32 = 1 << 23;
-    /// As `BRIEF`, unless GET is among the options behind key and value.
+    /// As `BRIEF`, unless GET is among the options after key and value.
     pub const BRIEF_WITHOUT_GET: u32 = 1 << 24;
-    /// Runs at once after MULTI.
+    /// Runs immediately inside MULTI, without being queued.
     pub const UNQUEUED: u32 = 1 << 25;
     /// Allowed to a subscriber that speaks RESP2.
     pub const WHILE_SUBSCRIBED: u32 = 1 << 26;
@@ -115,28 +115,28 @@ pub mod category {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
     Index(usize),
-    /// Behind this word, searched from this argument on (negative: from the end, backwards).
+    /// After this keyword, searched from the given position (negative: backwards from the end).
     Keyword(&'static str, i32),
     Unknown,
 }
 
-/// Which of the arguments from there on are keys.
+/// Which arguments, starting at [`Begin`], are keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
-    /// Up to `last` behind the first (negative: counted from the end, -1 the last), each `step`;
-    /// `limit` > 1: only the first 1/limit of the rest.
+    /// Every `step`th argument through offset `last` (negative: from the end, -1 is the last). With
+    /// `limit` > 1, only the first 1/limit of the remaining arguments.
     Range {
         last: i32,
         step: usize,
         limit: usize,
     },
-    /// A count of keys stands at `count_index`, the first key at `first`, both behind the begin.
+    /// `numkeys` is at `count_index` and the first key at `first`, both relative to [`Begin`].
     KeyCount {
         count_index: usize,
         first: usize,
         step: usize,
     },
-    /// The target behind SORT's STORE; clients are told that it is unknown, as Redis tells them.
+    /// SORT's STORE destination. Reported to clients as unknown, as in Redis.
     SortTarget,
     Unknown,
 }
@@ -166,7 +166,7 @@ impl KeySpec {
         KeySpec::range(at, 0, 1)
     }
 
-    /// All words from `at` on.
+    /// All arguments from `at` on.
     pub const fn rest(at: usize) -> KeySpec {
         KeySpec::range(at, -1, 1)
     }
@@ -175,12 +175,12 @@ impl KeySpec {
         KeySpec::new(Begin::Index(at), Find::Range { last, step, limit: 0 })
     }
 
-    /// The number of keys stands at `at`, and the keys follow it.
+    /// The number of keys is at `at`, and the keys follow it.
     pub const fn counted(at: usize, step: usize) -> KeySpec {
         KeySpec::new(Begin::Index(at), Find::KeyCount { count_index: 0, first: 1, step })
     }
 
-    /// All words behind a keyword.
+    /// All arguments after a keyword.
     pub const fn behind(keyword: &'static str, from: i32) -> KeySpec {
         KeySpec { begin: Begin::Keyword(keyword, from), ..KeySpec::rest(0) }
     }
@@ -214,7 +214,7 @@ impl KeySpec {
 /// The disk space that a write frees. The more it frees, the longer a filling disk accepts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frees {
-    /// It changes only a deadline, or the log may have to hold a whole value.
+    /// The write changes only a TTL, or may log a whole value.
     Nothing,
     Something,
     Everything,
@@ -237,13 +237,13 @@ pub fn last_word(args: Args<'_>) -> Option<usize> {
 
 /// One command or subcommand.
 pub struct CommandSpec {
-    /// Lower case; a subcommand's own word without its parent's.
+    /// Lower case. For a subcommand, excludes the container's name.
     pub name: &'static str,
     /// `name`, or `container|name` for a subcommand.
     pub full_name: &'static str,
     /// The arguments, in the grammar of `table::syntax`.
     pub syntax: &'static str,
-    /// Words, the name included; negative: at least so many.
+    /// The argument count, including the name. Negative means at least that many.
     pub arity: i32,
     pub flags: u32,
     pub categories: u32,
@@ -254,7 +254,7 @@ pub struct CommandSpec {
     pub summary: &'static str,
     /// The time complexity; empty where COMMAND DOCS gives none.
     pub cost: &'static str,
-    /// Its lines in the container's HELP.
+    /// The command's lines in the container's HELP.
     pub help: &'static [&'static str],
     pub run: Run,
     pub placement: Placement,
@@ -280,19 +280,19 @@ impl CommandSpec {
         if self.arity >= 0 { words == arity } else { words >= arity }
     }
 
-    /// Whether it only reads keys.
+    /// Whether the command only reads keys.
     pub fn is_read(&self) -> bool {
         matches!(self.run, Run::Engine(_)) && self.has(flag::READONLY) && !self.has(flag::WRITE)
     }
 
-    /// Whether its key specifications are of keys. Shard channels and the cursor of CLUSTERSCAN
-    /// only have a slot.
+    /// Whether the key specifications describe real keys. Shard channels and CLUSTERSCAN's cursor
+    /// only select a slot.
     #[inline]
     pub fn names_keys(&self) -> bool {
         !matches!(self.keys, [] | [KeySpec { flags: ["NOT_KEY"], .. }])
     }
 
-    /// Whether it is about all keys of the client's endpoint, as DBSIZE, SCAN and FLUSHALL are.
+    /// Whether the command covers all keys of the client's endpoint, like DBSIZE, SCAN or FLUSHALL.
     pub fn is_per_endpoint(&self) -> bool {
         self.has(flag::ALL_SHARDS | flag::SHARD_CURSOR) && !self.has(flag::ADMIN | flag::STALE)
     }
@@ -309,18 +309,17 @@ impl CommandSpec {
         self.has(flag::WHILE_SUBSCRIBED)
     }
 
-    /// Whether it changes its client's subscriptions.
+    /// Whether the command changes the client's subscriptions.
     pub fn is_subscribe(&self) -> bool {
         matches!(self.run, Run::Server(ServerCommand::Subscribe))
     }
 
-    /// Whether an earlier CLIENT CACHING still holds for the command behind this one.
+    /// Whether an earlier CLIENT CACHING still applies to the command after this one.
     pub fn keeps_caching(&self) -> bool {
         use ServerCommand::{ClientCommand, Multi, Tracking};
         matches!(self.run, Run::Server(ClientCommand | Multi | Tracking))
     }
 
-    /// Whether it asks how many nodes have the earlier writes.
     pub fn waits_for_nodes(&self) -> bool {
         matches!(self.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))
     }

@@ -1,4 +1,4 @@
-//! Strings: GET, SET and their kin.
+//! String commands.
 
 use std::ops::Range;
 
@@ -40,7 +40,7 @@ fn reply_shared(call: &mut Call<'_, '_>, range: Range<usize>) -> CommandResult {
     Ok(())
 }
 
-/// A change that makes the string at least `len_after(len)` long may have to copy all of it.
+/// Checks the work limit if growing the string to `len_after(len)` requires copying it.
 fn admit_change(call: &mut Call<'_, '_>, len_after: impl FnOnce(usize) -> usize) -> CommandResult {
     match call.space.shared_string(call.args.at(1)) {
         Some(bytes) if bytes.must_move(len_after(bytes.len())) => {
@@ -50,7 +50,6 @@ fn admit_change(call: &mut Call<'_, '_>, len_after: impl FnOnce(usize) -> usize)
     }
 }
 
-/// What SET's options ask for.
 #[derive(Default)]
 struct SetOptions {
     only_if_absent: bool,
@@ -110,7 +109,7 @@ pub fn set(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// SET's options; a way to give the time may come again, and the last one holds.
+/// The same expiry option may repeat, and the last one wins.
 #[inline(always)]
 fn parse_set_options(args: Args<'_>, mut at: usize) -> Result<SetOptions, CommandError> {
     let mut options = SetOptions::default();
@@ -145,8 +144,7 @@ fn parse_set_options(args: Args<'_>, mut at: usize) -> Result<SetOptions, Comman
     Ok(options)
 }
 
-/// The way in which a time is given at this place: one with a value behind it, and the same as
-/// before.
+/// The expiry option at `at`, if a value follows and it does not conflict with `before`.
 fn time_option(args: Args<'_>, at: usize, before: Option<(TimeForm, usize)>) -> Option<TimeForm> {
     let form = TimeForm::from_option(args.at(at))?;
     let fits = at + 1 < args.len() && before.is_none_or(|(old, _)| old == form);
@@ -214,7 +212,7 @@ pub fn getex(call: &mut Call<'_, '_>) -> CommandResult {
         }
         at += 1;
     }
-    // Redis looks at the value's type before it looks at the time.
+    // Redis checks the type before the expiry argument.
     let exists = call.space.string(key)?.is_some();
     let at_ms = match expiry {
         Some((form, at)) if exists => {

@@ -1,5 +1,5 @@
-//! Commands run in process with a clock that tests set. After every command the law of effects is
-//! checked: the effects of a shard, applied to a copy of what it was, make the copy what it is.
+//! Runs commands in process with a mock clock. After each command it checks the "law of effects":
+//! replaying the logged changes (effects) on a copy of the old state must give the new state.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +15,22 @@ use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
 use crate::settings::Settings;
 
-/// 2026-01-01; any moment that is not near 0 does.
+/// 2026-01-01. Any time far from 0 would do.
 const START_MS: i64 = 1_767_225_600_000;
 
-/// Everything a test sees of a value: members in an order of their own.
+/// Each key's value, with members in canonical order, and its expiry time.
 pub(crate) type Contents = BTreeMap<(u16, Vec<u8>), (String, Option<i64>)>;
 
-/// What a command left.
+/// The outcome of a command.
 pub struct Ran {
     pub reply: Vec<u8>,
-    /// It had effects.
+    /// The command logged effects.
     pub changed: bool,
 }
 
 pub struct Fixture {
     shards: Shards,
-    /// What the effects alone have made.
+    /// Replicas built only by replaying effects.
     followers: Shards,
     pub settings: Settings,
     pub protocol: Protocol,
@@ -74,7 +74,7 @@ impl Fixture {
         self.now_ms += ms;
     }
 
-    /// Runs a command whose words stand between spaces; `""` is an empty word.
+    /// Runs a space-separated command. `""` is an empty argument.
     pub fn run(&mut self, line: &str) -> String {
         let words = line.split_whitespace();
         let words: Vec<&[u8]> =
@@ -101,14 +101,14 @@ impl Fixture {
             .reply
     }
 
-    /// Runs a command, if it is one of the engine's with so many words. The error says how the
-    /// law of effects is broken.
+    /// Runs an engine command, or returns `None` for other commands or a wrong arity. An error
+    /// describes a replay mismatch.
     pub fn try_words(&mut self, words: &[&[u8]]) -> Result<Option<Ran>, String> {
         let Some(reply) = self.call(words) else { return Ok(None) };
         Ok(Some(Ran { reply, changed: self.check_effects()? }))
     }
 
-    /// Runs commands and undoes them. The error says what is left of them.
+    /// Runs commands and undoes them. The error describes any change that remains.
     pub fn try_undone(
         &mut self,
         commands: &[Vec<&[u8]>],
@@ -168,7 +168,7 @@ impl Fixture {
         }
     }
 
-    /// Removes all whose time is over, in small slices.
+    /// Removes all expired data, in small slices.
     pub fn expire(&mut self) {
         for shard in self.shards.held_mut() {
             while shard.expire_slice(self.db, self.now_ms, 3) == 3 {}
@@ -176,12 +176,12 @@ impl Fixture {
         self.check_effects().expect("expiry obeys the law of effects");
     }
 
-    /// Makes the shard of a key one that older programs may have to read.
+    /// Makes the key's shard behave as if older server versions had to read its log.
     pub fn await_version(&mut self, key: &[u8]) {
         self.shards.of_key(key).0.awaits_version = true;
     }
 
-    /// Whether there were any.
+    /// Verifies replay. Returns whether there were effects.
     fn check_effects(&mut self) -> Result<bool, String> {
         self.entries.clear();
         for place in 0..self.shards.count() {

@@ -18,7 +18,7 @@ const FILL: &[&str] = &[
 fn filled() -> Fixture {
     let mut fixture = Fixture::new(4);
     FILL.iter().for_each(|line| assert!(!fixture.run(line).starts_with('-'), "{line}"));
-    // One command each: the fixture checks the law of effects after every command.
+    // One command each, because the fixture verifies replay after every command.
     let many = |words: fn(u32) -> String| (0..600).map(words).collect::<String>();
     fixture.run(&format!("RPUSH longlist{}", many(|n| format!(" item-of-a-list-{n}"))));
     fixture.run(&format!("SADD longset{}", many(|n| format!(" member-{n}"))));
@@ -92,7 +92,7 @@ fn memory_usage_grows_with_what_is_stored() {
     assert!((20..100).contains(&short), "{short}");
     for key in ["longlist", "longset", "longhash", "longzset"] {
         let bytes = usage(&format!("MEMORY USAGE {key} SAMPLES 0"));
-        // 600 elements of some 10 to 20 bytes and what each costs besides.
+        // 600 elements of 10 to 20 bytes, plus overhead.
         assert!((6_000..100_000).contains(&bytes), "{key} {bytes}");
     }
     let mut fixture = filled();

@@ -1,7 +1,7 @@
-//! The notices of one command: its keyspace events, its client, and the keys that it read.
+//! Derives a command's notices: keyspace events, and changes and reads for client tracking.
 //!
-//! Commands know nothing of this. An [`Observation`] looks at their keys before and after the run,
-//! and the mutators say which of them changed. `names` has the event of each command.
+//! Handlers are not involved. An [`Observation`] inspects the keys before and after the command,
+//! and the mutators report which keys changed. `names` maps commands to events.
 
 mod names;
 
@@ -16,7 +16,6 @@ use crate::classes::Classes;
 use crate::keyspace::notices::{Client, Notice};
 use crate::keyspace::{Shards, ValueRef};
 
-/// A command that is observed.
 #[derive(Clone, Copy)]
 pub struct Observed<'a> {
     pub spec: &'static CommandSpec,
@@ -26,7 +25,7 @@ pub struct Observed<'a> {
     pub client: Client,
     /// The client may cache the reply.
     pub is_tracked: bool,
-    /// The events that are wanted.
+    /// The enabled event classes.
     pub classes: Classes,
 }
 
@@ -40,7 +39,7 @@ pub struct Observation<'a> {
 
 #[derive(Clone, Copy)]
 struct Key {
-    /// Its position among the words.
+    /// The key's argument position.
     at: usize,
     db: u16,
     before: Option<Shape>,
@@ -72,7 +71,7 @@ impl<'a> Observation<'a> {
         Observation { command, keys, marks }
     }
 
-    /// The command has run. `has_failed`: its reply is an error.
+    /// Call after the command has run.
     pub fn end(self, shards: &mut Shards, has_failed: bool) {
         let command = &self.command;
         for &(place, mark) in &self.marks {

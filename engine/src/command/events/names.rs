@@ -8,7 +8,7 @@ use crate::command::parse::TimeForm;
 use crate::number::parse_i64;
 
 impl Observed<'_> {
-    /// Gives `emit` the events of a key that the command changed.
+    /// Calls `emit` for each event of a changed key.
     pub(super) fn name_events(
         &self,
         key: &Key,
@@ -40,7 +40,7 @@ impl Observed<'_> {
             main.map(|name| (class, name)),
             main.and(self.second_event(key, after.len)),
         ];
-        // Redis has another order for these.
+        // Redis emits these in a different order.
         if adds_key {
             events[1..4].rotate_right(1);
         } else if self.spec.name == "msetex" {
@@ -89,7 +89,7 @@ impl Observed<'_> {
     fn main_event(&self, key: &Key, after: Shape) -> Option<&'static str> {
         let (args, before) = (self.args, key.before.unwrap_or_default());
         let either = |condition, yes, no| if condition { yes } else { no };
-        // The side of LMPOP and ZMPOP is the last word, unless a count follows it.
+        // The side of LMPOP and ZMPOP is the last argument, unless a count follows it.
         let ends_with = |side| {
             let has_count = parse_i64(args.at(args.len() - 1)).is_some();
             args.is(args.len() - if has_count { 3 } else { 1 }, side)
@@ -142,7 +142,7 @@ impl Observed<'_> {
         })
     }
 
-    /// The event behind the main one. `len` is the value's length afterwards.
+    /// The event after the main one. `len` is the value's length afterwards.
     fn second_event(&self, key: &Key, len: usize) -> Option<(Classes, &'static str)> {
         let (args, expire) = (self.args, (Classes::GENERIC, "expire"));
         match self.spec.name {
@@ -156,7 +156,7 @@ impl Observed<'_> {
         }
     }
 
-    /// The deadline among the options from a position on.
+    /// The expiry time given by the options from argument `first` on.
     fn deadline_ms(&self, first: usize) -> Option<i64> {
         let args = self.args;
         let is_option = |at: &usize| self.spec.name != "hsetex" || !args.is(*at, "fields");

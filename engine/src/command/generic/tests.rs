@@ -36,8 +36,8 @@ fn keys_are_renamed_and_copied() {
     ]);
 }
 
-/// A command with many members chooses the form before it knows which are new. Words of Redis 8.2,
-/// with its default limits.
+/// A command with many members chooses the encoding before it knows which are new. Replies from
+/// Redis 8.2, with its default limits.
 #[test]
 fn the_number_of_members_in_one_command_chooses_the_encoding() {
     let repeated = |unit: &str, count: usize| format!(" {unit}").repeat(count);
@@ -86,7 +86,7 @@ fn an_option_that_is_none_is_repeated_byte_for_byte() {
     assert_eq!(reply, b"-ERR Unsupported option \xff  \r\n");
 }
 
-/// Redis matches `*` without looking; any other pattern fails against a name without bytes.
+/// Redis special-cases `*`. Any other pattern fails against an empty key.
 #[test]
 fn the_empty_name_matches_the_star_alone() {
     let mut fixture = Fixture::new(1);
@@ -99,8 +99,7 @@ fn the_empty_name_matches_the_star_alone() {
     ]);
 }
 
-/// As Redis 7.2 does: what has another type is not looked at further, so it is there until its time
-/// is noticed otherwise.
+/// As in Redis 7.2, SCAN with TYPE does not lazily expire keys of other types.
 #[test]
 fn a_scan_by_type_leaves_other_types_to_expire() {
     let mut fixture = Fixture::new(1);
@@ -171,8 +170,8 @@ fn uses_are_counted_as_redis_counts_them() {
     assert!(error.starts_with("-ERR An LFU maxmemory policy is not selected, access frequency"));
 }
 
-/// With an entry of 2,000 bytes: what no word of the command brings is refused beyond, and nothing
-/// has changed then.
+/// With a log entry limit of 2,000 bytes, a command that would log more stored data than that is
+/// refused and changes nothing.
 #[test]
 fn what_an_entry_has_no_room_for_is_refused_whole() {
     let mut fixture = Fixture::new(2);
@@ -219,17 +218,17 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
         );
         assert_eq!(contents(fixture.shards()), before, "{command}");
     }
-    // Within a shard a name is all that changes.
+    // Within a shard only the new name is logged.
     assert_eq!(fixture.run("RENAME {s}wide {s}wider"), "+OK\r\n");
     let replies: Vec<String> =
         (0..20).map(|n| fixture.run(&format!("RENAME {{s}}wider to:{n}"))).collect();
     assert!(replies.iter().any(|reply| reply.starts_with(refused)), "{replies:?}");
-    // A count of SPOP is no promise.
+    // SPOP may return fewer members than requested.
     let popped = fixture.run("SPOP {s}a 290");
     let count = popped[1..].split('\r').next().and_then(|n| n.parse::<usize>().ok());
     assert!(count.is_some_and(|count| count > 100 && count < 200), "{count:?} were popped");
     assert_eq!(fixture.run("SCARD {s}a"), format!(":{}\r\n", 300 - count.unwrap_or(0)));
-    // A short word for a long text.
+    // A short argument that produces a long value.
     fixture.settings.entry.copied_bytes_max = 300;
     for command in ["INCRBYFLOAT {s}float 1e300", "HINCRBYFLOAT {s}h f 1e300"] {
         assert!(fixture.run(command).starts_with(refused), "{command}");

@@ -29,7 +29,7 @@ pub struct Area {
     pub shape: Shape,
 }
 
-/// A box in degrees and a circle around the center, each of which holds the area.
+/// A bounding box in degrees, and a bounding circle around the center.
 struct Extent {
     longitudes: Range<f64>,
     latitudes: Range<f64>,
@@ -42,7 +42,7 @@ impl Area {
         let center = self.center;
         let meridian_m = center.meridian_distance_m(point);
         let inside = match self.shape {
-            // This spares the trigonometry for most points outside.
+            // Avoids the trigonometry for most points outside.
             Shape::Circle { radius_m } if meridian_m > radius_m + ROUNDING_M => false,
             Shape::Circle { radius_m } => {
                 return Some(center.distance_m(point)).filter(|distance| *distance <= radius_m);
@@ -122,7 +122,7 @@ impl Area {
     }
 }
 
-/// The point under the mean of the corners in space.
+/// The 3D mean of the corners, projected onto the sphere.
 pub fn centroid(corners: &[Point]) -> Point {
     let (mut x, mut y, mut z) = (0.0, 0.0, 0.0_f64);
     for corner in corners {

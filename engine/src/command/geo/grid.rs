@@ -33,7 +33,7 @@ impl Point {
         Cell::around(self, DEPTH_MAX).bits() as f64
     }
 
-    /// The usual text form, whose latitudes reach the poles. Its last character has no bits left.
+    /// The standard geohash string, with latitudes up to ±90°. Its last character is padding.
     pub fn standard_geohash(self) -> [u8; 11] {
         let row = index_of(self.latitude, 90.0, DEPTH_MAX);
         let bits = Cell { row, ..Cell::around(self, DEPTH_MAX) }.bits();
@@ -92,7 +92,7 @@ impl Cell {
         span_of(self.row, LATITUDE_MAX, self.depth)
     }
 
-    /// The scores of the points in it.
+    /// The score range of the cell.
     pub fn scores(self) -> Range<f64> {
         let shift = 2 * (DEPTH_MAX - self.depth);
         (self.bits() << shift) as f64..((self.bits() + 1) << shift) as f64

@@ -9,7 +9,7 @@ use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::number::{parse_f64, parse_i64};
 use crate::value::ZSet;
 
-/// The command that asks.
+/// The command being parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     Radius { by_member: bool, may_store: bool },
@@ -23,7 +23,7 @@ pub enum Order {
     FarthestFirst,
 }
 
-/// The option that gave the center. It may come again, and no other may.
+/// The option that set the center. It may repeat, but excludes the others.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Member,
@@ -35,7 +35,7 @@ enum Origin {
 pub struct Query<'a> {
     origin: Option<Origin>,
     pub center: Point,
-    /// Invariant: a parsed query of a key that exists has one.
+    /// Invariant: `Some` after parsing, if the key exists.
     pub shape: Option<Shape>,
     pub unit_m: f64,
     pub order: Option<Order>,
@@ -74,7 +74,7 @@ impl<'a> Query<'a> {
         query.check(form, args.at(0)).map(|()| query)
     }
 
-    /// Returns the number of words taken, as all `take_` functions do.
+    /// Returns the number of arguments consumed, as all `take_` functions do.
     fn take_option(
         &mut self,
         words: Args<'a>,
@@ -191,7 +191,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Longitude and latitude, from the first two words.
+/// Longitude and latitude, from the first two arguments.
 pub fn parse_point(words: Args<'_>) -> Result<Point, CommandError> {
     let (longitude, latitude) = (float(words.at(0))?, float(words.at(1))?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {

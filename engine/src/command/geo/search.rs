@@ -45,7 +45,7 @@ pub fn georadiusbymember_ro(call: &mut Call<'_, '_>) -> CommandResult {
     search(call, Form::Radius { by_member: true, may_store: false })
 }
 
-/// The position of GEORADIUS's target, if `option` names it. The last STORE or STOREDIST holds.
+/// The position of GEORADIUS's target, if `option` names it. The last STORE or STOREDIST wins.
 pub fn target_position(args: Args<'_>, option: &str, mut at: usize) -> Option<usize> {
     let mut target = None;
     while at + 1 < args.len() {

@@ -117,7 +117,7 @@ fn random_fields_and_scans() {
     ]);
 }
 
-/// No recording: what is chosen is left to chance, and NOVALUES is younger than 7.0.
+/// Not recorded from Redis: the choice is random, and 7.0 lacks NOVALUES.
 #[test]
 fn large_hashes_are_chosen_from_and_scanned() {
     let mut fixture = Fixture::new(2);

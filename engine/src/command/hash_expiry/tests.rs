@@ -2,7 +2,7 @@
 
 use crate::command::testing::Fixture;
 
-/// In `h` the field `a` is over, and `b` and `c` are not.
+/// In `h`, field `a` has expired, and `b` and `c` have not.
 fn with_due_field() -> Fixture {
     let mut fixture = Fixture::new(3);
     fixture.run("HSET h a 1 b 2 c 3");

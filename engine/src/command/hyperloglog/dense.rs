@@ -1,4 +1,4 @@
-//! The dense form: six bits a register, the lowest bits first.
+//! The dense form: six bits per register, the lowest bits first.
 
 use super::{DENSE, FORM_AT, HEADER_BYTES, REGISTER_COUNT, Registers};
 use crate::command::overlay::Overlay;

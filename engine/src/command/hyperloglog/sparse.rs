@@ -40,8 +40,8 @@ pub struct Cursor {
 impl Cursor {
     pub const START: Cursor = Cursor { at: HEADER_BYTES, first_index: 0 };
 
-    /// Most of a string is pairs of zeros and a rank. They are passed without a branch on the
-    /// kind of the zeros, which no processor can predict.
+    /// Skips pairs of a zero run and a ranked run, which make up most of a string. Avoids an
+    /// unpredictable branch on the kind of zero run.
     fn skip_pairs(&mut self, text: &[u8], index: usize) {
         let mut next = *self;
         while let Some(&[head, second, third]) = text.get(next.at..next.at + 3) {

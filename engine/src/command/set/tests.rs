@@ -154,7 +154,7 @@ fn sets_are_combined() {
     ]);
 }
 
-/// No recording: what is popped is left to chance.
+/// Not recorded from Redis: SPOP is random.
 #[test]
 fn every_member_is_popped_once() {
     let mut fixture = Fixture::new(2);
@@ -176,7 +176,7 @@ fn every_member_is_popped_once() {
     fixture.check(&[("EXISTS s", ":0\r\n")]);
 }
 
-/// Words of Redis 8.2: how a result was made shows in its form.
+/// Replies from Redis 8.2: the algorithm determines the result's encoding.
 #[test]
 fn a_difference_and_what_spop_leaves_have_redis_s_form() {
     let mut fixture = Fixture::new(1);
@@ -186,7 +186,7 @@ fn a_difference_and_what_spop_leaves_have_redis_s_form() {
     // Each member of the first is looked up in the other.
     fixture.run("SDIFFSTORE d big most");
     fixture.check(&[("SCARD d", ":30\r\n"), ("OBJECT ENCODING d", "$8\r\nlistpack\r\n")]);
-    // Many small ones: theirs are removed from a copy of the first, which was a table.
+    // Many small sets: their members are removed from a copy of the first, a hash table.
     fixture.run(&format!("SADD few{}", members(0..30)));
     fixture.run("SDIFFSTORE d big few few few few");
     fixture.check(&[("SCARD d", ":120\r\n"), ("OBJECT ENCODING d", "$9\r\nhashtable\r\n")]);

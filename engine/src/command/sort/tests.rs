@@ -1,4 +1,4 @@
-//! Replies as Redis 7.0 gave them to the same lines.
+//! Replies recorded from Redis 7.0.
 
 use crate::command::keys::{key_positions, needs_all_shards};
 use crate::command::table;
@@ -119,7 +119,7 @@ fn results_are_stored_as_lists() {
         ("SORT s GET v_* GET # STORE to", ":8\r\n"),
     ]);
     check_words(&mut fixture, &[("LRANGE to 0 -1", "e 1 d 2 c 3  10")]);
-    // A set has no order of its own: what is stored is in the order of its texts.
+    // A set is unordered, so the stored result is sorted lexicographically.
     fixture.check(&[("SORT t BY nosort DESC STORE to", ":5\r\n")]);
     check_words(&mut fixture, &[("LRANGE to 0 -1", "c b a 9 10")]);
     fixture.run("EXPIRE l 100");

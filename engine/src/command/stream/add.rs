@@ -34,7 +34,7 @@ pub fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
 struct Addition<'a> {
     missing: Missing,
     trim: Option<Trim>,
-    /// A producer and its name for this entry.
+    /// The idempotency key: a producer and its id for this entry.
     mark: Option<(&'a [u8], Cow<'a, [u8]>)>,
     id: NewId,
     pairs: Args<'a>,
@@ -79,7 +79,7 @@ impl<'a> Addition<'a> {
         Ok(Addition { missing, trim, mark, id, pairs })
     }
 
-    /// Never fails on a new stream, which would stay without an effect.
+    /// Must not fail on a new stream, which would then exist without being logged.
     fn run(&self, stream: &mut StreamUpdate<'_>, now_ms: i64) -> Result<Id, CommandError> {
         if let Some((producer, name)) = &self.mark
             && let Some(idempotence) = stream.idempotence()
@@ -125,7 +125,7 @@ impl NewId {
     }
 }
 
-/// Passes IDMP with a producer and a name, or IDMPAUTO with a producer.
+/// Consumes IDMP with a producer and a name, or IDMPAUTO with a producer.
 fn accept_mark<'a>(
     options: &mut Options<'a>,
     mark: &mut Option<(&'a [u8], Option<&'a [u8]>)>,
@@ -143,7 +143,7 @@ fn accept_mark<'a>(
     }))
 }
 
-/// IDMPAUTO's name of an entry, whatever the order of its pairs. It is stored: see `FORMAT.md`.
+/// IDMPAUTO's hash of an entry, independent of field order. It is persisted: see `FORMAT.md`.
 fn name_of(pairs: Args<'_>) -> Vec<u8> {
     let hash = |at| xxh3_128_with_seed(pairs.at(at + 1), xxh3_64(pairs.at(at)));
     (0..pairs.len()).step_by(2).map(hash).fold(0, u128::wrapping_add).to_le_bytes().to_vec()

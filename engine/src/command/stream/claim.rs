@@ -14,7 +14,7 @@ use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::value::stream::{Delivery, Edit, Id, Pending, StreamEntry};
 
-/// XAUTOCLAIM's default COUNT, its highest, and the pending entries that it looks at for each.
+/// XAUTOCLAIM's default and maximum COUNT, and the pending entries scanned per unit of COUNT.
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 const SCANNED_PER_COUNT: usize = 10;

@@ -165,7 +165,7 @@ fn deliver_again(
     len
 }
 
-/// The count after one more delivery. The mark of XNACK FATAL stays.
+/// Increments a delivery count. Saturates at `i64::MAX`, the marker of XNACK FATAL.
 pub(super) fn next_count(count: u64) -> u64 {
     count.saturating_add(1).min(i64::MAX as u64)
 }
@@ -189,7 +189,7 @@ impl<'a> Batch<'a> {
         delivery.put(&mut self.deliveries);
     }
 
-    /// Takes a deleted entry from the pending ones.
+    /// Removes a deleted entry from the pending list.
     pub fn drop_pending(&mut self, id: Id) {
         id.put(&mut self.dropped);
     }
@@ -198,14 +198,14 @@ impl<'a> Batch<'a> {
         Ids::new(&self.dropped)
     }
 
-    /// Whether the reply and the log's entry take one more. If not, the command ends as at COUNT.
+    /// Whether one more fits in the reply and the log entry. If not, the command stops early.
     pub fn has_room(&self, stream: &StreamUpdate<'_>, reply: &Reply<'_>) -> bool {
         reply.position() <= REPLY_BYTES_MAX
             && stream.has_room(self.deliveries.len() + self.dropped.len())
     }
 
-    /// Makes the changes, and notes that the consumer was seen. `are_new`: the deliveries count as
-    /// its activity.
+    /// Applies the changes and updates the consumer's seen time. With `are_new`, deliveries also
+    /// update its active time.
     pub fn finish(self, stream: &mut StreamUpdate<'_>, are_new: bool) {
         let Batch { group, consumer, now_ms, .. } = self;
         let before = stream.group(group).and_then(|group| group.consumer(consumer));

@@ -25,7 +25,7 @@ pub fn create(call: &mut Call<'_, '_>) -> CommandResult {
         b"$" => Ok(None),
         id => parse::id(id).map(Some),
     };
-    // Errors about the key come first, but a wrong id must create no stream.
+    // Key errors take precedence, but an invalid id must not create a stream.
     if missing == Missing::Create && id.is_err() && !call.space.contains(args.at(2)) {
         return id.map(drop);
     }
@@ -99,8 +99,8 @@ pub fn delconsumer(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Followers judge the work of a log entry by its length. So the removal of very many pending
-/// entries begins by acknowledging some of them.
+/// Followers estimate a log entry's cost from its length. So removing very many pending entries
+/// first logs an acknowledgement of some, to make the entry long.
 fn ids_to_log<'a>(count: usize, pending: impl Iterator<Item = &'a Pending>) -> Option<Vec<u8>> {
     let ids = pending.map(|it| it.delivery.id).take(PENDING_REMOVED_SILENTLY_MAX);
     (count > PENDING_REMOVED_SILENTLY_MAX).then(|| pack(ids))
@@ -122,7 +122,7 @@ fn change<R>(
         .ok_or(NO_STREAM)
 }
 
-/// Without an id the group stands at the end of the stream.
+/// Without an id the group is positioned at the end of the stream.
 fn set_group(stream: &mut StreamUpdate<'_>, group: &[u8], id: Option<Id>, entries_read: i64) {
     let entries_read = entries_read.min(i64::try_from(stream.entries_added()).unwrap_or(i64::MAX));
     stream.edit(Edit::SetGroup { group, last_id: id.unwrap_or(stream.last_id()), entries_read });

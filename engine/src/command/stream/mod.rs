@@ -1,6 +1,6 @@
 //! Streams.
 //!
-//! - [`add`], [`trim`], [`delete`]: entries come and go. [`read`]: ranges and XREAD.
+//! - [`add`], [`trim`], [`delete`]: add and remove entries. [`read`]: ranges and XREAD.
 //! - [`group`], [`consume`], [`claim`], [`release`]: consumer groups. [`info`]: XINFO and XPENDING.
 //! - `parse`, `write`: ids and entries in commands and replies.
 
@@ -23,7 +23,7 @@ use crate::value::Stream;
 
 type StreamUpdate<'a> = Update<'a, Stream>;
 
-/// Changes the stream under a key. `None` where the key is absent and was to be skipped.
+/// Updates a stream. `None` if the key is missing and `missing` is `Skip`.
 fn update<R>(
     space: &mut Space<'_>,
     key: &[u8],
@@ -36,7 +36,7 @@ fn update<R>(
     space.update(key, missing, change)?.transpose()
 }
 
-/// An error whose text has a client's word in the place of each `{}`.
+/// Builds an error, replacing each `{}` with a client argument.
 fn error_with(text: &str, words: &[&[u8]]) -> CommandError {
     let words = words.iter().map(|word| c_text(word)).chain([&b""[..]]);
     let parts = text.split("{}").zip(words).flat_map(|(part, word)| [part.as_bytes(), word]);

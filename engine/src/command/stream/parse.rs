@@ -1,4 +1,4 @@
-//! Ids and options in the words of stream commands.
+//! Parses the ids and options of stream commands.
 
 use crate::args::Args;
 use crate::command::parse::integer;
@@ -12,7 +12,7 @@ const INVALID_ID: CommandError =
 /// Redis refuses a longer id.
 const ID_BYTES_MAX: usize = 127;
 
-/// The words of a command, read from left to right.
+/// A cursor over a command's arguments.
 pub struct Options<'a> {
     args: Args<'a>,
     pub at: usize,
@@ -27,30 +27,30 @@ impl<'a> Options<'a> {
         self.args.len().saturating_sub(self.at)
     }
 
-    /// Passes the next word if it is this option and so many words follow it.
+    /// Consumes the next argument if it is `name` and at least `following` more remain.
     pub fn accept(&mut self, name: &str, following: usize) -> bool {
         let is_next = self.left() > following && self.args.is(self.at, name);
         self.at += usize::from(is_next);
         is_next
     }
 
-    /// The next word, which must be there.
+    /// Consumes the next argument, which must exist.
     pub fn word(&mut self) -> &'a [u8] {
         self.at += 1;
         self.args.at(self.at - 1)
     }
 
-    /// The next word as an integer; the error is for a negative one.
+    /// Consumes an integer. Fails with `error` if it is negative.
     pub fn unsigned(&mut self, error: &'static str) -> Result<u64, CommandError> {
         u64::try_from(integer(self.word())?).map_err(|_| CommandError::new(error))
     }
 
-    /// The next word as an integer; the error is for any other word.
+    /// Consumes an integer, or fails with `error`.
     pub fn integer_or(&mut self, error: &'static str) -> Result<i64, CommandError> {
         parse_i64(self.word()).ok_or(CommandError::new(error))
     }
 
-    /// Passes KEEPREF, DELREF or ACKED, unless one of them was given before.
+    /// Consumes KEEPREF, DELREF or ACKED, unless one of them was given before.
     pub fn accept_references(&mut self, given: &mut Option<References>) -> bool {
         use References::{Acknowledged, Delete, Keep};
         if given.is_some() {
@@ -65,12 +65,12 @@ impl<'a> Options<'a> {
 /// The rule for deleting an entry that groups still refer to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum References {
-    /// It goes and stays pending.
+    /// KEEPREF: delete the entry, but leave it in pending lists.
     #[default]
     Keep,
-    /// It goes from the pending entries too.
+    /// DELREF: also remove it from pending lists.
     Delete,
-    /// It stays until all groups have read and acknowledged it.
+    /// ACKED: delete only if all groups have read and acknowledged it.
     Acknowledged,
 }
 
@@ -118,7 +118,7 @@ fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     (text.len() <= ID_BYTES_MAX).then_some((parts.next()?, parts.next()))
 }
 
-/// Like Redis, takes spaces, a plus and zeros before the digits.
+/// Like Redis, accepts leading spaces, a plus sign and leading zeros.
 fn number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Reads of entries: XLEN, XRANGE, XREVRANGE and XREAD, with the words that XREADGROUP shares.
+//! XLEN, XRANGE, XREVRANGE and XREAD, and the argument parser shared with XREADGROUP.
 
 use std::ops::Range;
 
@@ -71,7 +71,7 @@ pub fn xread(call: &mut Call<'_, '_>) -> CommandResult {
         };
         call.bound.admit_counted(stream.len().min(read.count), || stream.entries_after(after))?;
         served += 1;
-        // A key may be named again and again. The reply is refused once it is too long.
+        // Keys may repeat, so check the reply length for each.
         check_reply_length(&call.reply)?;
         write::stream_name(&mut call.reply, key);
         write::array(&mut call.reply, stream.entries_after(after).take(read.count), write::entry);
@@ -101,7 +101,7 @@ fn resolve(id: &[u8], stream: Option<&Stream>) -> Result<Id, CommandError> {
     }
 }
 
-/// The position of BLOCK's time in XREAD or XREADGROUP.
+/// The position of BLOCK's timeout in XREAD or XREADGROUP.
 pub fn timeout_position(args: Args<'_>) -> Option<usize> {
     Read::parse(args, 0).ok()?.timeout_at
 }
@@ -111,20 +111,20 @@ pub fn streams_position(args: Args<'_>) -> Option<usize> {
     Some(Read::parse(args, 0).ok()?.keys.start - 1)
 }
 
-/// The words of XREAD or XREADGROUP.
+/// The parsed arguments of XREAD or XREADGROUP.
 pub(super) struct Read<'a> {
     args: Args<'a>,
     /// Positions of the keys. As many ids follow them.
     pub keys: Range<usize>,
-    /// BLOCK's time; 0 for ever.
+    /// BLOCK's timeout. 0 means forever.
     pub timeout_ms: Option<u64>,
-    /// Position of that word, if there is one.
+    /// The argument position of the timeout.
     timeout_at: Option<usize>,
     pub count: usize,
     /// A group and a consumer.
     pub reader: Option<(&'a [u8], &'a [u8])>,
     pub no_ack: bool,
-    /// CLAIM: pending entries that are idle for so long come first.
+    /// CLAIM: pending entries idle for at least this long are delivered first.
     pub claim_ms: Option<i64>,
 }
 
@@ -178,7 +178,7 @@ impl<'a> Read<'a> {
         self.args.iter_from(self.keys.start).zip(self.args.iter_from(self.keys.end))
     }
 
-    /// The command with these ids, if the meaning of its own changes as entries are added.
+    /// The command rewritten with `ids`, if it uses the relative ids `$` or `+`.
     fn with_ids(&self, ids: &[Id]) -> Option<OwnedArgs> {
         self.streams().find(|(_, id)| matches!(*id, b"$" | b"+"))?;
         let mut command = OwnedArgs::from_words(self.args.iter_from(0).take(self.keys.end));

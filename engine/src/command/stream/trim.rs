@@ -37,7 +37,7 @@ enum Threshold {
 }
 
 impl Threshold {
-    /// Whether the entry of this id may go, if so many would be left.
+    /// Whether entry `id` may be trimmed, leaving `left` entries.
     fn allows(self, id: Id, left: usize) -> bool {
         match self {
             Threshold::MaxLen(len) => left as u64 >= len,
@@ -55,7 +55,7 @@ pub(super) struct TrimOptions {
 }
 
 impl TrimOptions {
-    /// Passes the next option if it is about trimming.
+    /// Consumes the next option if it is a trimming option.
     pub fn accept(&mut self, options: &mut Options<'_>) -> Result<bool, CommandError> {
         if options.accept("limit", 1) {
             self.limit = Some(options.unsigned("ERR The LIMIT argument must be >= 0.")?);
@@ -106,7 +106,7 @@ impl TrimOptions {
 
 pub(super) struct Trim {
     threshold: Threshold,
-    /// Only whole nodes go. As in Redis, this holds for KEEPREF alone.
+    /// Trims only whole nodes. As in Redis, this applies only to KEEPREF.
     approximate: bool,
     /// A node is left alone if its entries could bring the count above this.
     limit: usize,
@@ -122,7 +122,7 @@ impl Trim {
         bound.admit(self.plan(stream, bound.elements_max).examined)
     }
 
-    /// Returns the number of entries that went.
+    /// Returns the number of entries removed.
     pub fn run(&self, stream: &mut StreamUpdate<'_>) -> usize {
         let len = stream.len();
         let Plan { oldest, scattered, pending, .. } = match self.references {
@@ -158,7 +158,7 @@ impl Trim {
         count
     }
 
-    /// Looks at each entry's references. Ends early where the log's entry has no room for more ids.
+    /// Checks each entry's references. Stops early if the log entry has no room for more ids.
     fn plan(&self, stream: &StreamUpdate<'_>, examined_max: usize) -> Plan {
         let spares = self.references == References::Acknowledged;
         let end = if spares { stream.read_by_all() } else { Id::MAX };
@@ -197,8 +197,8 @@ impl Trim {
 struct Plan {
     examined: usize,
     oldest: usize,
-    /// Packed ids of entries that go behind one that stays.
+    /// Packed ids of entries to delete that follow a retained entry.
     scattered: Vec<u8>,
-    /// Packed ids that go from the pending entries.
+    /// Packed ids to remove from pending lists.
     pending: Vec<u8>,
 }

@@ -36,7 +36,7 @@ fn id_and_pairs(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     }
 }
 
-/// An array of items whose number is not known before.
+/// Writes an array whose length is not known in advance.
 pub fn array<T>(
     reply: &mut Reply<'_>,
     items: impl Iterator<Item = T>,

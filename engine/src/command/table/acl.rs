@@ -1,4 +1,4 @@
-//! Users and their rights.
+//! Rows of the command table: ACL.
 
 use super::row::commands;
 use crate::command::call::ServerCommand::{Acl, Help};

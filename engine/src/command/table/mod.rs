@@ -1,5 +1,5 @@
-//! The one command table. Everything that is known of a command before it runs is
-//! said here: COMMAND, ACL, routing and the rules of MULTI derive from it.
+//! The command table, which holds all static command metadata: COMMAND, ACL, routing and the rules
+//! of MULTI derive from it.
 //!
 //! A new command is one row and one function. `row.rs` explains the notation.
 
@@ -73,19 +73,19 @@ const NAME_BYTES_MAX: usize = 32;
 /// Longest part of an unknown command's arguments that its error repeats, as in Redis.
 const ECHOED_ARGUMENTS_BYTES_MAX: usize = 128;
 
-/// Places of the lookup table: a power of two, at least twice the number of commands.
+/// Slots of the lookup table: a power of two, at least twice the number of commands.
 const PLACES: usize = 1024;
 
-/// A place of the lookup table.
+/// A slot of the lookup table.
 #[derive(Clone, Copy)]
 struct Place {
     code: u64,
-    /// The length of a name that its code tells whole: up to eight letters. Otherwise 0.
+    /// The name's length if `code` identifies it exactly (up to eight letters), otherwise 0.
     plain_len: usize,
     spec: &'static CommandSpec,
 }
 
-/// Finds a command by its name in any case.
+/// Finds a command by name, ignoring case.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     static LOOKUP: OnceLock<[Option<Place>; PLACES]> = OnceLock::new();
@@ -123,20 +123,19 @@ fn fill_places() -> [Option<Place>; PLACES] {
     places
 }
 
-/// Finds a subcommand of a container by its name in any case.
+/// Finds a subcommand by name, ignoring case.
 pub fn find_subcommand(spec: &CommandSpec, name: &[u8]) -> Option<&'static CommandSpec> {
     spec.subcommands.iter().find(|sub| is_named(sub, name))
 }
 
-/// Whether `support.txt` lists this full name, as it does with the commands of Redis and Valkey that
-/// have no row.
+/// Whether `support.txt`, which names the unimplemented Redis and Valkey commands, lists `name`.
 pub fn is_absent(name: &[u8]) -> bool {
     let lists =
         include_str!("support.txt").split("\n\n").skip(1).flat_map(|block| block.lines().skip(1));
     lists.flat_map(str::split_whitespace).any(|listed| listed.as_bytes() == name)
 }
 
-/// Writes a container's HELP, in the frame that Redis gives it.
+/// Writes a container's HELP, with Redis's header and footer.
 pub fn write_help(reply: &mut Reply<'_>, container: &[u8]) {
     let rows =
         find(container).into_iter().flat_map(|spec| [spec].into_iter().chain(spec.subcommands));
@@ -149,7 +148,7 @@ pub fn write_help(reply: &mut Reply<'_>, container: &[u8]) {
     reply.simple("    Print this help.");
 }
 
-/// The command that these words name, a container's subcommand if it is one.
+/// Resolves the arguments to a command or subcommand.
 #[inline]
 pub fn find_command(args: Args<'_>) -> Result<&'static CommandSpec, CommandError> {
     let Some(spec) = find(args.at(0)) else { return Err(unknown_command(args)) };
@@ -172,7 +171,7 @@ fn find_in_container(
     })
 }
 
-/// A container that does not tell apart what it does not know from what has too few words.
+/// The error of containers that report an unknown subcommand and a wrong arity alike.
 pub fn unknown_or_arity(args: Args<'_>) -> CommandError {
     let name = args.at(0).to_ascii_uppercase();
     let sub = truncated(args.at(1), ECHOED_ARGUMENTS_BYTES_MAX);
@@ -199,7 +198,7 @@ fn truncated(text: &[u8], len_max: usize) -> &[u8] {
     c_text(&text[..text.len().min(len_max)])
 }
 
-/// Equal for both cases of a letter. Up to eight bytes stand side by side in it.
+/// A case-insensitive hash, which packs up to eight letters without loss.
 #[inline]
 fn code_of(name: &[u8]) -> u64 {
     name.iter().fold(0, |code: u64, byte| code.rotate_left(8) ^ u64::from(byte | 0x20))

@@ -5,7 +5,7 @@ use crate::command::generic;
 use crate::command::spec::{Begin, Find};
 use crate::command::stream::{add, claim, consume, delete, group, info, read, release, trim};
 
-/// The first half of the words behind STREAMS.
+/// The first half of the arguments after STREAMS.
 const HALF: Find = Find::Range { last: -1, step: 1, limit: 2 };
 
 commands! {

@@ -25,10 +25,10 @@ pub enum ArgumentKind {
     Key,
     Pattern,
     UnixTime,
-    /// The word itself.
+    /// A literal keyword.
     PureToken,
     OneOf,
-    /// Several, in this order.
+    /// A sequence of arguments.
     Block,
 }
 
@@ -57,7 +57,7 @@ impl ArgumentKind {
             .map(|(kind, ..)| *kind)
     }
 
-    /// Of an argument without a type.
+    /// The default kind for an argument with no declared type.
     fn of_name(name: &str) -> ArgumentKind {
         match name {
             "key" => ArgumentKind::Key,
@@ -72,15 +72,15 @@ impl ArgumentKind {
 pub struct Argument {
     pub name: Cow<'static, str>,
     pub kind: ArgumentKind,
-    /// What people are shown; `None` of several together, which are shown one by one.
+    /// The display text. `None` for a group, whose members are displayed individually.
     pub display: Option<Cow<'static, str>>,
-    /// By which of the command's key specifications it is found.
+    /// The key specification that locates this key.
     pub key_spec_index: Option<usize>,
-    /// The word before it.
+    /// The keyword before the argument.
     pub token: Option<&'static str>,
     pub optional: bool,
     pub multiple: bool,
-    /// The token is repeated with it.
+    /// The keyword is repeated with each occurrence.
     pub multiple_token: bool,
     pub arguments: Vec<Argument>,
 }
@@ -101,7 +101,7 @@ impl Argument {
         }
     }
 
-    /// Fewest and most words that it stands for; `None`: any number.
+    /// The minimum and maximum number of arguments matched. `None` means unbounded.
     pub fn word_counts(&self) -> (usize, Option<usize>) {
         let inner: Vec<_> = self.arguments.iter().map(Argument::word_counts).collect();
         let (mut least, mut most) = match self.kind {
@@ -125,12 +125,11 @@ fn sum_of(counts: &[(usize, Option<usize>)]) -> (usize, Option<usize>) {
     (least, counts.iter().try_fold(0, |sum, (_, most)| Some(sum + (*most)?)))
 }
 
-/// Fewest and most words behind a command's name.
+/// The minimum and maximum number of arguments after the command name.
 pub fn word_counts(arguments: &[Argument]) -> (usize, Option<usize>) {
     sum_of(&arguments.iter().map(Argument::word_counts).collect::<Vec<_>>())
 }
 
-/// The arguments of a command.
 pub fn arguments_of(spec: &CommandSpec) -> Vec<Argument> {
     parse(spec.syntax).expect("the rows are part of the program, and a test reads them")
 }
@@ -146,7 +145,7 @@ fn parse(text: &'static str) -> Result<Vec<Argument>, SyntaxError> {
     }
 }
 
-/// Brackets, bars and `...` for themselves, words with their types.
+/// Tokenizes into brackets, bars, `...` and names with their type suffixes.
 fn symbols_of(line: &'static str) -> Vec<&'static str> {
     let mut symbols = Vec::new();
     let mut rest = line.trim_start();
@@ -228,7 +227,7 @@ impl Parser<'_> {
         }
     }
 
-    /// What is in brackets, the first of which was read.
+    /// Parses a bracketed group, after its opening bracket.
     fn group(&mut self, end: &str) -> Result<Argument, SyntaxError> {
         let mut ways = vec![self.sequence()?];
         while self.peek() == Some("|") {

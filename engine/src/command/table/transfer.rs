@@ -1,4 +1,4 @@
-//! Rows of the command table: data on its way out.
+//! Rows of the command table: archive and data transfer.
 
 use super::row::commands;
 use crate::command::call::ServerCommand::Migrate;

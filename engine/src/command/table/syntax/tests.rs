@@ -1,4 +1,4 @@
-//! The syntax of commands: how lines are read, and that they agree with the other columns.
+//! Tests the syntax parser, and that each command's syntax agrees with its other columns.
 
 use super::*;
 use crate::command::spec::flag::PROTECTED;
@@ -85,13 +85,13 @@ fn every_command_s_syntax_agrees_with_its_arity_and_keys() {
         let (least, most) = word_counts(arguments);
         let least = (least + words_of_name) as i32;
         let fixed = most.map(|most| (most + words_of_name) as i32) == Some(least);
-        // QUIT takes what it is given, and Redis's documentation is silent on it.
+        // QUIT accepts any arguments, which Redis does not document.
         if name != "quit" && spec.arity != if fixed { least } else { -least } {
             wrong.push(format!("{name}: {} {least}", spec.arity));
         }
         let mut specs = Vec::new();
         note_key_specs(arguments, &mut specs);
-        // Channels are spread over the slots as keys are, and are none.
+        // Channels hash to slots like keys, but are not keys.
         let keys = if spec.names_keys() { spec.keys } else { &[] };
         let known = specs.iter().all(|index| *index < keys.len());
         if !known || specs.is_empty() != keys.is_empty() {
